@@ -29,6 +29,8 @@ pub mod filter;
 mod instantiate;
 pub mod keys;
 pub mod lossy;
+pub mod process;
+pub mod program;
 pub mod prometheus;
 pub mod scenarios;
 pub mod transports;

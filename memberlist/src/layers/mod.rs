@@ -7,14 +7,16 @@
 //! Encrypted data is called *sealed*: it is encrypted and authenticated with a key of the cluster. To *open* it means
 //! to decrypt and verify it.
 
-#[cfg(not(feature = "encryption"))]
-#[path = "unsealed.rs"]
-mod sealing;
 #[cfg(feature = "encryption")]
 mod sealing;
 mod stream;
 #[cfg(all(test, feature = "encryption"))]
 mod tests;
+#[cfg(not(feature = "encryption"))]
+mod unsealed;
+
+#[cfg(not(feature = "encryption"))]
+use unsealed as sealing;
 
 use std::net::SocketAddr;
 use std::sync::Mutex;

@@ -5,10 +5,9 @@ use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixDatagram;
 use std::process::{Command, Output, Stdio};
 
+use memberlist_tests::process::{BOUND, know_each_other, names};
+use memberlist_tests::program::{Agent, Folder, program};
 use serde_json::Value;
-
-use crate::process::{BOUND, know_each_other, names};
-use crate::program::{Agent, Folder, program};
 
 /// Starts an agent that keeps its socket in this folder.
 fn start(folder: &Folder, name: &'static str, more: &[&str]) -> Agent {

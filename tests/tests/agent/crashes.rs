@@ -9,11 +9,11 @@ use std::process::Stdio;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use memberlist_tests::process::{BOUND, know_each_other};
+use memberlist_tests::program::{Agent, Folder, cluster, cluster_with, program};
 use serde_json::Value;
 
 use crate::namespaces::Namespaces;
-use crate::process::{BOUND, know_each_other};
-use crate::program::{Agent, Folder, cluster, cluster_with, program};
 use crate::tls::{certs, quic, tls_files};
 
 /// With these settings, probes need at least 30 s to find a failure.

@@ -3,8 +3,9 @@
 use std::path::PathBuf;
 use std::process::Command;
 
+use memberlist_tests::program::{Agent, Folder, program, run_to_end};
+
 use crate::keys::keygen;
-use crate::program::{Agent, Folder, program, run_to_end};
 
 fn deploy(file: &str) -> String {
     let path = PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy")).join(file);

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::program::{Folder, KEY, run_to_end};
+use memberlist_tests::program::{Folder, KEY, run_to_end};
 
 const TOML: &str = "name = \"a\"\n[agent]\nbind = \"127.0.0.1:0\"\n";
 const JSON: &str = r#"{"name": "a", "agent": {"bind": "127.0.0.1:0"}}"#;

@@ -8,11 +8,11 @@ use std::process::Stdio;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use memberlist_tests::process::BOUND;
+use memberlist_tests::program::{Agent, Folder};
 use serde_json::Value;
 
 use crate::namespaces::Namespaces;
-use crate::process::BOUND;
-use crate::program::{Agent, Folder};
 use crate::tls::{certs, quic};
 
 const ANY: &str = "0.0.0.0:7946";

@@ -3,10 +3,9 @@
 use std::fs;
 
 use memberlist::security::{KeySize, KeyringFile, SecretKey};
+use memberlist_tests::process::names;
+use memberlist_tests::program::{Agent, Folder, cluster, run_to_end};
 use serde_json::Value;
-
-use crate::process::names;
-use crate::program::{Agent, Folder, cluster, run_to_end};
 
 pub(crate) fn keygen(flags: &[&str]) -> String {
     let output = run_to_end(&[&["keygen"], flags].concat());

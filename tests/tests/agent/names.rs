@@ -10,8 +10,7 @@ use std::thread;
 use hickory_proto::op::{Header, Message, MessageType};
 use hickory_proto::rr::rdata::A;
 use hickory_proto::rr::{RData, Record, RecordType};
-
-use crate::program::{Agent, Folder, program};
+use memberlist_tests::program::{Agent, Folder, program};
 
 /// A loopback address that no other test uses. It is needed because the port of name servers is fixed.
 const NAME_SERVER: &str = "127.99.53.53";

@@ -3,7 +3,7 @@
 use std::process::{Command, Output};
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use crate::program::{Agent, program};
+use memberlist_tests::program::{Agent, program};
 
 /// Network namespaces. They are removed on drop.
 pub(crate) struct Namespaces(Vec<String>);

@@ -4,12 +4,12 @@
 
 use std::time::Instant;
 
+use memberlist_tests::process::BOUND;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::Value;
 
 use crate::namespaces::Namespaces;
-use crate::process::BOUND;
 
 const MESSAGES: usize = 50;
 /// A broadcast of this size takes more than 1,280 bytes with all headers, and less than an Ethernet frame holds.

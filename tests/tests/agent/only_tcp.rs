@@ -3,12 +3,12 @@
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use memberlist_tests::process::{BOUND, know_each_other};
+use memberlist_tests::program::{Agent, Folder, cluster_with};
 use serde_json::Value;
 
 use crate::hosts::{load_rules, until_answer_contains};
 use crate::namespaces::Namespaces;
-use crate::process::{BOUND, know_each_other};
-use crate::program::{Agent, Folder, cluster_with};
 use crate::tls::{certs, tls_files};
 
 /// Drops every UDP packet.

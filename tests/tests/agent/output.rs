@@ -5,10 +5,10 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::process::{Child, ChildStderr, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use memberlist_tests::process::{events, wait_for_end};
+use memberlist_tests::program::{Agent, Folder, program};
 use serde_json::Value;
 
-use crate::process::{events, wait_for_end};
-use crate::program::{Agent, Folder, program};
 use crate::terminal::Lines;
 
 /// Returns the first line of the log that contains the text.

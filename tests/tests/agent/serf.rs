@@ -6,9 +6,8 @@ use std::time::{Duration, Instant};
 
 use memberlist::net::NetTransport;
 use memberlist::{Builder, Bytes, Config, Delegate, WireFormat};
-
-use crate::process::{BOUND, know_each_other};
-use crate::program::{Agent, Folder, KEY, program, run_to_end};
+use memberlist_tests::process::{BOUND, know_each_other};
+use memberlist_tests::program::{Agent, Folder, KEY, program, run_to_end};
 
 /// The start of a query with which Serf installs a key on all nodes.
 const INSTALL_KEY: &[u8] =

@@ -4,10 +4,9 @@ use std::fs;
 use std::net::{TcpListener, UdpSocket};
 use std::process::Command;
 
+use memberlist_tests::process::events;
+use memberlist_tests::program::{Agent, Folder, KEY, program, run_to_end};
 use serde_json::Value;
-
-use crate::process::events;
-use crate::program::{Agent, Folder, KEY, program, run_to_end};
 
 fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()

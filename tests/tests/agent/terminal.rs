@@ -6,10 +6,9 @@ use std::process::{Child, ChildStdin, Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use memberlist_tests::process::{BOUND, wait_for_end};
+use memberlist_tests::program::{Agent, Folder, program};
 use serde_json::Value;
-
-use crate::process::{BOUND, wait_for_end};
-use crate::program::{Agent, Folder, program};
 
 /// A shell with job control, on a terminal of its own.
 struct Terminal {

@@ -6,11 +6,11 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
+use memberlist_tests::process::{BOUND, names, wait_for_end};
+use memberlist_tests::program::{Agent, Folder, cluster_with, program, run_to_end};
 use serde_json::Value;
 
 use crate::keys::{fingerprint, keygen, keys};
-use crate::process::{BOUND, names, wait_for_end};
-use crate::program::{Agent, Folder, cluster_with, program, run_to_end};
 
 /// Creates certificates, and checks that this succeeds. Returns the output.
 pub(crate) fn certs(out: &str, names: &[&str], more: &[&str]) -> String {

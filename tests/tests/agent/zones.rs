@@ -5,9 +5,10 @@ use std::process::Command;
 use std::thread::sleep;
 use std::time::Duration;
 
+use memberlist_tests::process::Process;
+use memberlist_tests::program::{Agent, KEY, cluster_with, run_to_end};
+
 use crate::namespaces::Namespaces;
-use crate::process::Process;
-use crate::program::{Agent, KEY, cluster_with, run_to_end};
 
 #[test]
 fn agents_show_their_zones() {

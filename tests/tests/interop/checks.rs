@@ -2,11 +2,11 @@
 
 use std::time::{Duration, Instant};
 
+use memberlist_tests::process::{BOUND, Process};
 use serde_json::{Value, json};
 
 use crate::go_peer;
 use crate::nodes::{Kind, members_until, two};
-use crate::process::{BOUND, Process};
 
 /// Waits until every node lists exactly these nodes as alive, with their addresses and this meta. Go peers also list
 /// protocol versions, which `versions` returns.

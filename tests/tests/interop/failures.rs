@@ -2,13 +2,14 @@
 
 use std::time::{Duration, Instant};
 
+use memberlist_tests::process::{BOUND, Process};
+use memberlist_tests::program::KEY;
+
 use crate::checks;
 use crate::go_peer;
 use crate::nodes::{
     self, Kind, Options, RELIABLE_PRESET, any_port, cluster, gone, join, lists, sees, sees_from,
 };
-use crate::process::{BOUND, Process};
-use crate::program::KEY;
 
 fn sealed() -> Options {
     Options { label: "blue", keys: vec![KEY], ..Options::default() }

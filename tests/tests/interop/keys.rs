@@ -1,12 +1,12 @@
 //! New keys for a cluster of Go peers and agents. Each step is taken on each node separately.
 
+use memberlist_tests::process::Process;
+use memberlist_tests::program::KEY;
 use serde_json::json;
 
 use crate::OTHER_KEY;
 use crate::checks;
 use crate::nodes::{Kind, Options, cluster, sees, two};
-use crate::process::Process;
-use crate::program::KEY;
 
 fn sealed() -> Options {
     Options { label: "blue", keys: vec![KEY], ..Options::default() }

@@ -1,10 +1,11 @@
 //! Clusters of Go peers and agents, with each option that both have. The nodes join, exchange messages, leave and
 //! return.
 
+use memberlist_tests::process::Process;
+use memberlist_tests::program::KEY;
+
 use crate::checks;
 use crate::nodes::{self, Kind, Options, RELIABLE_PRESET, cluster_of, gone, lists, two};
-use crate::process::Process;
-use crate::program::KEY;
 
 const GO: [&str; 10] = ["g0", "g1", "g2", "g3", "g4", "g5", "g6", "g7", "g8", "g9"];
 const AGENTS: [&str; 10] = ["r0", "r1", "r2", "r3", "r4", "r5", "r6", "r7", "r8", "r9"];

@@ -6,10 +6,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use memberlist_tests::cluster::own_loopback;
+use memberlist_tests::process::{BOUND, Process, know_each_other, names};
+use memberlist_tests::program;
 use serde_json::Value;
 
-use crate::process::{BOUND, Process, know_each_other, names};
-use crate::{go_peer, program};
+use crate::go_peer;
 
 /// Returns an address with port 0, at an IP address that only this test uses.
 ///

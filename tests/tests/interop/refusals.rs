@@ -1,9 +1,10 @@
 //! Go peers and agents that cannot form a cluster. Both keep running, and the agent reports the reason.
 
+use memberlist_tests::program::KEY;
+
 use crate::OTHER_KEY;
 use crate::checks::{self, drops};
 use crate::nodes::{Options, cluster, join, lists, start, strings};
-use crate::program::KEY;
 
 const CLOSED: &str = "another label, other keys or another wire format";
 

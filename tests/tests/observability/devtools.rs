@@ -10,11 +10,10 @@ use std::time::{Duration, Instant};
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use memberlist_tests::process::BOUND;
+use memberlist_tests::program::Folder;
 use serde_json::{Value, json};
 use tungstenite::{Message, WebSocket};
-
-use crate::process::BOUND;
-use crate::program::Folder;
 
 const PROGRAMS: [&str; 2] = ["chromium", "chromium-browser"];
 

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use memberlist::metrics::{CATALOGUE, Metric, MetricKind};
+use memberlist_tests::process::know_each_other;
+use memberlist_tests::program::{Folder, KEY, run_to_end};
 use memberlist_tests::prometheus::Naming;
 
 use crate::http::{start, until};
-use crate::process::know_each_other;
-use crate::program::{Folder, KEY, run_to_end};
 
 /// The content of a page: the kind of each metric, and all samples.
 struct Page {

@@ -5,10 +5,9 @@ use std::net::TcpStream;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use memberlist_tests::process::{BOUND, Process};
+use memberlist_tests::program::program;
 use serde_json::Value;
-
-use crate::process::{BOUND, Process};
-use crate::program::program;
 
 /// The answer to a request.
 #[derive(Debug)]

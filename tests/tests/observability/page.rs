@@ -4,11 +4,11 @@ use std::io::{Read, Write};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use memberlist_tests::process::{BOUND, names, wait_for_end};
+use memberlist_tests::program::{program, run_to_end};
 use serde_json::Value;
 
 use crate::http::{Events, connect, get, request, start, until};
-use crate::process::{BOUND, names, wait_for_end};
-use crate::program::{program, run_to_end};
 
 /// The number of event streams that an agent serves at the same time.
 const MAX_EVENT_STREAMS: usize = 32;

@@ -1,0 +1,522 @@
+//! The reports that the agent prints, as text or as JSON.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::net::SocketAddr;
+
+use memberlist::protocol::DropReason;
+use memberlist::security::SecretKey;
+use memberlist::{Explanation, Finding, Health, Member, NodeState, Stats, UserMessage};
+use memberlist_serf::tags;
+use serde::Serialize;
+
+use crate::command::HELP;
+use crate::keys::KeysReport;
+
+mod text;
+
+pub(crate) use text::line;
+
+/// One event or answer. In JSON, the field `event` has the name of the variant.
+#[derive(Serialize)]
+#[serde(tag = "event", rename_all = "snake_case")]
+pub(crate) enum Report {
+    // ---- the agent itself
+    /// The node has started.
+    Ready(NodeReport),
+    /// After a signal, the agent leaves the cluster.
+    Leaving {
+        name: String,
+        signal: &'static str,
+    },
+    /// The agent stops. This is the last line.
+    Stopped {
+        name: String,
+    },
+    /// A command or another request has failed.
+    Error {
+        #[serde(skip_serializing_if = "Option::is_none")]
+        command: Option<&'static str>,
+        error: String,
+    },
+
+    // ---- events and messages
+    /// A member has joined, or has returned.
+    Join(MemberReport),
+    /// A member has left with a leave message.
+    Leave(MemberReport),
+    /// A member was declared dead, for the given `reason`.
+    Dead(MemberReport),
+    /// A member is suspected of having failed.
+    Suspect(MemberReport),
+    /// A suspected member is alive.
+    Alive(MemberReport),
+    /// A member has changed its meta or its versions.
+    Update(MemberReport),
+    /// The node has removed a dead or left member from its table.
+    Forgotten {
+        name: String,
+    },
+    /// The node at `other` uses the name of the member at `addr`.
+    Conflict {
+        name: String,
+        addr: SocketAddr,
+        other: SocketAddr,
+    },
+    /// This node has refuted a wrong or outdated state that member `by` sent about it.
+    Refuted {
+        accusation: String,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        by: Option<String>,
+        incarnation: u32,
+    },
+    /// The health score changed.
+    Awareness {
+        score: u32,
+    },
+    /// The output was slow, and `missed` events were dropped. The list has the present members.
+    Snapshot {
+        missed: u64,
+        members: Vec<MemberReport>,
+    },
+    /// A message from another node.
+    ///
+    /// - A broadcast has `reliable: false`, the address of the last hop, and the name of its origin.
+    /// - Any other message has the name of the member at the source address, if it is known. This name is not
+    ///   authenticated.
+    Message {
+        #[serde(skip_serializing_if = "Option::is_none")]
+        name: Option<String>,
+        addr: SocketAddr,
+        reliable: bool,
+        bytes: usize,
+        text: String,
+    },
+
+    /// The application state of another node, from an exchange of states. `join` marks the exchange of a join.
+    State {
+        join: bool,
+        bytes: usize,
+        text: String,
+    },
+
+    /// An application has sent an event to the Serf pool.
+    UserEvent {
+        name: String,
+        time: u64,
+        bytes: usize,
+        text: String,
+    },
+    /// An application has sent a query to the Serf pool. Old versions of Serf do not name the asking member.
+    Query {
+        name: String,
+        by: String,
+        time: u64,
+        bytes: usize,
+        text: String,
+    },
+
+    // ---- answers
+    /// This node, and how it is doing.
+    Info {
+        #[serde(flatten)]
+        node: NodeReport,
+        version: &'static str,
+        /// The seconds since the start.
+        uptime_s: u64,
+        /// `left` after the command `leave`.
+        state: String,
+        /// The number of live members, including this node.
+        members: usize,
+        /// The health score. 0 is healthy.
+        score: u32,
+    },
+    /// The live members (alive or suspect), and those that are gone (dead or left).
+    Members {
+        members: Vec<MemberReport>,
+        gone: Vec<MemberReport>,
+    },
+    /// The node has joined a cluster through these seeds. `members` is the number of live members.
+    Joined {
+        seeds: Vec<String>,
+        members: usize,
+    },
+    /// The broadcast is queued.
+    Broadcast {
+        bytes: usize,
+    },
+    /// The message was sent. If `reliable` is true, the member has received it.
+    Sent {
+        name: String,
+        bytes: usize,
+        reliable: bool,
+    },
+    /// The member answered.
+    Pong {
+        name: String,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        addr: Option<SocketAddr>,
+        rtt_ms: f64,
+    },
+    /// The meta of this node was changed and announced to the cluster.
+    Meta {
+        name: String,
+        meta: String,
+    },
+    /// An explanation why a member is in its state.
+    Explain(Diagnosis),
+    /// An explanation of this node's health score.
+    Health(Diagnosis),
+    Stats(Counts),
+    /// The settings of the protocol, by field.
+    Settings {
+        settings: serde_json::Map<String, serde_json::Value>,
+    },
+    /// A setting was changed.
+    Set {
+        field: String,
+        value: String,
+    },
+    Keys(KeysReport),
+    /// The certificate files were read again, after a command or a change. If `reloaded` is true, new connections use
+    /// them. Otherwise the previous certificates stay in use.
+    Tls {
+        reloaded: bool,
+        cert: String,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        error: Option<String>,
+    },
+    /// The answer of a member of the Serf pool to a query.
+    Answer {
+        name: String,
+        bytes: usize,
+        text: String,
+    },
+    /// The end of a query.
+    Answered {
+        answers: usize,
+        members: usize,
+    },
+    /// The number of members that a message reaches, the live members that it does not reach, and nodes that have
+    /// answered without being live members.
+    Reachability {
+        reached: usize,
+        missing: Vec<String>,
+        unexpected: Vec<String>,
+    },
+    /// The estimated round trip between two members.
+    Rtt {
+        one: String,
+        other: String,
+        rtt_ms: f64,
+    },
+    /// The tags of this node.
+    Tags {
+        tags: BTreeMap<String, String>,
+    },
+    /// The removal of a member was announced. If the member is alive, it refutes.
+    ForceLeave {
+        name: String,
+    },
+    /// The node has left the cluster. The agent keeps running.
+    Left {
+        name: String,
+    },
+    Help {
+        commands: BTreeMap<&'static str, &'static str>,
+    },
+}
+
+/// This node. It is bound to `addr`, and other members reach it at `advertise`. `key` is the fingerprint of the primary
+/// key.
+#[derive(Serialize)]
+pub(crate) struct NodeReport {
+    pub(crate) name: String,
+    pub(crate) transport: &'static str,
+    pub(crate) wire: &'static str,
+    pub(crate) addr: SocketAddr,
+    pub(crate) advertise: SocketAddr,
+    pub(crate) meta: String,
+    /// The Serf tags in the meta, if it has any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) tags: Option<BTreeMap<String, String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) zone: Option<String>,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(crate) label: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) key: Option<String>,
+    /// The address of the status page.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) http: Option<SocketAddr>,
+}
+
+/// A member as this node sees it.
+#[derive(Serialize)]
+pub(crate) struct MemberReport {
+    name: String,
+    addr: SocketAddr,
+    state: String,
+    meta: String,
+    /// The Serf tags in the meta, if it has any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    tags: Option<BTreeMap<String, String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    zone: Option<String>,
+    incarnation: u32,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reason: Option<String>,
+}
+
+/// An explanation from the library, in words.
+#[derive(Serialize)]
+pub(crate) struct Diagnosis {
+    name: String,
+    /// 0 is healthy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    score: Option<u32>,
+    /// The conclusions alone.
+    findings: Vec<String>,
+    /// The lines of the whole explanation, with the conclusions.
+    text: Vec<String>,
+}
+
+/// The counters of this node. Counters that are zero are left out.
+#[derive(Serialize)]
+pub(crate) struct Counts {
+    pub(crate) name: String,
+    /// 0 is healthy.
+    pub(crate) score: u32,
+    /// The number of members that are alive or suspect, including this node.
+    pub(crate) members: usize,
+    counts: BTreeMap<&'static str, u64>,
+    /// Everything that was dropped, refused or failed: by reason for the protocol, by counter for the transport.
+    pub(crate) drops: BTreeMap<&'static str, u64>,
+}
+
+impl From<&Member> for MemberReport {
+    fn from(member: &Member) -> Self {
+        let dead = member.state == NodeState::Dead;
+        let death = member.death.as_ref().filter(|_| dead);
+        Self {
+            name: member.id().to_string(),
+            addr: member.addr(),
+            state: member.state.to_string(),
+            meta: lossy(&member.node.meta),
+            tags: tags::decode(&member.node.meta),
+            zone: member.zone().map(str::to_owned),
+            incarnation: member.incarnation,
+            reason: death.map(ToString::to_string),
+        }
+    }
+}
+
+impl Report {
+    /// Reports the application state of another node.
+    pub(crate) fn state(state: &[u8], join: bool) -> Self {
+        Self::State { join, bytes: state.len(), text: lossy(state) }
+    }
+
+    pub(crate) fn explain(explanation: &Explanation) -> Self {
+        let name = explanation.name.as_str();
+        Self::Explain(Diagnosis::new(name, None, &explanation.findings, explanation))
+    }
+
+    pub(crate) fn health(name: &str, health: &Health) -> Self {
+        Self::Health(Diagnosis::new(name, Some(health.score), &health.findings, health))
+    }
+
+    pub(crate) fn settings(settings: &memberlist::protocol::Config) -> Self {
+        match serde_json::to_value(settings) {
+            Ok(serde_json::Value::Object(settings)) => Self::Settings { settings },
+            Ok(_) => Self::error(Some("settings"), "the settings are no table"),
+            Err(error) => Self::error(Some("settings"), error),
+        }
+    }
+
+    /// Reports a message, with the name of its sender if that is known.
+    pub(crate) fn message(message: UserMessage, name: Option<String>) -> Self {
+        Self::Message {
+            name,
+            addr: message.from,
+            reliable: message.reliable,
+            bytes: message.payload.len(),
+            text: lossy(&message.payload),
+        }
+    }
+}
+
+impl Diagnosis {
+    fn new(name: &str, score: Option<u32>, findings: &[Finding], text: &impl Display) -> Self {
+        let text = text.to_string();
+        Self {
+            name: name.to_owned(),
+            score,
+            findings: findings.iter().map(ToString::to_string).collect(),
+            text: text.lines().map(str::to_owned).collect(),
+        }
+    }
+}
+
+impl Counts {
+    pub(crate) fn new(
+        (name, score, members): (String, u32, usize),
+        stats: &Stats,
+        transport: Vec<(&'static str, u64)>,
+        own_drops: [(&'static str, u64); 2],
+    ) -> Self {
+        let counts = [
+            ("packets_received", stats.packets_received),
+            ("packets_sent", stats.packets_sent),
+            ("packets_received_hashicorp", stats.packets_received_hashicorp),
+            ("packets_sent_hashicorp", stats.packets_sent_hashicorp),
+            ("packets_sent_to_other_zones", stats.sent_to_other_zones.packets),
+            ("bytes_sent_to_other_zones", stats.sent_to_other_zones.bytes),
+            ("probes", stats.probes),
+            ("probes_failed", stats.probes_failed),
+            ("suspicions", stats.suspicions),
+            ("suspicions_refuted", stats.suspicions_refuted),
+            ("suspicions_expired", stats.suspicions_expired),
+            ("crash_inquiries", stats.crash_inquiries),
+            ("crashes_declared", stats.crashes_declared),
+            ("refutations", stats.refutations),
+            ("push_pulls", stats.push_pulls),
+            ("push_pulls_failed", stats.push_pulls_failed),
+            ("joins_deferred", stats.joins_deferred),
+            ("joins_retried", stats.joins_retried),
+            ("reconnects", stats.reconnects),
+            ("send_errors", stats.send_errors),
+        ];
+        let protocol =
+            DropReason::all().iter().map(|reason| (reason.as_str(), stats.drops(*reason)));
+        let called = |words: &'static [&str]| {
+            move |(name, _): &(&'static str, u64)| words.iter().any(|word| name.contains(word))
+        };
+        let faults = transport.iter().copied().filter(called(&["errors", "timed_out"]));
+        let transport = transport.iter().copied().filter(called(&["dropped", "refused", "failed"]));
+        let drops = protocol.into_iter().chain(transport).chain(own_drops);
+        let nonzero = |(_, count): &(&'static str, u64)| *count > 0;
+        Self {
+            name,
+            score,
+            members,
+            counts: counts.into_iter().chain(faults).filter(nonzero).collect(),
+            drops: drops.filter(nonzero).collect(),
+        }
+    }
+}
+
+impl Report {
+    pub(crate) fn error(command: Option<&'static str>, error: impl Display) -> Self {
+        Self::Error { command, error: without_keys(&error.to_string()) }
+    }
+
+    pub(crate) fn help() -> Self {
+        Self::Help { commands: HELP.into_iter().collect() }
+    }
+
+    /// Returns the report without a final line break. Text may have several lines, JSON always has one.
+    pub(crate) fn render(&self, json: bool) -> String {
+        match json {
+            // The fallback is never used: a report has no values that JSON cannot represent.
+            true => escape_json(&serde_json::to_string(self).unwrap_or_default()),
+            false => self.text(),
+        }
+    }
+}
+
+/// Converts bytes to text. Invalid UTF-8 becomes U+FFFD.
+pub(crate) fn lossy(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}
+
+/// Returns whether a character can change what a terminal shows: a control character, or one that changes the
+/// direction of the text.
+fn controls_terminal(c: char) -> bool {
+    c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+/// Escapes characters that control a terminal. In JSON they occur only inside strings, so the result is valid JSON.
+fn escape_json(json: &str) -> String {
+    let mut escaped = String::with_capacity(json.len());
+    for c in json.chars() {
+        match controls_terminal(c) {
+            true => escaped.push_str(&format!("\\u{:04x}", u32::from(c))),
+            false => escaped.push(c),
+        }
+    }
+    escaped
+}
+
+/// Escapes characters that control a terminal. Texts from peers may contain them.
+pub(crate) fn clean(text: &str) -> String {
+    let mut clean = String::with_capacity(text.len());
+    for c in text.chars() {
+        match controls_terminal(c) {
+            true => clean.extend(c.escape_default()),
+            false => clean.push(c),
+        }
+    }
+    clean
+}
+
+/// Returns the text with all keys masked. A user may have put a key in the wrong place of the command line, the
+/// settings file or a command.
+pub(crate) fn without_keys(text: &str) -> String {
+    // The base64 lengths of keys of 16 and 32 bytes. These end in `=`, so they are found even without a space before
+    // them.
+    const PADDED_LENGTHS: [usize; 2] = [24, 44];
+    let mut masked = text.to_owned();
+    let is_base64 = |c: char| c.is_ascii_alphanumeric() || "+/=".contains(c);
+    for word in text.split(|c| !is_base64(c)) {
+        let word = word.trim_start_matches('=');
+        let ends =
+            PADDED_LENGTHS.iter().filter_map(|len| word.get(word.len().checked_sub(*len)?..));
+        let ends = ends.filter(|end| end.ends_with('='));
+        let value = word.split_once('=').map(|(_, value)| value);
+        for key in std::iter::once(word).chain(value).chain(ends) {
+            if SecretKey::from_base64(key).is_ok() {
+                masked = masked.replace(key, "(a key)");
+            }
+        }
+    }
+    masked
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn texts_from_peers_cannot_control_the_terminal() {
+        let text = "a\u{1b}[31m\n\u{9b}b\u{202e}c\u{2069}";
+        let report = Report::Forgotten { name: text.to_owned() };
+        for json in [true, false] {
+            let line = report.render(json);
+            assert!(!line.chars().any(controls_terminal), "{line:?}");
+            assert!(line.contains("202e"), "{line}");
+        }
+        let again: serde_json::Value = serde_json::from_str(&report.render(true)).unwrap();
+        assert_eq!(again["name"], text);
+    }
+
+    #[test]
+    fn keys_are_masked_in_every_position() {
+        for len in [16, 24, 32] {
+            let key = SecretKey::from_bytes(&vec![7; len]).unwrap();
+            let key = key.to_base64();
+            let key = key.as_str();
+            for text in [key.to_owned(), format!("{key:?}: bad"), format!("--bind={key}; no")] {
+                let masked = without_keys(&text);
+                assert_eq!(masked, text.replace(key, "(a key)"));
+                assert!(
+                    matches!(Report::error(None, &text), Report::Error { error, .. } if error == masked)
+                );
+            }
+        }
+        assert_eq!(
+            without_keys("/etc/agent/a.toml: none == all"),
+            "/etc/agent/a.toml: none == all"
+        );
+    }
+}

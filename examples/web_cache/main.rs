@@ -1,0 +1,211 @@
+//! A web service that is ready to copy: several processes share a cache.
+//!
+//! - **Peers**: each process announces its web address in its meta.
+//! - **Consistent hashing**: each page belongs to one process. The others redirect to it. When a member joins or goes,
+//!   only its share of the pages moves.
+//! - **Invalidation**: a change of a page is broadcast, and the owner drops its copy.
+//! - **Metrics** for Prometheus are at `/metrics`.
+//! - **SIGTERM and Ctrl-C**: the process leaves the cluster, and completes its requests.
+//!
+//! Without arguments, the program starts three processes of itself, tries all of this, and ends:
+//!
+//! ```text
+//! cargo run --example web_cache
+//! cargo run --example web_cache -- --name a --data /tmp/pages --http 127.0.0.1:8080 --bind 127.0.0.1:7946
+//! cargo run --example web_cache -- --name b --data /tmp/pages --http 127.0.0.1:8081 --bind 127.0.0.1:7947 \
+//!     --join 127.0.0.1:7946
+//! curl -L http://127.0.0.1:8081/pages/hello
+//! curl -X PUT --data 'new text' http://127.0.0.1:8080/pages/hello
+//! ```
+
+mod trial;
+
+use std::collections::HashMap;
+use std::error::Error;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::io::Write;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::{Path, State};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Redirect, Response};
+use axum::routing::get;
+use clap::Parser;
+use memberlist::{Builder, Config, Memberlist, Messages, net::NetTransport, typed};
+use metrics_exporter_prometheus::PrometheusBuilder;
+use serde::{Deserialize, Serialize};
+use tokio::net::TcpListener;
+
+type Failure = Box<dyn Error + Send + Sync>;
+
+/// Serves pages from a shared cache. Without --name, tries the service with three processes.
+#[derive(Parser, Debug)]
+struct Flags {
+    /// The name of this process, unique in the cluster.
+    #[arg(long)]
+    name: Option<String>,
+    /// The folder with the pages, one file for each. All processes use the same folder.
+    #[arg(long, default_value = "pages")]
+    data: PathBuf,
+    /// The address of the web service.
+    #[arg(long, default_value = "127.0.0.1:0")]
+    http: SocketAddr,
+    /// The address for the cluster.
+    #[arg(long, default_value = "127.0.0.1:0")]
+    bind: SocketAddr,
+    /// The cluster address of any other process.
+    #[arg(long)]
+    join: Vec<String>,
+}
+
+/// The meta of each member.
+#[derive(Serialize, Deserialize)]
+struct Announcement {
+    http: SocketAddr,
+}
+
+#[derive(Serialize, Deserialize)]
+enum Message {
+    /// A page has changed.
+    Invalidate(String),
+}
+
+struct Service {
+    node: Memberlist,
+    data: PathBuf,
+    /// The pages that belong to this process, and were read.
+    cache: Mutex<HashMap<String, String>>,
+}
+
+impl Service {
+    fn cache(&self) -> MutexGuard<'_, HashMap<String, String>> {
+        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the name and web address of the member to which a page belongs: the one with the highest hash.
+    fn owner(&self, page: &str) -> Option<(String, SocketAddr)> {
+        let hasher = BuildHasherDefault::<DefaultHasher>::new();
+        let member = self
+            .node
+            .alive_members()
+            .into_iter()
+            .max_by_key(|member| hasher.hash_one((member.id().as_str(), page)))?;
+        let announced: Announcement = typed::decode(&member.node.meta).ok()?;
+        Some((member.id().to_string(), announced.http))
+    }
+
+    /// Returns the file of a page, unless its name could lead to another folder.
+    fn file(&self, page: &str) -> Option<PathBuf> {
+        let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_".contains(c);
+        (!page.is_empty() && page.chars().all(is_plain)).then(|| self.data.join(page))
+    }
+}
+
+async fn read_page(State(service): State<Arc<Service>>, Path(page): Path<String>) -> Response {
+    let Some(file) = service.file(&page) else { return StatusCode::BAD_REQUEST.into_response() };
+    match service.owner(&page) {
+        Some((owner, http)) if owner != service.node.name() => {
+            return Redirect::temporary(&format!("http://{http}/pages/{page}")).into_response();
+        }
+        _ => {}
+    }
+    if let Some(text) = service.cache().get(&page) {
+        return ([("x-cache", "hit")], text.clone()).into_response();
+    }
+    match tokio::fs::read_to_string(file).await {
+        Ok(text) => {
+            service.cache().insert(page, text.clone());
+            ([("x-cache", "miss")], text).into_response()
+        }
+        Err(_) => StatusCode::NOT_FOUND.into_response(),
+    }
+}
+
+async fn write_page(
+    State(service): State<Arc<Service>>,
+    Path(page): Path<String>,
+    text: String,
+) -> Result<StatusCode, (StatusCode, String)> {
+    let failed = |error: &dyn Error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string());
+    let file = service.file(&page).ok_or((StatusCode::BAD_REQUEST, "invalid name".to_owned()))?;
+    tokio::fs::write(file, text).await.map_err(|error| failed(&error))?;
+    service.cache().remove(&page);
+    let message = typed::encode(&Message::Invalidate(page)).map_err(|error| failed(&error))?;
+    service.node.broadcast(message).await.map_err(|error| failed(&error))?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+async fn receive(service: Arc<Service>, mut messages: Messages) {
+    while let Some(message) = messages.next().await {
+        match message.decode() {
+            Ok(Message::Invalidate(page)) => drop(service.cache().remove(&page)),
+            Err(error) => say(&format!("ignored a message: {error}")),
+        }
+    }
+}
+
+async fn serve(name: String, flags: Flags) -> Result<(), Failure> {
+    let metrics = PrometheusBuilder::new().install_recorder()?;
+    let listener = TcpListener::bind(flags.http).await?;
+    let http = listener.local_addr()?;
+    tokio::fs::create_dir_all(&flags.data).await?;
+
+    let mut config = Config::lan(name).with_meta(typed::encode(&Announcement { http })?);
+    // The node retries while it is alone, so the processes can start in any order.
+    config.seeds = flags.join;
+    let (builder, messages) = Builder::new(config).messages();
+    let node = builder.start(NetTransport::bind_addr(flags.bind)?).await?;
+    say(&format!("ready http={http} cluster={}", node.addr()));
+
+    let service = Arc::new(Service { node, data: flags.data, cache: Mutex::default() });
+    tokio::spawn(receive(Arc::clone(&service), messages));
+    let routes = Router::new()
+        .route("/pages/{page}", get(read_page).put(write_page))
+        .route("/metrics", get(async move || metrics.render()))
+        .with_state(Arc::clone(&service));
+    let end = async move {
+        stopped().await;
+        // The other processes take over the pages at once. Meanwhile, this one still answers.
+        if let Err(error) = service.node.leave(Duration::from_secs(5)).await {
+            say(&format!("could not leave: {error}"));
+        }
+    };
+    axum::serve(listener, routes).with_graceful_shutdown(end).await?;
+    say("stopped");
+    Ok(())
+}
+
+/// Waits for Ctrl-C or SIGTERM.
+async fn stopped() {
+    let interrupted = async { drop(tokio::signal::ctrl_c().await) };
+    #[cfg(unix)]
+    {
+        use tokio::signal::unix::{SignalKind, signal};
+        if let Ok(mut terminated) = signal(SignalKind::terminate()) {
+            tokio::select! {
+                () = interrupted => {}
+                _ = terminated.recv() => {}
+            }
+            return;
+        }
+    }
+    interrupted.await;
+}
+
+#[tokio::main]
+async fn main() -> Result<(), Failure> {
+    let flags = Flags::parse();
+    match flags.name.clone() {
+        Some(name) => serve(name, flags).await,
+        None => trial::run().await,
+    }
+}
+
+fn say(line: &str) {
+    // An error means that standard output is closed.
+    let _ = writeln!(std::io::stdout(), "{line}");
+}

@@ -1,0 +1,184 @@
+//! A child process that reads commands line by line, and writes its answers as lines of JSON.
+
+use std::io::{BufRead, BufReader, Read, Write};
+use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use serde_json::Value;
+
+/// The longest time to wait for anything. It is sufficient on a busy machine.
+pub const BOUND: Duration = Duration::from_secs(60);
+
+/// A node in a process of its own. The process is killed on drop.
+pub struct Process {
+    /// The name of the node.
+    pub name: &'static str,
+    /// The process.
+    pub child: Child,
+    /// Its standard input, until the test closes it.
+    pub input: Option<ChildStdin>,
+    lines: Receiver<String>,
+    /// The lines of its standard error, if the command pipes it.
+    pub log: Option<Receiver<String>>,
+    /// The lines that the test has not taken yet.
+    pub pending: Vec<Value>,
+    /// Its address.
+    pub addr: String,
+}
+
+impl Process {
+    /// Starts the program, and waits for its event `ready`. Its standard error is shown, unless the command pipes it.
+    pub fn spawn(name: &'static str, command: Command) -> Self {
+        Self::spawn_with(name, command).0
+    }
+
+    /// Does the same, and also returns the event `ready`.
+    pub fn spawn_with(name: &'static str, mut command: Command) -> (Self, Value) {
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        let (input, output) = (child.stdin.take(), child.stdout.take().unwrap());
+        let lines = lines_of(output);
+        let log = child.stderr.take().map(lines_of);
+        let (pending, addr) = (Vec::new(), String::new());
+        let mut process = Self { name, child, input, lines, log, pending, addr };
+        let ready = process.event("ready");
+        assert_eq!(ready["name"], name);
+        process.addr = ready["addr"].as_str().unwrap().to_owned();
+        (process, ready)
+    }
+
+    /// Writes a line to the standard input.
+    pub fn say(&mut self, line: &str) {
+        self.write(format!("{line}\n").as_bytes());
+    }
+
+    /// Writes bytes to the standard input.
+    pub fn write(&mut self, bytes: &[u8]) {
+        self.input.as_mut().unwrap().write_all(bytes).unwrap();
+    }
+
+    /// Takes the first line that fits, and waits for it if necessary. Other lines stay for later calls.
+    pub fn wait(&mut self, what: &str, fits: impl Fn(&Value) -> bool) -> Value {
+        self.wait_until(Instant::now() + BOUND, fits).unwrap_or_else(|error| {
+            let (name, pending) = (self.name, &self.pending);
+            let log: Vec<String> = self.log.iter().flat_map(Receiver::try_iter).collect();
+            panic!("{name} has not reported {what} ({error}), but {pending:#?}\n{log:#?}")
+        })
+    }
+
+    /// Does the same, but returns an error at the deadline.
+    pub fn wait_until(
+        &mut self,
+        deadline: Instant,
+        fits: impl Fn(&Value) -> bool,
+    ) -> Result<Value, RecvTimeoutError> {
+        let mut looked_at = 0;
+        loop {
+            if let Some(found) = self.pending[looked_at..].iter().position(&fits) {
+                return Ok(self.pending.remove(looked_at + found));
+            }
+            looked_at = self.pending.len();
+            let left = deadline.saturating_duration_since(Instant::now());
+            let line = self.lines.recv_timeout(left)?;
+            self.pending
+                .push(serde_json::from_str(&line).unwrap_or_else(|error| {
+                    panic!("{}: {line:?} is not JSON: {error}", self.name)
+                }));
+        }
+    }
+
+    /// Waits for an event of this kind.
+    pub fn event(&mut self, event: &str) -> Value {
+        self.wait(event, |line| line["event"] == event)
+    }
+
+    /// Waits for an event about a member.
+    pub fn event_of(&mut self, event: &str, name: &str) -> Value {
+        let what = format!("{event} of {name}");
+        self.wait(&what, |line| line["event"] == event && line["name"] == name)
+    }
+
+    /// Sends a command, and waits for the event that answers it.
+    pub fn ask(&mut self, command: &str, answer: &str) -> Value {
+        let stale = self.pending.iter().filter(|line| line["event"] == answer).count();
+        assert_eq!(
+            stale, 0,
+            "{}: there is already an event {answer} before {command:?}",
+            self.name
+        );
+        self.say(command);
+        self.event(answer)
+    }
+
+    /// Waits until the process has ended. Returns its exit status and the lines that the test has not taken.
+    pub fn end(mut self) -> (ExitStatus, Vec<Value>) {
+        let deadline = Instant::now() + BOUND;
+        loop {
+            let left = deadline.saturating_duration_since(Instant::now());
+            match self.lines.recv_timeout(left) {
+                Ok(line) => self.pending.push(serde_json::from_str(&line).unwrap()),
+                Err(RecvTimeoutError::Disconnected) => break,
+                Err(error) => panic!("{} does not end ({error})", self.name),
+            }
+        }
+        (wait_for_end(&mut self.child), std::mem::take(&mut self.pending))
+    }
+}
+
+/// Reads lines on a thread. The channel closes at the end of the output.
+fn lines_of(output: impl Read + Send + 'static) -> Receiver<String> {
+    let (sender, lines) = channel();
+    thread::spawn(move || {
+        // Logs may have names in them that are not UTF-8.
+        for line in BufReader::new(output).split(b'\n') {
+            if sender.send(String::from_utf8_lossy(&line.unwrap()).into_owned()).is_err() {
+                return;
+            }
+        }
+    });
+    lines
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        // The process may have ended already.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+/// Waits until the process exits.
+pub fn wait_for_end(child: &mut Child) -> ExitStatus {
+    let deadline = Instant::now() + BOUND;
+    loop {
+        if let Some(status) = child.try_wait().unwrap() {
+            return status;
+        }
+        assert!(Instant::now() < deadline, "the process does not end");
+        thread::sleep(Duration::from_millis(10));
+    }
+}
+
+/// Returns the names in a JSON list of members.
+pub fn names(members: &Value) -> Vec<String> {
+    let names = members.as_array().unwrap().iter().map(|member| member["name"].as_str());
+    names.map(|name| name.unwrap().to_owned()).collect()
+}
+
+/// Returns the kinds of these events.
+pub fn events(lines: &[Value]) -> Vec<&str> {
+    lines.iter().map(|line| line["event"].as_str().unwrap()).collect()
+}
+
+/// Waits until each node has reported that all others joined.
+pub fn know_each_other(all: &mut [Process]) {
+    let names: Vec<&str> = all.iter().map(|process| process.name).collect();
+    for process in all {
+        let own = process.name;
+        for other in names.iter().filter(|name| **name != own) {
+            let join = process.event_of("join", other);
+            assert_eq!(join["state"], "alive", "{join}");
+        }
+    }
+}

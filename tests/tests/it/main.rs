@@ -1,0 +1,21 @@
+//! Tests of whole nodes that can share a process, and need no other program.
+
+mod addresses;
+mod cluster;
+mod encryption;
+mod explain;
+mod faulty;
+mod join_burst;
+mod key_attacks;
+mod key_rotations;
+mod keyring_file;
+mod metrics;
+mod packet_limits;
+mod pause;
+mod quic;
+mod seeds;
+mod settings;
+mod short_programs;
+mod stress;
+mod tidy;
+mod vectors;

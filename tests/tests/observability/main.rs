@@ -1,0 +1,8 @@
+//! The HTTP server of an agent: its metrics, its state, and its page in a real browser.
+#![cfg(unix)]
+
+mod browser;
+mod devtools;
+mod exporter;
+mod http;
+mod page;

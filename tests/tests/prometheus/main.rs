@@ -1,0 +1,5 @@
+//! Metrics in Prometheus: their names, and whether the dashboard and the alerts in `docs` work with them.
+
+mod documents;
+mod names;
+mod promtool;

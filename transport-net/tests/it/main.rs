@@ -1,0 +1,6 @@
+//! The transport over UDP and TCP, on loopback.
+
+mod bind;
+mod common;
+mod conformance;
+mod limits;

@@ -1,0 +1,12 @@
+//! The QUIC transport, on loopback.
+
+mod common;
+mod conformance;
+mod connections;
+mod dial_limits;
+mod hostile;
+mod idle_streams;
+mod metrics;
+mod reload;
+mod restart;
+mod tls;

@@ -1,0 +1,45 @@
+//! Transports for the tests, and waits with one generous limit.
+
+use std::future::poll_fn;
+use std::time::Duration;
+
+use memberlist_transport::{Destination, Source, Transport};
+use memberlist_transport_tcp::{TcpConfig, TcpTransport, TlsConfig};
+use tokio::time::{Instant, sleep, timeout};
+
+/// How long a test waits for a condition before it fails.
+pub(crate) const MAX_WAIT: Duration = Duration::from_secs(30);
+
+pub(crate) fn config() -> TcpConfig {
+    TcpConfig::new("127.0.0.1:0".parse().unwrap())
+}
+
+pub(crate) fn with_tls(tls: TlsConfig) -> TcpTransport {
+    let mut config = config();
+    config.tls = Some(tls);
+    TcpTransport::bind(config).unwrap()
+}
+
+pub(crate) fn to(transport: &TcpTransport) -> Destination {
+    transport.advertise_addr().into()
+}
+
+/// Receives the next packet.
+pub(crate) async fn receive(on: &TcpTransport) -> (Vec<u8>, Source) {
+    let mut buf = vec![0; 65_536];
+    let (len, source) = timeout(MAX_WAIT, poll_fn(|cx| on.poll_recv_packet(cx, &mut buf)))
+        .await
+        .expect("a packet in time")
+        .unwrap();
+    buf.truncate(len);
+    (buf, source)
+}
+
+/// Waits until a condition holds.
+pub(crate) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
+    let deadline = Instant::now() + MAX_WAIT;
+    while !holds() {
+        assert!(Instant::now() < deadline, "timed out: {what}");
+        sleep(Duration::from_millis(5)).await;
+    }
+}

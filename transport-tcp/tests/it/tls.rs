@@ -1,0 +1,88 @@
+//! Certificates: names, reloads and expiry.
+
+use std::time::Duration;
+
+use memberlist_transport::{Destination, OpenError, SendError, Transport};
+use memberlist_transport_tcp::{TcpTransport, TlsConfig, TlsError};
+
+use crate::common::{MAX_WAIT, receive, to, until, with_tls};
+
+#[tokio::test]
+async fn names_are_bound_to_certificates() {
+    let ca = TlsConfig::cluster_ca().unwrap();
+    let [a, b] = ["a", "b"].map(|name| with_tls(ca.tls(name).unwrap().bind_names(true).unwrap()));
+    assert_eq!(a.own_name().unwrap(), "a");
+    let named = |name: &str| Destination { name: Some(name.into()), ..to(&b) };
+    let refused = a.open_stream(&named("c"), MAX_WAIT).await.unwrap_err();
+    assert!(
+        matches!(&refused, OpenError::Io { source, .. } if source.to_string().contains("\"b\""))
+    );
+    a.send_packet(&named("b"), b"hello").await.unwrap();
+    assert_eq!(receive(&b).await.1.authenticated_name.unwrap(), "a");
+    let refused = a.send_packet(&named("c"), b"hello").await.unwrap_err();
+    assert!(matches!(refused, SendError::Io { .. }));
+}
+
+#[tokio::test]
+async fn a_reload_closes_the_connections_of_rejected_peers() {
+    let [old, new] = [(); 2].map(|()| TlsConfig::cluster_ca().unwrap());
+    let [a, b] = [(); 2].map(|()| with_tls(old.tls("node").unwrap()));
+    a.send_packet(&to(&b), b"hello").await.unwrap();
+    receive(&b).await;
+    b.reload(new.tls("node").unwrap()).unwrap();
+    until("the connection is closed", || a.connection_count() == 0).await;
+    assert_eq!(b.stats().connections_revoked, 1);
+    a.reload(new.tls("node").unwrap()).unwrap();
+    let to_b = to(&b);
+    until("a new connection is made", || {
+        let sending = std::pin::pin!(a.send_packet(&to_b, b"x"));
+        drop(sending.poll(&mut std::task::Context::from_waker(std::task::Waker::noop())));
+        b.connection_count() == 1
+    })
+    .await;
+}
+
+/// Both certificates stay valid. But a name may be bound since the reload, which only a new handshake can check.
+#[tokio::test]
+async fn connections_from_before_a_reload_end() {
+    let ca = TlsConfig::cluster_ca().unwrap();
+    let [a, b] = [(); 2].map(|()| with_tls(ca.tls("node").unwrap()));
+    a.send_packet(&to(&b), b"hello").await.unwrap();
+    receive(&b).await;
+    b.reload(ca.tls("node").unwrap()).unwrap();
+    until("the connection is closed", || a.connection_count() == 0).await;
+    assert_eq!(b.stats().connections_revoked, 0);
+}
+
+/// The periodic check is the same as that of a reload.
+#[tokio::test]
+async fn a_certificate_can_expire_while_connected() {
+    let ca = TlsConfig::cluster_ca().unwrap();
+    let short = ca.issue_for("short", Duration::from_secs(2)).unwrap();
+    let pem = [&short.cert_pem, &short.key_pem].map(|pem| pem.as_bytes());
+    let short = with_tls(TlsConfig::from_pem(pem[0], pem[1], ca.cert_pem().as_bytes()).unwrap());
+    let long = ca.tls("long").unwrap();
+    let node = with_tls(long.clone());
+    short.send_packet(&to(&node), b"hello").await.unwrap();
+    receive(&node).await;
+    until("the certificate has expired and the connection is closed", || {
+        node.reload(long.clone()).unwrap();
+        node.stats().connections_revoked == 1
+    })
+    .await;
+    let expired = TlsConfig::from_pem(pem[0], pem[1], ca.cert_pem().as_bytes()).unwrap();
+    assert!(matches!(node.reload(expired), Err(TlsError::Expired { .. })));
+}
+
+#[tokio::test]
+async fn streams_open_although_the_peer_has_too_many_handshakes() {
+    let ca = TlsConfig::cluster_ca().unwrap();
+    let mut config = crate::common::config();
+    config.tls = Some(ca.tls("b").unwrap());
+    config.max_handshakes_per_source = 1;
+    let (a, b) = (with_tls(ca.tls("a").unwrap()), TcpTransport::bind(config).unwrap());
+    let to = to(&b);
+    let open = || a.open_stream(&to, MAX_WAIT);
+    let (first, second, third) = tokio::join!(open(), open(), open());
+    assert!(first.is_ok() && second.is_ok() && third.is_ok(), "{first:?} {second:?} {third:?}");
+}

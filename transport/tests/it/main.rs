@@ -1,0 +1,5 @@
+//! The in-memory network and the conformance suite.
+
+mod conformance;
+mod conformance_catches;
+mod memory;
