@@ -8,8 +8,7 @@ use std::time::Duration;
 use memberlist_transport::{OpenError, canonical_addr};
 use memberlist_transport_tls::name_of;
 use rustls::pki_types::ServerName;
-use socket2::SockRef;
-use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt};
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
 
@@ -19,6 +18,7 @@ use crate::hello::{Hello, Purpose};
 use crate::pool::Pool;
 use crate::stream::{Link, TcpStream};
 use crate::transport::Shared;
+use crate::wire::Control;
 
 /// How long the system repeats data that the peer does not confirm.
 #[cfg(target_os = "linux")]
@@ -113,10 +113,18 @@ impl Shared {
         if !pool.begin_dial(to) {
             return;
         }
+        let is_replacement = pool.get(to).is_some();
         let (shared, name) = (Arc::clone(self), name.map(str::to_owned));
         self.runtime.spawn(async move {
             let within = shared.config.handshake_timeout;
-            let connecting = shared.connect_patiently(to, name.as_deref(), Purpose::Packets);
+            let connecting = async {
+                let (mut link, peer) =
+                    shared.connect_patiently(to, name.as_deref(), Purpose::Packets).await?;
+                if is_replacement {
+                    until_accepted(&mut link).await?;
+                }
+                Ok((link, peer))
+            };
             let connected = tokio::select! {
                 () = shared.until_closed() => return,
                 connected = timeout(within, connecting) => connected,
@@ -168,10 +176,24 @@ impl Shared {
     }
 }
 
+/// Waits until the peer has accepted this node's certificate on a connection for packets.
+///
+/// A TLS 1.3 client completes its handshake before the server has checked the certificate. Only data from the server
+/// shows the result, so this function sends a ping. The data stays unread.
+async fn until_accepted(link: &mut Link) -> io::Result<()> {
+    let Link::Tls(tls) = link else { return Ok(()) };
+    tls.write_all(&Control::Ping.frame()).await?;
+    tls.flush().await?;
+    match tls.fill_buf().await? {
+        [] => Err(io::ErrorKind::UnexpectedEof.into()),
+        _ => Ok(()),
+    }
+}
+
 /// Sets the options of a connection.
 pub(crate) fn prepare(tcp: &tokio::net::TcpStream) -> io::Result<()> {
     tcp.set_nodelay(true)?;
     #[cfg(target_os = "linux")]
-    SockRef::from(tcp).set_tcp_user_timeout(Some(UNCONFIRMED_TIMEOUT))?;
+    socket2::SockRef::from(tcp).set_tcp_user_timeout(Some(UNCONFIRMED_TIMEOUT))?;
     Ok(())
 }

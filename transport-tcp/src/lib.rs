@@ -28,6 +28,7 @@ mod hello;
 #[cfg(feature = "metrics")]
 mod metrics;
 mod pool;
+mod reload;
 mod requested;
 mod stats;
 mod stream;

@@ -4,7 +4,7 @@ use std::fmt;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -24,6 +24,7 @@ use crate::accept::accept_connections;
 use crate::connection::{Conn, End, PeerFacts};
 use crate::error::DialError;
 use crate::pool::{Limits, Pool};
+use crate::reload::replace_before;
 use crate::requested::Requests;
 use crate::stats::Counters;
 use crate::stream::{Link, TcpLink, TcpStream};
@@ -41,10 +42,6 @@ const MAX_CLOSE_WAIT: Duration = Duration::from_secs(1);
 const CHECK_INTERVAL: Duration = Duration::from_millis(5);
 /// The minimum time between two warnings about refused connections.
 const WARN_EVERY: Duration = Duration::from_secs(10);
-/// How long connections from before a reload stay open. Only a new handshake can judge some of their peers.
-const RELOAD_GRACE: Duration = Duration::from_secs(10);
-/// How often the certificates of connected peers are checked for their expiry.
-const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Carries packets and streams over TCP, on one port.
 ///
@@ -164,7 +161,8 @@ impl TcpTransport {
     /// Replaces the certificates.
     ///
     /// Connections of peers that the new certificates reject are closed at once. The others are replaced when they are
-    /// used next, and closed after ten seconds.
+    /// used next. If the peer rejects the new certificate, the old connection stays in use for packets, but new streams
+    /// fail. A connection is closed after 10 s if only a new handshake can check its peer, as with custom verifiers.
     ///
     /// # Errors
     /// Returns [`TlsError`] if the certificates have expired, or have another name while names are bound. The old ones
@@ -181,7 +179,7 @@ impl TcpTransport {
         let generation = before.generation + 1;
         self.shared.certificates.store(Arc::new(Certificates { tls: Some(tls), generation }));
         self.shared.close_untrusted();
-        self.shared.runtime.spawn(close_before(Arc::downgrade(&self.shared), generation));
+        self.shared.runtime.spawn(replace_before(Arc::downgrade(&self.shared), generation));
         Ok(())
     }
 
@@ -317,14 +315,6 @@ impl Transport for TcpTransport {
             sleep(Duration::from_millis(1)).await;
         }
     }
-}
-
-/// Closes the connections that are older than this generation of certificates, after [`RELOAD_GRACE`].
-async fn close_before(shared: Weak<Shared>, generation: u64) {
-    sleep(RELOAD_GRACE).await;
-    let Some(shared) = shared.upgrade() else { return };
-    let conns: Vec<_> = shared.pool().all().cloned().collect();
-    conns.iter().filter(|conn| conn.peer.generation < generation).for_each(|conn| conn.close());
 }
 
 impl Shared {
@@ -494,28 +484,6 @@ impl Shared {
                 // If this fails, the task of the connection notices it, too.
                 Control::Ping => drop(conn.send_control(Control::Pong)),
                 Control::Pong => {}
-            }
-        }
-    }
-
-    /// Closes the connections of peers whose certificates have expired, as long as the transport is open.
-    async fn close_expired(self: Arc<Self>) {
-        loop {
-            sleep(EXPIRY_INTERVAL).await;
-            self.close_untrusted();
-        }
-    }
-
-    /// Closes the connections of peers that the current certificates reject.
-    fn close_untrusted(&self) {
-        let certificates = self.certificates.load_full();
-        let Some(tls) = &certificates.tls else { return };
-        let conns: Vec<_> = self.pool().all().cloned().collect();
-        for conn in conns {
-            if tls.accepts(&conn.certificates(), conn.peer.dialled) == Some(false) {
-                self.counters.connections_revoked.add_one();
-                self.warn_refused(conn.peer.addr, "the certificate is no longer valid here");
-                conn.close();
             }
         }
     }

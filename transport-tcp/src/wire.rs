@@ -36,14 +36,16 @@ pub(crate) enum Control {
 }
 
 impl Control {
-    fn encode(self) -> [u8; CONTROL_BYTES] {
+    /// Returns the message with the length 0 that precedes it.
+    pub(crate) fn frame(self) -> [u8; 2 + CONTROL_BYTES] {
         let (kind, token) = match self {
             Self::RequestStream(token) => (1, token),
             Self::Ping => (2, Token::default()),
             Self::Pong => (3, Token::default()),
         };
-        let mut bytes = [kind; CONTROL_BYTES];
-        bytes[1..].copy_from_slice(&token);
+        let mut bytes = [0; 2 + CONTROL_BYTES];
+        bytes[2] = kind;
+        bytes[3..].copy_from_slice(&token);
         bytes
     }
 
@@ -109,7 +111,7 @@ impl Wire {
     pub(crate) fn send_control(&mut self, tcp: &TcpStream, control: Control) -> io::Result<()> {
         match self.unsent.len() > MAX_UNSENT_BYTES {
             true => Ok(()),
-            false => self.write(tcp, &[&[0, 0], &control.encode()]),
+            false => self.write(tcp, &[&control.frame()]),
         }
     }
 

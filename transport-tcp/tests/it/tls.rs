@@ -42,16 +42,28 @@ async fn a_reload_closes_the_connections_of_rejected_peers() {
     .await;
 }
 
-/// Both certificates stay valid. But a name may be bound since the reload, which only a new handshake can check.
+/// Both certificates stay valid. But names are bound since the reload, which only a new handshake can check.
 #[tokio::test]
-async fn connections_from_before_a_reload_end() {
+async fn connections_end_after_a_reload_that_binds_names() {
     let ca = TlsConfig::cluster_ca().unwrap();
     let [a, b] = [(); 2].map(|()| with_tls(ca.tls("node").unwrap()));
     a.send_packet(&to(&b), b"hello").await.unwrap();
     receive(&b).await;
-    b.reload(ca.tls("node").unwrap()).unwrap();
+    b.reload(ca.tls("node").unwrap().bind_names(true).unwrap()).unwrap();
     until("the connection is closed", || a.connection_count() == 0).await;
     assert_eq!(b.stats().connections_revoked, 0);
+}
+
+#[tokio::test]
+async fn a_reload_replaces_a_connection_on_which_only_the_peer_sends() {
+    let ca = TlsConfig::cluster_ca().unwrap();
+    let [a, b] = [(); 2].map(|()| with_tls(ca.tls("node").unwrap()));
+    a.send_packet(&to(&b), b"before").await.unwrap();
+    receive(&b).await;
+    b.reload(ca.tls("node").unwrap()).unwrap();
+    a.send_packet(&to(&b), b"after").await.unwrap();
+    until("the receiver has dialled", || b.stats().connections_dialled == 1).await;
+    until("the old connection is closed", || a.connection_count() == 1).await;
 }
 
 /// The periodic check is the same as that of a reload.

@@ -1,0 +1,77 @@
+//! Replaces or closes connections after a reload of the certificates, and after their expiry.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use crate::connection::Conn;
+use crate::transport::Shared;
+
+/// The time after a reload until this node replaces the older connections on which only the peer sends.
+const RELOAD_REDIAL: Duration = Duration::from_secs(6);
+/// The further time until connections are closed if only a handshake can check their peer.
+const RELOAD_GRACE: Duration = Duration::from_secs(4);
+/// How often the certificates of connected peers are checked for their expiry.
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Replaces the connections that are older than this generation of certificates.
+///
+/// A connection with a valid peer stays until another one replaces it, since the peer may reject the new certificate.
+pub(crate) async fn replace_before(weak: Weak<Shared>, generation: u64) {
+    let reloaded = Instant::now();
+    sleep(RELOAD_REDIAL).await;
+    let Some(shared) = weak.upgrade() else { return };
+    for conn in shared.connections_before(generation) {
+        let mut pool = shared.pool();
+        let is_current = pool.get(conn.peer.addr).is_some_and(|current| current.id == conn.id);
+        if is_current && conn.last_used() >= reloaded {
+            shared.dial(&mut pool, conn.peer.addr, conn.peer.name.as_deref());
+        }
+    }
+    // A dropped transport must be able to end while this task sleeps.
+    drop(shared);
+    sleep(RELOAD_GRACE).await;
+    let Some(shared) = weak.upgrade() else { return };
+    for conn in shared.connections_before(generation) {
+        if !shared.is_still_valid(&conn) {
+            conn.close();
+        }
+    }
+}
+
+impl Shared {
+    fn connections_before(&self, generation: u64) -> Vec<Arc<Conn>> {
+        self.pool().all().filter(|conn| conn.peer.generation < generation).cloned().collect()
+    }
+
+    /// Returns whether a new handshake would certainly accept the peer, with the same authenticated name.
+    fn is_still_valid(&self, conn: &Conn) -> bool {
+        self.certificates.load().tls.as_ref().is_some_and(|tls| {
+            tls.binds_names() == conn.peer.name.is_some()
+                && tls.accepts(&conn.certificates(), conn.peer.dialled) == Some(true)
+        })
+    }
+
+    /// Closes the connections of peers whose certificates have expired, as long as the transport is open.
+    pub(crate) async fn close_expired(self: Arc<Self>) {
+        loop {
+            sleep(EXPIRY_INTERVAL).await;
+            self.close_untrusted();
+        }
+    }
+
+    /// Closes the connections of peers that the current certificates reject.
+    pub(crate) fn close_untrusted(&self) {
+        let certificates = self.certificates.load_full();
+        let Some(tls) = &certificates.tls else { return };
+        let conns: Vec<_> = self.pool().all().cloned().collect();
+        for conn in conns {
+            if tls.accepts(&conn.certificates(), conn.peer.dialled) == Some(false) {
+                self.counters.connections_revoked.add_one();
+                self.warn_refused(conn.peer.addr, "the certificate is no longer valid here");
+                conn.close();
+            }
+        }
+    }
+}
