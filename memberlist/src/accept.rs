@@ -27,7 +27,7 @@ use crate::layers::{KeyName, StreamKeys};
 use crate::limit::{Backoff, RateLimit};
 use crate::log_macros::{debug, warn};
 use crate::messages::Delivery;
-use crate::push_pull_queue::Served;
+use crate::push_pull_queue::{QueuedPushPull, Served};
 use crate::reliable;
 use crate::shared::{Shared, peer_of};
 use crate::stream::channel::Channel;
@@ -519,26 +519,29 @@ impl Server {
         }
     }
 
-    /// Waits until the state machine serves the push/pull, for at most `patience`. Returns `None` after shutdown.
+    /// Waits until the state machine has served the push/pull. Returns `None` after shutdown.
+    ///
+    /// `patience` limits only the time in the queue. A delegate that needs longer to decide would otherwise make each
+    /// attempt end as "busy".
     async fn wait_to_serve(
         &self,
         peer: Peer,
         state: RemoteState,
         patience: Duration,
     ) -> Option<Result<Served, ExchangeError>> {
-        let (reply, mut answer) = oneshot::channel();
+        let (reply, answer) = oneshot::channel();
+        let (started, mut start) = oneshot::channel();
         let busy = ExchangeError::Busy { peer: peer.clone(), attempts: 1, retry_after: patience };
-        let command = Command::ServePushPull { peer, state, reply };
+        let command = Command::ServePushPull(QueuedPushPull { peer, state, started, reply });
         self.commands.upgrade()?.send(command.into()).await.ok()?;
-        match tokio::time::timeout(patience, &mut answer).await {
-            Ok(answer) => answer.ok(),
-            Err(_) => {
-                // The answer may have arrived just after the timeout. The state machine then counts the exchange as
-                // started, so it must be finished.
-                answer.close();
-                Some(answer.try_recv().unwrap_or(Err(busy)))
+        if tokio::time::timeout(patience, &mut start).await.is_err() {
+            // The start may have come just after the timeout.
+            start.close();
+            if start.try_recv().is_err() {
+                return Some(Err(busy));
             }
         }
+        answer.await.ok()
     }
 
     /// Sends a command to the node's task, and returns the reply. Returns `None` after shutdown.

@@ -16,7 +16,7 @@ use memberlist_protocol::{
 };
 use tokio::sync::{oneshot, watch};
 
-use crate::push_pull_queue::Served;
+use crate::push_pull_queue::QueuedPushPull;
 
 /// Completes when the caller stops waiting and drops the other end.
 pub(crate) type Cancelled = oneshot::Receiver<()>;
@@ -135,11 +135,7 @@ pub(crate) enum Command {
     ///
     /// The reply contains this node's state, and returns the peer's state. If too many push/pulls are in progress, this
     /// one is queued. It leaves the queue when the other end of `reply` is dropped.
-    ServePushPull {
-        peer: Peer,
-        state: RemoteState,
-        reply: oneshot::Sender<Result<Served, ExchangeError>>,
-    },
+    ServePushPull(QueuedPushPull),
     /// Requests the busy answer for a peer whose push/pull cannot be served. Only the native format has this answer.
     BusyAnswer {
         asker: Option<NodeId>,

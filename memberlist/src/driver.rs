@@ -38,7 +38,7 @@ use crate::log_macros::debug;
 use crate::messages::Delivery;
 use crate::meter::Sample;
 use crate::packets::{receive, send_within, take_packet};
-use crate::push_pull_queue::{PushPullQueue, QueuedPushPull};
+use crate::push_pull_queue::PushPullQueue;
 use crate::shared::{Shared, destination};
 use crate::stream::context::StreamContext;
 use crate::stream::exchange::{catch_panic, check_process, push_pull, stream_ping, sync};
@@ -373,9 +373,7 @@ impl<T: Transport> Driver<T> {
                 let (node, source) = (node.as_ref(), source.as_ref());
                 let _ = reply.send(self.machine.handle_stream_ping(&peer, node, source));
             }
-            Command::ServePushPull { peer, state, reply } => {
-                self.push_pulls.push(QueuedPushPull { peer, state, reply }, &mut self.machine, now);
-            }
+            Command::ServePushPull(queued) => self.push_pulls.push(queued, &mut self.machine, now),
             Command::BusyAnswer { asker, join, reply } => {
                 drop(reply.send(self.machine.tell_busy(asker.as_ref(), join, now)));
             }

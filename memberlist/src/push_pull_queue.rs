@@ -18,7 +18,8 @@ pub(crate) type Served = (Vec<SnapshotRecord>, RemoteState);
 pub(crate) struct QueuedPushPull {
     pub(crate) peer: Peer,
     pub(crate) state: RemoteState,
-    /// The other end is dropped when the stream's task stops waiting.
+    /// Signals the end of the wait in the queue. The other end is closed when the stream's task stops waiting.
+    pub(crate) started: oneshot::Sender<()>,
     pub(crate) reply: oneshot::Sender<Result<Served, ExchangeError>>,
 }
 
@@ -30,7 +31,7 @@ impl PushPullQueue {
     /// Serves a push/pull, queues it, or rejects it if the queue is full.
     pub(crate) fn push(&mut self, asking: QueuedPushPull, machine: &mut Membership, now: Instant) {
         // Abandoned requests must not use memory or a place in the queue.
-        self.0.retain(|asking| !asking.reply.is_closed());
+        self.0.retain(|asking| !asking.started.is_closed());
         let limit = machine.config().max_push_pulls;
         if machine.has_push_pull_place() && self.0.is_empty() {
             serve(asking, machine, now);
@@ -46,21 +47,21 @@ impl PushPullQueue {
 
     /// Serves queued push/pulls as long as the state machine accepts them.
     pub(crate) fn serve(&mut self, machine: &mut Membership, now: Instant) {
-        while !self.0.is_empty() && machine.has_push_pull_place() {
-            match self.0.pop_front() {
-                Some(asking) if asking.reply.is_closed() => {}
-                Some(asking) => serve(asking, machine, now),
-                None => return,
-            }
+        while machine.has_push_pull_place() {
+            let Some(asking) = self.0.pop_front() else { return };
+            serve(asking, machine, now);
         }
     }
 }
 
 fn serve(
-    QueuedPushPull { peer, state, reply }: QueuedPushPull,
+    QueuedPushPull { peer, state, started, reply }: QueuedPushPull,
     machine: &mut Membership,
     now: Instant,
 ) {
+    if started.send(()).is_err() {
+        return;
+    }
     let served = machine.serve_push_pull(&peer, &state);
     // An accepted push/pull must be finished, even if its task has stopped waiting. A rejected one need not be.
     if let Err(Ok(_)) = reply.send(served.map(|records| (records, state))) {
