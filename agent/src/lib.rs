@@ -64,6 +64,7 @@ mod report;
 mod security;
 mod serf;
 mod serve;
+#[cfg(unix)]
 mod service;
 mod signals;
 mod text_file;
@@ -189,6 +190,7 @@ async fn serve<T: AgentTransport>(
         socket.serve(Arc::clone(&agent));
     }
     output.send(Report::Ready(agent.describe().await)).await;
+    #[cfg(unix)]
     service::report_ready(node.clone());
     let page = http.map(|http| http.serve(node.clone())).transpose()?;
     let reporters = [
@@ -202,6 +204,7 @@ async fn serve<T: AgentTransport>(
 
     let mut lines = input::start();
     let stop = agent.serve(&args.join, &mut lines, &mut signals, &output).await;
+    #[cfg(unix)]
     service::report_stopping();
     drop(socket);
     watch.iter().for_each(JoinHandle::abort);

@@ -446,10 +446,11 @@ async fn until_stopped(
 pub(crate) async fn report_events(mut events: Subscription, own: String, output: Output) {
     let mut has_seen_own_join = false;
     while let Some(event) = events.next().await {
-        if let Event::Joined(member) = &event {
-            if member.id().as_str() == own && !std::mem::replace(&mut has_seen_own_join, true) {
-                continue;
-            }
+        if let Event::Joined(member) = &event
+            && member.id().as_str() == own
+            && !std::mem::replace(&mut has_seen_own_join, true)
+        {
+            continue;
         }
         if let Event::Snapshot { members, missed: 0 } = &event {
             // A snapshot without missed events is the first event. It has the members that joined before the

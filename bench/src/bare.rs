@@ -66,12 +66,11 @@ async fn ping_and_answer(socket: UdpSocket, all: Bare, number: usize) {
     loop {
         tokio::select! {
             received = socket.recv_from(&mut buf) => {
-                if let Ok((len, from)) = received {
-                    if buf[..len].starts_with(b"p") {
+                if let Ok((len, from)) = received
+                    && buf[..len].starts_with(b"p") {
                         // An answer may be lost, as on a network.
                         let _ = socket.try_send_to(&ACK, from);
                     }
-                }
             }
             () = sleep_until(next) => {
                 next += PROBE_INTERVAL;

@@ -174,10 +174,10 @@ fn main() -> ExitCode {
         Command::Cluster(flags) => ended(cluster(&flags)),
         Command::Packets { rounds } => ended(packets(rounds)),
         Command::Fleet { library, crash_window_ms, ca } => {
-            if let [cert, key] = &ca[..] {
-                if let Err(error) = use_ca(cert, key) {
-                    return ended(Err(error));
-                }
+            if let [cert, key] = &ca[..]
+                && let Err(error) = use_ca(cert, key)
+            {
+                return ended(Err(error));
             }
             let window = crash_window_ms.map(Duration::from_millis);
             match library {

@@ -1,40 +1,41 @@
 //! Clusters of test nodes.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use memberlist::{Builder, Config, Memberlist, NodeState};
+use futures::future::BoxFuture;
+use memberlist::memory::MemoryNetwork;
+use memberlist::quic::TlsConfig;
+use memberlist::{Builder, Config, Memberlist, NodeState, StartError, Transport};
 
-use crate::filter::{FilterTransport, Rules};
-use crate::transports::TestTransport;
+use crate::rules::Rules;
+use crate::setup::Setup;
+use crate::transport::{Inner, TestTransport};
 use crate::wait::{agree, until};
 
 /// A node of a [`Cluster`].
-pub type TestNode<T> = Memberlist<FilterTransport<T>>;
+pub type TestNode = Memberlist<TestTransport>;
 
 /// Starts the nodes of one test, on one network. A node ends when its last handle is dropped.
-pub struct Cluster<T: TestTransport> {
-    network: T::Network,
+pub struct Cluster {
+    setup: Setup,
+    /// Only the setups without sockets use it.
+    network: MemoryNetwork,
     rules: Rules,
     ip: IpAddr,
 }
 
-impl<T: TestTransport> Default for Cluster<T> {
-    fn default() -> Self {
-        Self::new()
-    }
-}
-
-impl<T: TestTransport> Cluster<T> {
+impl Cluster {
     /// Creates a cluster with an IPv4 address of its own.
-    pub fn new() -> Self {
-        Self::at(own_loopback())
+    pub fn new(setup: Setup) -> Self {
+        Self::at(setup, own_loopback())
     }
 
     /// Creates a cluster at this IP address.
-    pub fn at(ip: IpAddr) -> Self {
-        Self { network: T::network(), rules: Rules::default(), ip }
+    pub fn at(setup: Setup, ip: IpAddr) -> Self {
+        Self { setup, network: MemoryNetwork::new(1), rules: Rules::default(), ip }
     }
 
     /// Returns the rules that block traffic between the nodes.
@@ -48,13 +49,17 @@ impl<T: TestTransport> Cluster<T> {
     }
 
     /// Binds a transport on the same network, without a node.
-    pub async fn transport(&self) -> T {
-        T::bind(&self.network, self.any_port()).await.unwrap()
+    pub fn transport(&self) -> TestTransport {
+        self.wrap(self.setup.bind(&self.network, self.any_port(), None).unwrap())
+    }
+
+    fn wrap(&self, inner: Inner) -> TestTransport {
+        TestTransport::new(inner, Arc::new(self.rules.clone()))
     }
 
     /// Returns whether this address can be bound.
     pub async fn is_free(&self, at: SocketAddr) -> bool {
-        match T::bind(&self.network, at).await {
+        match self.setup.bind(&self.network, at, None).map(|inner| self.wrap(inner)) {
             Ok(transport) => {
                 transport.close().await;
                 true
@@ -65,32 +70,50 @@ impl<T: TestTransport> Cluster<T> {
 
     /// Returns an address at which nothing listens.
     pub async fn unused_addr(&self) -> SocketAddr {
-        let transport = self.transport().await;
+        let transport = self.transport();
         let addr = transport.advertise_addr();
         transport.close().await;
         addr
     }
 
     /// Starts a node at a free port.
-    pub async fn start(&self, builder: Builder) -> TestNode<T> {
+    pub async fn start(&self, builder: Builder) -> TestNode {
         self.start_at(self.any_port(), builder).await
     }
 
     /// Starts a node at this address.
-    pub async fn start_at(&self, at: SocketAddr, mut builder: Builder) -> TestNode<T> {
-        builder.config().protocol.wire_format = T::WIRE_FORMAT;
-        let transport = T::bind(&self.network, at).await.unwrap();
-        builder.start(FilterTransport::new(transport, self.rules.clone())).await.unwrap()
+    pub async fn start_at(&self, at: SocketAddr, builder: Builder) -> TestNode {
+        self.try_start(at, builder, None).await.unwrap()
+    }
+
+    /// Starts a node with its own certificates, at a free port.
+    pub async fn start_with_tls(
+        &self,
+        builder: Builder,
+        tls: TlsConfig,
+    ) -> Result<TestNode, StartError> {
+        self.try_start(self.any_port(), builder, Some(tls)).await
+    }
+
+    /// The future is boxed, so that this crate compiles the node once for all test binaries.
+    fn try_start(
+        &self,
+        at: SocketAddr,
+        mut builder: Builder,
+        tls: Option<TlsConfig>,
+    ) -> BoxFuture<'static, Result<TestNode, StartError>> {
+        self.setup.configure(builder.config());
+        Box::pin(builder.start(self.wrap(self.setup.bind(&self.network, at, tls).unwrap())))
     }
 
     /// Starts a node with the settings of [`quick`].
-    pub async fn node(&self, name: &str) -> TestNode<T> {
+    pub async fn node(&self, name: &str) -> TestNode {
         self.start(Builder::new(quick(name))).await
     }
 
     /// Starts `n` nodes with the names `n0`, `n1` and so on, and joins them. `change` adjusts their [`quick`]
     /// settings.
-    pub async fn joined_with(&self, n: usize, change: impl Fn(&mut Config)) -> Vec<TestNode<T>> {
+    pub async fn joined_with(&self, n: usize, change: impl Fn(&mut Config)) -> Vec<TestNode> {
         let mut nodes = Vec::new();
         for i in 0..n {
             let mut config = quick(&format!("n{i}"));
@@ -102,13 +125,13 @@ impl<T: TestTransport> Cluster<T> {
     }
 
     /// Starts `n` nodes with [`quick`] settings, and joins them.
-    pub async fn joined(&self, n: usize) -> Vec<TestNode<T>> {
+    pub async fn joined(&self, n: usize) -> Vec<TestNode> {
         self.joined_with(n, |_| {}).await
     }
 }
 
 /// Joins all nodes to the first one, and waits until they agree.
-pub async fn join_all<T: TestTransport>(nodes: &[TestNode<T>]) {
+pub async fn join_all(nodes: &[TestNode]) {
     for node in &nodes[1..] {
         node.join([nodes[0].addr().to_string()]).await.unwrap();
     }
@@ -116,17 +139,17 @@ pub async fn join_all<T: TestTransport>(nodes: &[TestNode<T>]) {
 }
 
 /// Returns the addresses of the nodes.
-pub fn addrs<T: TestTransport>(nodes: &[&TestNode<T>]) -> Vec<SocketAddr> {
+pub fn addrs(nodes: &[&TestNode]) -> Vec<SocketAddr> {
     nodes.iter().map(|node| node.addr()).collect()
 }
 
 /// Returns the state of a member in the member table of one node.
-pub fn state<T: TestTransport>(at: &TestNode<T>, name: &str) -> Option<NodeState> {
+pub fn state(at: &TestNode, name: &str) -> Option<NodeState> {
     at.member(name).map(|member| member.state)
 }
 
 /// Waits until the member has this state in the member tables of all these nodes.
-pub async fn until_state<T: TestTransport>(nodes: &[&TestNode<T>], name: &str, is: NodeState) {
+pub async fn until_state(nodes: &[&TestNode], name: &str, is: NodeState) {
     let what = format!("{name} is {is} at all nodes");
     until(&what, || nodes.iter().all(|node| state(node, name) == Some(is))).await;
 }
@@ -156,7 +179,9 @@ pub fn own_loopback() -> IpAddr {
     }
     let number = CLUSTERS.fetch_add(1, Ordering::Relaxed);
     let [_, _, process_high, process_low] = std::process::id().to_be_bytes();
-    // Other tests use 127.0.0.1, so the second part is never 0. The last part is neither 0 nor 255.
+    // A process has more than 254 clusters, so their number continues in the second part. Other tests use 127.0.0.1, so
+    // this part is never 0. The last part is neither 0 nor 255.
+    let [_, _, _, block] = ((u32::from(process_high) + number / 254) % 255 + 1).to_be_bytes();
     let [_, _, _, host] = (number % 254 + 1).to_be_bytes();
-    Ipv4Addr::new(127, process_high % 255 + 1, process_low, host).into()
+    Ipv4Addr::new(127, block, process_low, host).into()
 }

@@ -1,14 +1,10 @@
-//! Numbered keys, and nodes that use them over UDP and TCP.
+//! Numbered keys, and nodes that use them.
 
-use memberlist::net::NetTransport;
 use memberlist::security::{Fingerprint, Keyring, SecretKey};
 use memberlist::{Config, Encryption, Keys};
 
 use crate::cluster::{TestNode, quick};
-use crate::filter::FilterTransport;
-
-/// A node over UDP and TCP.
-pub type Node = TestNode<NetTransport>;
+use crate::transport::TestTransport;
 
 /// Returns the key of 32 bytes that all have the value `n`.
 pub fn key(n: u8) -> SecretKey {
@@ -34,11 +30,11 @@ pub fn encrypted(name: &str, keys: &[u8]) -> Config {
 }
 
 /// Returns the handle with which this node manages the keys of the cluster.
-pub fn keys(node: &Node) -> Keys<'_, FilterTransport<NetTransport>> {
+pub fn keys(node: &TestNode) -> Keys<'_, TestTransport> {
     node.keys().unwrap()
 }
 
 /// Returns the fingerprints of the keys that this node has, the primary key first.
-pub fn held(node: &Node) -> Vec<Fingerprint> {
+pub fn held(node: &TestNode) -> Vec<Fingerprint> {
     keys(node).local().iter().map(|info| info.fingerprint).collect()
 }

@@ -4,10 +4,9 @@ use std::fmt::Debug;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use memberlist::memory::MemoryTransport;
 use memberlist::{Builder, Config, NodeState};
 use memberlist_tests::cluster::until_state;
-use memberlist_tests::{Cluster, TestNode, agree};
+use memberlist_tests::{Cluster, Setup, TestNode, agree};
 use tracing::field::{Field, Visit};
 use tracing::level_filters::LevelFilter;
 use tracing::{Event, Level, Subscriber};
@@ -73,7 +72,7 @@ async fn log_lines_have_the_span_of_their_node_with_every_filter() {
         let log = Log::default();
         let subscriber = tracing_subscriber::registry().with(log.clone().with_filter(filter));
         let _guard = tracing::subscriber::set_default(subscriber);
-        let cluster = Cluster::<MemoryTransport>::new();
+        let cluster = Cluster::new(Setup::Memory);
         let mut nodes = Vec::new();
         for label in ["blue", "red"] {
             let mut config = Config::lan(label);
@@ -89,10 +88,7 @@ async fn log_lines_have_the_span_of_their_node_with_every_filter() {
     }
 }
 
-async fn lan_cluster(
-    cluster: &Cluster<MemoryTransport>,
-    n: usize,
-) -> Vec<TestNode<MemoryTransport>> {
+async fn lan_cluster(cluster: &Cluster, n: usize) -> Vec<TestNode> {
     let mut nodes = Vec::new();
     for i in 0..n {
         nodes.push(cluster.start(Builder::new(Config::lan(format!("n{i}")))).await);
@@ -107,7 +103,7 @@ async fn lan_cluster(
 #[tokio::test(start_paused = true)]
 async fn a_healthy_cluster_is_silent_for_five_minutes() {
     let (log, _guard) = record_log();
-    let cluster = Cluster::<MemoryTransport>::new();
+    let cluster = Cluster::new(Setup::Memory);
     let nodes = lan_cluster(&cluster, 20).await;
     let joins = log.take(Level::INFO);
     assert_eq!(joins.len(), 20 * 20, "each node logs each join once");
@@ -141,9 +137,9 @@ async fn log_lines_that_peers_can_trigger_are_limited() {
     use memberlist::transport::{Destination, Transport};
 
     let (log, _guard) = record_log();
-    let cluster = Cluster::<MemoryTransport>::new();
+    let cluster = Cluster::new(Setup::Memory);
     let node = cluster.start(Builder::new(Config::lan("n0"))).await;
-    let attacker = cluster.transport().await;
+    let attacker = cluster.transport();
     let to = Destination { addr: node.addr(), name: None };
     log.take(Level::INFO);
     for _ in 0..2000 {

@@ -4,19 +4,18 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use memberlist::Builder;
-use memberlist::memory::MemoryTransport;
 use memberlist::metrics::{CATALOGUE, Metrics};
-use memberlist::quic::QuicTransport;
-use memberlist_tests::{Cluster, TestNode, TestTransport, quick, until};
+use memberlist_tests::transport::Inner;
+use memberlist_tests::{Cluster, Setup, TestNode, quick, until};
 use metrics_0_25::with_local_recorder;
 use metrics_exporter_prometheus_0_19::PrometheusBuilder;
 use metrics_util::debugging::DebuggingRecorder;
 
-async fn start<T: TestTransport>(name: &str, mut metrics: Metrics) -> TestNode<T> {
+async fn start(setup: Setup, name: &str, mut metrics: Metrics) -> TestNode {
     let mut config = quick(name);
     metrics.interval = Duration::ZERO;
     config.metrics = metrics;
-    Cluster::<T>::new().start(Builder::new(config)).await
+    Cluster::new(setup).start(Builder::new(config)).await
 }
 
 /// Returns the names of all metrics, except those of keys. The nodes of these tests have no keys.
@@ -32,7 +31,7 @@ async fn a_node_writes_to_the_recorders_of_both_versions() {
     older.install().unwrap();
     let newer = PrometheusBuilder::new().install_recorder().unwrap();
 
-    let node = start::<MemoryTransport>("a", Metrics::labelled([("node", "a")])).await;
+    let node = start(Setup::Memory, "a", Metrics::labelled([("node", "a")])).await;
     until("the node counts itself", || {
         newer.render().contains("memberlist_members{node=\"a\",state=\"alive\"} 1")
             || newer.render().contains("memberlist_members{state=\"alive\",node=\"a\"} 1")
@@ -60,7 +59,7 @@ async fn a_node_can_have_a_recorder_of_its_own() {
         let handle = recorder.handle();
         let metrics =
             Metrics::default().with_scope(move |register| with_local_recorder(&recorder, register));
-        pages.push((name, handle, start::<MemoryTransport>(name, metrics).await));
+        pages.push((name, handle, start(Setup::Memory, name, metrics).await));
     }
     for (name, page, node) in pages {
         let alive = format!("memberlist_members{{node=\"{name}\",state=\"alive\"}} 1");
@@ -74,13 +73,16 @@ async fn metrics_of_quic_carry_the_labels_of_their_node() {
     let recorder = PrometheusBuilder::new().build_recorder();
     let labelled = Metrics::labelled([("node", "cache-7"), ("cluster", "blue")]);
     let nodes = [
-        start::<QuicTransport>("a", labelled).await,
-        start::<QuicTransport>("b", Metrics::default()).await,
+        start(Setup::Quic, "a", labelled).await,
+        start(Setup::Quic, "b", Metrics::default()).await,
     ];
+    // Another test reads the global recorder of version 0.24.
+    let _older = metrics::set_default_local_recorder(&metrics::NoopRecorder);
     with_local_recorder(&recorder, || {
         for node in &nodes {
-            node.transport().inner().describe_metrics();
-            node.transport().inner().record_metrics();
+            let Inner::Quic(quic) = node.transport().inner() else { unreachable!() };
+            quic.describe_metrics();
+            quic.record_metrics();
         }
     });
     let page = recorder.handle().render();

@@ -1,9 +1,8 @@
 //! The metrics that nodes write into the recorder of the process.
 
-use memberlist::memory::MemoryTransport;
 use memberlist::metrics::Metrics;
 use memberlist::{Builder, NodeState};
-use memberlist_tests::{Cluster, agree, quick};
+use memberlist_tests::{Cluster, Setup, agree, quick};
 use metrics_util::debugging::DebuggingRecorder;
 
 #[tokio::test]
@@ -11,7 +10,7 @@ async fn all_metrics_have_the_labels_of_their_node() {
     let recorder = DebuggingRecorder::new();
     let snapshotter = recorder.snapshotter();
     recorder.install().unwrap();
-    let cluster = Cluster::<MemoryTransport>::new();
+    let cluster = Cluster::new(Setup::Memory);
     let mut nodes = Vec::new();
     for name in ["a", "b"] {
         let mut config = quick(name);

@@ -80,7 +80,7 @@ pub(crate) async fn packets<T: BenchTransport>() -> f64 {
                 // A packet that the transport rejects counts as lost.
                 let _ = sender.send_packet(&addr, &packet).await;
                 sent += 1;
-                if sent % 16 == 0 {
+                if sent.is_multiple_of(16) {
                     tokio::task::yield_now().await;
                 }
             }

@@ -17,13 +17,12 @@ use hickory_resolver::config::{
     LookupIpStrategy, NameServerConfig, ResolveHosts, ResolverConfig, ResolverOpts,
 };
 use hickory_resolver::lookup_ip::LookupIp;
-use hickory_resolver::name_server::TokioConnectionProvider;
-use hickory_resolver::proto::ProtoErrorKind;
+use hickory_resolver::net::runtime::TokioRuntimeProvider;
+use hickory_resolver::net::{DnsError, NetError};
 use hickory_resolver::proto::op::{Query, ResponseCode};
-use hickory_resolver::proto::rr::{Name, RecordType};
-use hickory_resolver::proto::xfer::Protocol;
+use hickory_resolver::proto::rr::{Name, RData, RecordType};
 use hickory_resolver::system_conf::read_system_conf;
-use hickory_resolver::{Hosts, ResolveError, TokioResolver};
+use hickory_resolver::{Hosts, TokioResolver};
 use tokio::time::{Instant, timeout};
 
 use crate::detached;
@@ -56,17 +55,20 @@ impl Lookup {
     /// # Errors
     /// Returns a text with the reason if there are none.
     pub(crate) async fn services(&self, host: &str) -> Result<Vec<Vec<Target>>, String> {
-        let resolver = self.sources().await?.servers?.resolver(LookupIpStrategy::Ipv4Only);
+        let resolver = self.sources().await?.servers?.resolver(LookupIpStrategy::Ipv4Only)?;
         let records = match timeout(self.settings.timeout, resolver.srv_lookup(host)).await {
             Ok(records) => records.map_err(|error| describe(&error))?,
             Err(_) => return Err(self.no_answer()),
         };
         let mut priorities: BTreeMap<u16, Vec<Target>> = BTreeMap::new();
-        // The target "." means that the service is not offered.
-        for record in records.iter().filter(|record| !record.target().is_root()) {
-            let host = record.target().to_utf8();
-            let target = Target { host, port: record.port(), weight: record.weight() };
-            priorities.entry(record.priority()).or_default().push(target);
+        for record in records.answers() {
+            let RData::SRV(service) = &record.data else { continue };
+            // The target "." means that the service is not offered.
+            if !service.target.is_root() {
+                let host = service.target.to_utf8();
+                let target = Target { host, port: service.port, weight: service.weight };
+                priorities.entry(service.priority).or_default().push(target);
+            }
         }
         match priorities.is_empty() {
             true => Err("its SRV record declares that the service is not available".to_owned()),
@@ -93,8 +95,12 @@ impl Lookup {
         if unknown.is_empty() {
             return Ok(answers.found);
         }
-        let in_time = match servers {
-            Ok(servers) => answers.query(&servers, &unknown, self.settings.timeout).await,
+        let resolvers = servers.and_then(|servers| {
+            let v4 = servers.resolver(LookupIpStrategy::Ipv4Only)?;
+            Ok([v4, servers.resolver(LookupIpStrategy::Ipv6Only)?])
+        });
+        let in_time = match resolvers {
+            Ok(resolvers) => answers.query(&resolvers, &unknown, self.settings.timeout).await,
             Err(fault) => {
                 answers.fault = Some(fault);
                 true
@@ -143,16 +149,12 @@ impl Servers {
             [] => read_system_conf()
                 .map_err(|error| format!("could not read the system's name servers: {error}"))?,
             given => {
-                let mut config = ResolverConfig::new();
-                for &server in given {
-                    for protocol in [Protocol::Udp, Protocol::Tcp] {
-                        config.add_name_server(NameServerConfig::new(server, protocol));
-                    }
-                }
-                (config, ResolverOpts::default())
+                let servers = given.iter().copied().map(name_server).collect();
+                (ResolverConfig::from_parts(None, Vec::new(), servers), ResolverOpts::default())
             }
         };
         options.cache_size = 0;
+        options.max_active_requests = MAX_QUERIES;
         options.use_hosts_file = ResolveHosts::Never;
         options.try_tcp_on_error = true;
         options.edns0 = true;
@@ -162,13 +164,21 @@ impl Servers {
         Ok(Self { config, options })
     }
 
-    fn resolver(&self, strategy: LookupIpStrategy) -> TokioResolver {
-        let provider = TokioConnectionProvider::default();
+    fn resolver(&self, strategy: LookupIpStrategy) -> Result<TokioResolver, String> {
+        let provider = TokioRuntimeProvider::default();
         let mut builder = TokioResolver::builder_with_config(self.config.clone(), provider);
         *builder.options_mut() = self.options.clone();
         builder.options_mut().ip_strategy = strategy;
-        builder.build()
+        builder.build().map_err(|error| format!("could not create the resolver: {error}"))
     }
+}
+
+fn name_server(addr: SocketAddr) -> NameServerConfig {
+    let mut server = NameServerConfig::udp_and_tcp(addr.ip());
+    for connection in &mut server.connections {
+        connection.port = addr.port();
+    }
+    server
 }
 
 /// Returns the addresses of a name in the hosts file. If there are any, no server is queried.
@@ -196,12 +206,15 @@ impl Answers {
 
     /// Queries the IPv4 and IPv6 addresses of all targets at the same time, so that a silent server delays no
     /// other answer. Returns whether all queries were answered in time.
-    async fn query(&mut self, servers: &Servers, targets: &[&Target], limit: Duration) -> bool {
-        let v4 = servers.resolver(LookupIpStrategy::Ipv4Only);
-        let v6 = servers.resolver(LookupIpStrategy::Ipv6Only);
+    async fn query(
+        &mut self,
+        resolvers: &[TokioResolver],
+        targets: &[&Target],
+        limit: Duration,
+    ) -> bool {
         let mut queries = Vec::new();
         for &target in targets {
-            for resolver in [&v4, &v6] {
+            for resolver in resolvers {
                 queries.push(async move { (resolver.lookup_ip(&*target.host).await, target) });
             }
         }
@@ -224,7 +237,7 @@ impl Answers {
     }
 
     /// Stores the most important error. An error about missing records matters least.
-    fn note(&mut self, error: &ResolveError, target: &Target, named: bool) {
+    fn note(&mut self, error: &NetError, target: &Target, named: bool) {
         if self.fault.is_some() && is_unknown(error) {
             return;
         }
@@ -236,24 +249,23 @@ impl Answers {
 const NO_RECORDS: &str = "the name does not exist, or has no records of this type";
 
 /// Returns the response code if a name server has answered without records.
-fn response_code(error: &ResolveError) -> Option<ResponseCode> {
-    match error.proto()?.kind() {
-        ProtoErrorKind::NoRecordsFound { response_code, .. } => Some(*response_code),
+fn response_code(error: &NetError) -> Option<ResponseCode> {
+    match error {
+        NetError::Dns(DnsError::NoRecordsFound(answer)) => Some(answer.response_code),
+        NetError::Dns(DnsError::ResponseCode(code)) => Some(*code),
         _ => None,
     }
 }
 
-fn is_unknown(error: &ResolveError) -> bool {
+fn is_unknown(error: &NetError) -> bool {
     matches!(response_code(error), Some(ResponseCode::NoError | ResponseCode::NXDomain))
 }
 
-fn describe(error: &ResolveError) -> String {
-    let is_timeout =
-        || error.proto().is_some_and(|error| matches!(error.kind(), ProtoErrorKind::Timeout));
+fn describe(error: &NetError) -> String {
     match response_code(error) {
         Some(ResponseCode::NoError | ResponseCode::NXDomain) => NO_RECORDS.to_owned(),
         Some(code) => format!("the name server answered with an error: {code}"),
-        None if is_timeout() => "no name server answered in time".to_owned(),
+        None if matches!(error, NetError::Timeout) => "no name server answered in time".to_owned(),
         None => error.to_string(),
     }
 }

@@ -46,7 +46,7 @@ fn operators_can_talk_to_a_running_agent() {
     );
 
     let mut events = Command::new(program());
-    events.args(["events", "--json"]).env("XDG_RUNTIME_DIR", folder.file(""));
+    events.args(["events", "--json", "--agent", "a"]).env("XDG_RUNTIME_DIR", folder.file(""));
     let mut events = events.stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(events.stdout.take().unwrap()).lines();
 

@@ -170,12 +170,8 @@ fn firewall(rules: &str) -> String {
 }
 
 /// Starts five agents on one host with a firewall, and returns the deaths that the others report about `e`.
-fn deaths_after(
-    rules: &str,
-    act: impl Fn(&Agent, &Namespaces),
-    time: Duration,
-) -> Option<Vec<Value>> {
-    let hosts = Namespaces::new(1)?;
+fn deaths_after(rules: &str, act: impl Fn(&Agent, &Namespaces), time: Duration) -> Vec<Value> {
+    let hosts = Namespaces::new(1);
     let addrs = ["127.0.0.1:7946", "127.0.0.2:7946", "127.0.0.3:7946", "127.0.0.4:7946"];
     let lan = ["--preset", "lan"];
     let mut e = hosts.start(0, "e", &[&lan[..], &["--bind", "127.0.0.5:7946"]].concat());
@@ -202,7 +198,7 @@ fn deaths_after(
     for agent in &mut others {
         deaths.extend(agent.wait_until(deadline, |line| is_dead(line, "e")).ok());
     }
-    Some(deaths)
+    deaths
 }
 
 fn has_evidence(death: &Value) -> bool {
@@ -213,9 +209,7 @@ fn has_evidence(death: &Value) -> bool {
 #[test]
 #[ignore = "needs root, to make network namespaces, and nft"]
 fn a_firewall_that_rejects_tcp_kills_no_member() {
-    let Some(deaths) = deaths_after(&firewall(TCP), |_, _| {}, Duration::from_secs(20)) else {
-        return;
-    };
+    let deaths = deaths_after(&firewall(TCP), |_, _| {}, Duration::from_secs(20));
     assert!(deaths.is_empty(), "{deaths:?}");
 }
 
@@ -224,7 +218,7 @@ fn a_firewall_that_rejects_tcp_kills_no_member() {
 #[ignore = "needs root, to make network namespaces, and nft"]
 fn a_firewall_that_rejects_everything_does_not_look_like_a_crash() {
     let rules = firewall(&format!("{TCP}{REST}"));
-    let Some(deaths) = deaths_after(&rules, |_, _| {}, Duration::from_secs(60)) else { return };
+    let deaths = deaths_after(&rules, |_, _| {}, Duration::from_secs(60));
     assert!(!deaths.is_empty() && !deaths.iter().any(has_evidence), "{deaths:?}");
 }
 
@@ -236,7 +230,7 @@ fn a_stopped_process_does_not_look_like_a_crash() {
         sleep(Duration::from_secs(5));
         e.signal("CONT");
     };
-    let Some(deaths) = deaths_after("", stop, Duration::from_secs(10)) else { return };
+    let deaths = deaths_after("", stop, Duration::from_secs(10));
     assert!(!deaths.iter().any(has_evidence), "{deaths:?}");
 }
 
@@ -248,6 +242,6 @@ fn streams_that_are_cut_at_once_kill_no_member() {
         let cut = hosts.command(0, "ss").args(["-K", "state", "established"]).output().unwrap();
         assert!(cut.status.success(), "{cut:?}");
     };
-    let Some(deaths) = deaths_after("", cut, Duration::from_secs(15)) else { return };
+    let deaths = deaths_after("", cut, Duration::from_secs(15));
     assert!(deaths.is_empty(), "{deaths:?}");
 }

@@ -18,13 +18,13 @@ use crate::tls::{certs, quic};
 const ANY: &str = "0.0.0.0:7946";
 
 /// Two hosts in one network, the second without an address.
-fn two_hosts() -> Option<Namespaces> {
-    let hosts = Namespaces::new(2)?;
+fn two_hosts() -> Namespaces {
+    let hosts = Namespaces::new(2);
     hosts.link((0, "v0"), (1, "v0"));
     hosts.ip(0, &["link", "set", "v0", "up"]);
     hosts.ip(1, &["link", "set", "v0", "up"]);
     hosts.ip(0, &["addr", "add", "10.99.0.1/24", "dev", "v0"]);
-    Some(hosts)
+    hosts
 }
 
 /// Returns the advertised address of an agent that has no other members.
@@ -52,7 +52,7 @@ fn lists(agent: &mut Agent, name: &str, addr: &str) {
 #[test]
 #[ignore = "needs root, to make network namespaces"]
 fn a_container_bridge_is_not_advertised() {
-    let Some(hosts) = Namespaces::new(2) else { return };
+    let hosts = Namespaces::new(2);
     hosts.link((0, "v0"), (1, "v0"));
     hosts.ip(1, &["link", "set", "v0", "up"]);
     hosts.ip(0, &["link", "add", "docker0", "type", "bridge"]);
@@ -93,14 +93,14 @@ fn follows_addresses(hosts: &Namespaces, flags: impl Fn(&str) -> Vec<String>) {
 #[test]
 #[ignore = "needs root, to make network namespaces"]
 fn an_agent_follows_the_address_of_its_host() {
-    let Some(hosts) = two_hosts() else { return };
+    let hosts = two_hosts();
     follows_addresses(&hosts, |_| Vec::new());
 }
 
 #[test]
 #[ignore = "needs root, to make network namespaces"]
 fn an_agent_over_quic_follows_the_address_of_its_host() {
-    let Some(hosts) = two_hosts() else { return };
+    let hosts = two_hosts();
     let folder = Folder::new("moving");
     let out = folder.file("made");
     certs(&out, &["a", "b"], &[]);
@@ -110,7 +110,7 @@ fn an_agent_over_quic_follows_the_address_of_its_host() {
 #[test]
 #[ignore = "needs root, to make network namespaces"]
 fn a_lost_address_is_reported() {
-    let Some(hosts) = two_hosts() else { return };
+    let hosts = two_hosts();
     let mut a = hosts.start(0, "a", &["--bind", "10.99.0.1:7946"]);
     hosts.ip(0, &["addr", "del", "10.99.0.1/24", "dev", "v0"]);
     until_answer_contains(&mut a, "health", "no longer has the address 10.99.0.1:7946");
@@ -139,7 +139,7 @@ pub(crate) fn until_answer_contains(agent: &mut Agent, question: &str, text: &st
 #[test]
 #[ignore = "needs root, to make network namespaces"]
 fn addresses_that_cannot_work_are_reported() {
-    let Some(hosts) = two_hosts() else { return };
+    let hosts = two_hosts();
     hosts.ip(1, &["addr", "add", "10.99.0.2/24", "dev", "v0"]);
     let mut a = hosts.start(0, "a", &["--bind", ANY]);
     let join = ["--bind", ANY, "--join", "10.99.0.1:7946", "--advertise"];
@@ -162,8 +162,8 @@ fn addresses_that_cannot_work_are_reported() {
 
 /// Returns two hosts with a router between them, which maps one of its ports to the second host. The router replaces
 /// the source address of the second host. With `hides_senders`, it also replaces that of the first host.
-fn behind_a_mapping(port: u16, hides_senders: bool) -> Option<Namespaces> {
-    let hosts = Namespaces::new(3)?;
+fn behind_a_mapping(port: u16, hides_senders: bool) -> Namespaces {
+    let hosts = Namespaces::new(3);
     for (host, interface, addr) in [(0, "va", "10.99.1.1/24"), (1, "vb", "10.99.2.1/24")] {
         hosts.link((host, "v0"), (2, interface));
         hosts.ip(host, &["addr", "add", addr, "dev", "v0"]);
@@ -183,33 +183,30 @@ fn behind_a_mapping(port: u16, hides_senders: bool) -> Option<Namespaces> {
          iifname va tcp dport {port} dnat to 10.99.2.1:7946\n}}\n\
          chain out {{\n type nat hook postrouting priority 100\n oifname va masquerade\n {hide}\n}}\n}}\n"
     );
-    load_rules(&hosts, 2, &rules).then_some(hosts)
+    load_rules(&hosts, 2, &rules);
+    hosts
 }
 
-/// Loads firewall rules on a host. Returns whether that is possible.
-#[allow(clippy::print_stdout, reason = "a skipped test has to say so")]
-pub(crate) fn load_rules(hosts: &Namespaces, host: usize, rules: &str) -> bool {
+/// Loads firewall rules on a host.
+pub(crate) fn load_rules(hosts: &Namespaces, host: usize, rules: &str) {
     let mut nft = hosts.command(host, "nft");
     let mut nft = nft.args(["-f", "-"]).stdin(Stdio::piped()).spawn().unwrap();
-    // Without `nft`, the process ends at once.
-    let _ = nft.stdin.take().unwrap().write_all(rules.as_bytes());
-    let loaded = nft.wait().unwrap().success();
-    if !loaded {
-        println!("SKIPPED: nft has rejected the rules here");
-    }
-    loaded
+    nft.stdin.take().unwrap().write_all(rules.as_bytes()).expect("nft must be installed");
+    assert!(nft.wait().unwrap().success(), "nft is missing, or rejected the rules");
 }
 
 #[test]
 #[ignore = "needs root, to make network namespaces, and nft"]
 fn a_port_mapping_is_named_as_the_cause() {
     let join = ["--bind", ANY, "--join", "10.99.1.1:7946"];
-    if let Some(hosts) = behind_a_mapping(7946, false) {
+    {
+        let hosts = behind_a_mapping(7946, false);
         let mut a = hosts.start(0, "a", &["--bind", ANY]);
         let _b = hosts.start(1, "b", &join);
         until_answer_contains(&mut a, "explain b", "its packets come from 10.99.1.254:7946");
     }
-    if let Some(hosts) = behind_a_mapping(17_946, true) {
+    {
+        let hosts = behind_a_mapping(17_946, true);
         let mut a = hosts.start(0, "a", &["--bind", ANY]);
         let advertise = ["--advertise", "10.99.1.254:17946"];
         let mut b = hosts.start(1, "b", &[&join[..], &advertise].concat());

@@ -7,7 +7,7 @@ use std::net::UdpSocket;
 use std::process::Command;
 use std::thread;
 
-use hickory_proto::op::{Header, Message, MessageType};
+use hickory_proto::op::Message;
 use hickory_proto::rr::rdata::A;
 use hickory_proto::rr::{RData, Record, RecordType};
 use memberlist_tests::program::{Agent, Folder, program};
@@ -22,11 +22,8 @@ fn serve_names() {
         let mut packet = [0; 4096];
         while let Ok((len, from)) = socket.recv_from(&mut packet) {
             let request = Message::from_vec(&packet[..len]).unwrap();
-            let query = request.queries()[0].clone();
-            let mut header = Header::response_from_request(request.header());
-            header.set_message_type(MessageType::Response);
-            let mut answer = Message::new();
-            answer.set_header(header).add_query(query.clone());
+            let query = request.queries[0].clone();
+            let mut answer = request.into_response();
             if query.query_type() == RecordType::A {
                 let data = RData::A(A::new(127, 0, 0, 1));
                 answer.add_answer(Record::from_rdata(query.name().clone(), 60, data));
@@ -38,12 +35,9 @@ fn serve_names() {
 
 #[test]
 #[ignore = "needs root, to create a mount namespace"]
-#[allow(clippy::print_stdout, reason = "a skipped test has to say so")]
 fn changed_hosts_and_name_servers_are_used_at_once() {
     let namespace = Command::new("unshare").args(["--mount", "true"]).status();
-    if !namespace.is_ok_and(|made| made.success()) {
-        return println!("SKIPPED: mount namespaces cannot be created here");
-    }
+    assert!(namespace.unwrap().success(), "mount namespaces need root");
     let folder = Folder::new("names");
     let [hosts, servers] = ["hosts", "resolv.conf"].map(|name| folder.file(name));
     fs::write(&hosts, "").unwrap();

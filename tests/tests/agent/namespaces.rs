@@ -9,22 +9,19 @@ use memberlist_tests::program::{Agent, program};
 pub(crate) struct Namespaces(Vec<String>);
 
 impl Namespaces {
-    /// Creates hosts whose only interface is loopback. If that is not allowed, prints a note and returns `None`.
-    #[allow(clippy::print_stdout, reason = "a skipped test has to say so")]
-    pub(crate) fn new(hosts: usize) -> Option<Self> {
+    /// Creates hosts whose only interface is loopback.
+    pub(crate) fn new(hosts: usize) -> Self {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let test = NEXT.fetch_add(1, Ordering::Relaxed);
         let mut made = Self(Vec::new());
         for host in 0..hosts {
             let name = format!("ml-{}-{test}-{host}", std::process::id());
-            if !ip(&["netns", "add", &name]).is_ok_and(|added| added.status.success()) {
-                println!("SKIPPED: network namespaces cannot be created here");
-                return None;
-            }
+            let added = ip(&["netns", "add", &name]).expect("iproute2 must be installed");
+            assert!(added.status.success(), "network namespaces need root: {added:?}");
             made.0.push(name);
             made.ip(host, &["link", "set", "lo", "up"]);
         }
-        Some(made)
+        made
     }
 
     /// Connects interfaces of two hosts by a cable. Both interfaces are down.

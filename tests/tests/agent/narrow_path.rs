@@ -17,20 +17,20 @@ const MESSAGE_BYTES: usize = 1251;
 
 /// Two hosts. The link carries 1,280 bytes towards the second one: larger packets vanish, and no ICMP message
 /// tells the sender.
-fn narrow_path() -> Option<Namespaces> {
-    let hosts = Namespaces::new(2)?;
+fn narrow_path() -> Namespaces {
+    let hosts = Namespaces::new(2);
     hosts.link((0, "v0"), (1, "v0"));
     for (host, addr, mtu) in [(0, "10.99.0.1/24", "1500"), (1, "10.99.0.2/24", "1280")] {
         hosts.ip(host, &["addr", "add", addr, "dev", "v0"]);
         hosts.ip(host, &["link", "set", "v0", "mtu", mtu, "up"]);
     }
-    Some(hosts)
+    hosts
 }
 
 #[test]
 #[ignore = "needs root, to make network namespaces"]
 fn broadcasts_that_are_too_large_for_a_path_arrive() {
-    let Some(hosts) = narrow_path() else { return };
+    let hosts = narrow_path();
     let mut a = hosts.start(0, "a", &["--bind", "10.99.0.1:7946"]);
     let mut b = hosts.start(1, "b", &["--bind", "10.99.0.2:7946", "--join", &a.addr]);
     b.event("joined");

@@ -68,10 +68,8 @@ fn a_node_behind_nat_stays_a_member() {
 #[test]
 #[ignore = "needs root, to make network namespaces, and nft"]
 fn a_cluster_forms_where_udp_is_blocked() {
-    let Some(hosts) = Namespaces::new(1) else { return };
-    if !load_rules(&hosts, 0, NO_UDP) {
-        return;
-    }
+    let hosts = Namespaces::new(1);
+    load_rules(&hosts, 0, NO_UDP);
     let lan = ["--preset", "lan", "--transport", "tcp"];
     let start = |name, addr: &str, more: &[&str]| {
         hosts.start(0, name, &[&lan[..], &["--bind", addr], more].concat())

@@ -51,13 +51,12 @@ fn an_agent_whose_output_is_full_stays_a_member() {
 ///
 /// The disk is in a mount namespace of the agent. Returns `None` if that is not allowed.
 #[cfg(target_os = "linux")]
-#[allow(clippy::print_stdout, reason = "a skipped test has to say so")]
 fn start_on_small_disk(disk: &str) -> Option<Child> {
     let unshare = ["--map-root-user", "--mount"];
     let mount = r#"mount -t tmpfs -o size=16k tmpfs "$0""#;
     let allowed = Command::new("unshare").args(unshare).args(["sh", "-c", mount, disk]).output();
     if !allowed.is_ok_and(|done| done.status.success()) {
-        println!("SKIPPED: a small disk cannot be mounted here");
+        memberlist_tests::skip::report("user-namespaces");
         return None;
     }
     let start =

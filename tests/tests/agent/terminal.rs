@@ -28,7 +28,7 @@ impl Terminal {
             .stdout(Stdio::null())
             .spawn();
         let Ok(mut python) = python else {
-            let _ = writeln!(std::io::stderr(), "NOT RUN: python3 is not installed");
+            memberlist_tests::skip::report("python3");
             return None;
         };
         let input = python.stdin.take().unwrap();

@@ -47,8 +47,8 @@ struct Cluster {
 }
 
 impl Cluster {
-    fn start(has_zones: bool, key: &str) -> Option<Self> {
-        let namespaces = Namespaces::new(HOSTS + 1)?;
+    fn start(has_zones: bool, key: &str) -> Self {
+        let namespaces = Namespaces::new(HOSTS + 1);
         namespaces.ip(HOSTS, &["link", "add", "br0", "type", "bridge"]);
         namespaces.ip(HOSTS, &["link", "set", "br0", "up"]);
         let (names, interfaces) = (["h0", "h1", "h2"], ["p0", "p1", "p2"]);
@@ -68,7 +68,7 @@ impl Cluster {
         for host in &mut hosts {
             host.ask(&format!("wait {}", 33 * HOSTS), "complete");
         }
-        Some(Self { namespaces, hosts })
+        Self { namespaces, hosts }
     }
 
     /// Returns the bytes that the hosts have sent to each other.
@@ -112,8 +112,7 @@ impl Cluster {
 #[allow(clippy::print_stdout, reason = "the figures are in the manual")]
 fn zones_exchange_few_bytes() {
     let cases = [(false, ""), (true, ""), (false, KEY), (true, KEY)];
-    let started = cases.map(|(has_zones, key)| Cluster::start(has_zones, key));
-    let Some(mut clusters) = started.into_iter().collect::<Option<Vec<_>>>() else { return };
+    let mut clusters = cases.map(|(has_zones, key)| Cluster::start(has_zones, key));
     sleep(SETTLING);
     let measured: Vec<(f64, f64)> = std::thread::scope(|scope| {
         let running: Vec<_> =

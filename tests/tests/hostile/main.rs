@@ -4,17 +4,13 @@ mod packets;
 mod streams;
 
 use memberlist::Config;
-use memberlist::net::NetTransport;
-use memberlist_tests::{Cluster, TestNode, quick};
+use memberlist_tests::{Cluster, Setup, TestNode, quick};
 
-type Node = TestNode<NetTransport>;
+type Node = TestNode;
 
 /// Starts a cluster of three nodes with this `stream_timeout`. The first node is the victim.
-async fn cluster(
-    stream_timeout_ms: u64,
-    change: impl Fn(&mut Config),
-) -> (Cluster<NetTransport>, Vec<Node>) {
-    let cluster = Cluster::new();
+async fn cluster(stream_timeout_ms: u64, change: impl Fn(&mut Config)) -> (Cluster, Vec<Node>) {
+    let cluster = Cluster::new(Setup::Net);
     let nodes = cluster
         .joined_with(3, |config| {
             config.protocol.stream_timeout = std::time::Duration::from_millis(stream_timeout_ms);
@@ -47,7 +43,7 @@ fn check_growth(before: Option<u64>) {
 }
 
 /// Checks that a new node can join after the attack.
-async fn newcomer_joins(cluster: &Cluster<NetTransport>, nodes: &[Node]) {
+async fn newcomer_joins(cluster: &Cluster, nodes: &[Node]) {
     let newcomer = cluster.start(memberlist::Builder::new(quick("newcomer"))).await;
     newcomer.join([nodes[0].addr().to_string()]).await.unwrap();
     memberlist_tests::agree(&nodes.iter().chain([&newcomer]).collect::<Vec<_>>()).await;

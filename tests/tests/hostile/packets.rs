@@ -8,7 +8,7 @@ use memberlist::protocol::wire::{PacketWriter, Room};
 use memberlist::protocol::{Dialect, DropReason, Versions};
 use memberlist::{Event, NodeState, Stats};
 use memberlist_tests::wait::until_async;
-use memberlist_tests::{EventLog, agree, until};
+use memberlist_tests::{EventLog, Setup, agree, until};
 use rand::rngs::StdRng;
 use rand::{Rng, RngExt, SeedableRng};
 use tokio::net::UdpSocket;
@@ -182,7 +182,7 @@ async fn forged_updates_are_refuted_or_rejected() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn invented_members_do_not_replace_real_ones() {
     const LIMIT: usize = 40;
-    let cluster = memberlist_tests::Cluster::<memberlist::net::NetTransport>::new();
+    let cluster = memberlist_tests::Cluster::new(Setup::Net);
     let nodes = cluster
         .joined_with(3, |config| {
             config.protocol.max_members = LIMIT;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use memberlist::net::NetTransport;
 use memberlist::{Builder, ExchangeError, JoinError, Memberlist};
-use memberlist_tests::{MAX_WAIT, agree, quick, until, within};
+use memberlist_tests::{MAX_WAIT, Setup, agree, quick, until, within};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -152,7 +152,7 @@ async fn hostile_streams_are_closed_at_their_deadline() {
 /// it, and the answer could be lost.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_peer_that_is_still_sending_receives_the_error() {
-    let cluster = memberlist_tests::Cluster::<memberlist::net::NetTransport>::new();
+    let cluster = memberlist_tests::Cluster::new(Setup::Net);
     let victim = cluster.node("victim").await;
     let refused = record(6, &[0, 0, 0, 0, 1, 99]);
     for data in [[&refused[..], &[7; 256 << 10]].concat(), b"GET / HTTP/1.1\r\n".repeat(16 << 10)] {
@@ -170,7 +170,7 @@ async fn a_peer_that_is_still_sending_receives_the_error() {
 async fn streams_above_the_limit_are_rejected() {
     const LIMIT: usize = 4;
     const OPENED: usize = 40;
-    let cluster = memberlist_tests::Cluster::<memberlist::net::NetTransport>::new();
+    let cluster = memberlist_tests::Cluster::new(Setup::Net);
     let mut config = quick("victim");
     config.max_inbound_streams = LIMIT;
     config.protocol.stream_timeout = Duration::from_secs(3600);
@@ -215,7 +215,7 @@ async fn a_stream_is_closed_if_its_answer_is_not_read() {
             vec![1; 16 << 20].into()
         }
     }
-    let cluster = memberlist_tests::Cluster::<memberlist::net::NetTransport>::new();
+    let cluster = memberlist_tests::Cluster::new(Setup::Net);
     let mut config = quick("victim");
     config.max_inbound_streams = 1;
     config.protocol.stream_timeout = Duration::from_millis(500);

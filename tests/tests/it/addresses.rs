@@ -19,6 +19,9 @@ async fn node(name: &str, bind: &[&str], advertise: Option<&str>) -> Memberlist<
 /// Some nodes advertise an IPv4 address, others an IPv6 address. All nodes have both.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dual_stack_nodes_form_one_cluster() {
+    if !memberlist_tests::skip::has_ipv6() {
+        return;
+    }
     let nodes = [
         node("wildcard4", &["[::]:0"], Some("127.0.0.1:0")).await,
         node("wildcard6", &["[::]:0"], Some("[::1]:0")).await,

@@ -1,51 +1,236 @@
-//! Whole clusters: every scenario over UDP and TCP, over QUIC, over TCP with TLS, and over the in-memory network in virtual time.
+//! The one list of scenarios, and the setups that run it.
+//!
+//! A setup runs every scenario, unless its entry at the end of this file gives a reason for omitting a section.
 
-mod net {
-    use memberlist::net::NetTransport;
-    memberlist_tests::every_scenario!(real NetTransport);
-    mod large {
-        use super::*;
-        memberlist_tests::instantiate!(real NetTransport { streams: [large_messages_wait_for_memory] });
-    }
-    mod blocked_threads {
-        use super::*;
-        memberlist_tests::every_blocking_scenario!(NetTransport);
-    }
+/// Makes a test of each scenario. Makes none if the brackets hold a reason.
+///
+/// | runtime | threads | clock |
+/// |---|---|---|
+/// | `real` | 2 | real time |
+/// | `single` | 1 | real time |
+/// | `virtual` | 1 | Virtual time, which jumps to the next timer when all tasks wait. Only for the in-memory network. |
+macro_rules! section {
+    ($name:ident, $setup:ident, $runtime:ident, [$reason:literal], $scenarios:tt) => {};
+    ($name:ident, $setup:ident, $runtime:ident, [], { $($file:ident: [$($scenario:ident),* $(,)?],)* }) => {
+        mod $name {
+            $($(section!(@$runtime async fn $scenario() {
+                crate::scenarios::$file::$scenario(memberlist_tests::Setup::$setup).await;
+            });)*)*
+        }
+    };
+    (@real $test:item) => {
+        #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+        $test
+    };
+    (@single $test:item) => {
+        #[tokio::test]
+        $test
+    };
+    (@virtual $test:item) => {
+        #[tokio::test(start_paused = true)]
+        $test
+    };
 }
 
-mod quic {
-    use memberlist::quic::QuicTransport;
-    memberlist_tests::every_scenario!(real QuicTransport);
-    mod blocked_threads {
-        use super::*;
-        memberlist_tests::every_blocking_scenario!(QuicTransport);
-    }
+macro_rules! every_scenario {
+    (
+        $setup:ident, $runtime:ident
+        $(, no_native_format: $no_native_format:literal)?
+        $(, no_real_time: $no_real_time:literal)?
+        $(, no_crashes: $no_crashes:literal)?
+        $(, no_keys: $no_keys:literal)?
+        $(, no_certificates: $no_certificates:literal)?
+    ) => {
+        section!(general, $setup, $runtime, [], {
+            join: [
+                each_seed_has_its_own_result,
+                a_dropped_join_closes_its_streams,
+                failed_joins_return_typed_errors,
+                a_node_can_list_itself_as_a_seed,
+                a_join_burst_converges,
+                two_clusters_merge,
+            ],
+            leave: [
+                the_leave_message_reaches_all_members,
+                a_node_can_leave_twice,
+                the_last_member_leaves_without_waiting_for_gossip,
+                a_leave_can_time_out,
+                a_node_can_join_again_after_its_leave,
+                all_members_can_leave_together,
+                a_leave_waits_for_broadcasts,
+                a_leave_reports_unsent_broadcasts,
+            ],
+            restart: [
+                a_killed_node_is_declared_dead,
+                a_dead_node_can_return,
+                a_reaped_node_can_return,
+                a_node_can_restart_before_its_failure_is_detected,
+                a_restart_at_the_same_incarnation_updates_the_meta,
+                members_find_a_restarted_node,
+                a_dead_node_can_return_at_another_address,
+                a_node_that_left_can_return_at_another_address,
+                another_node_at_the_address_of_a_dead_member_stays_apart,
+            ],
+            partition: [
+                a_short_partition_causes_no_deaths,
+                a_long_partition_heals,
+                a_partition_heals_after_the_members_are_reaped,
+                indirect_probes_keep_a_member_alive,
+                a_node_that_receives_nothing_is_declared_dead,
+                stream_probes_keep_a_member_alive,
+                members_stay_alive_without_streams,
+            ],
+            messages: [
+                broadcasts_reach_all_other_members,
+                packets_carry_messages_to_one_member,
+                packets_for_a_slow_application_are_dropped,
+            ],
+            streams: [
+                reliable_messages_arrive_unchanged,
+                invalid_messages_open_no_stream,
+                messages_without_a_reader_are_rejected,
+            ],
+            members: [
+                new_meta_reaches_all_members,
+                meta_above_the_limit_is_rejected,
+                a_ping_measures_the_round_trip,
+                a_cluster_works_over_ipv6,
+                concurrent_calls_are_all_answered,
+            ],
+            decisions: [
+                application_states_are_exchanged,
+                a_delegate_that_panics_at_admission_admits_no_node,
+                a_delegate_that_panics_at_its_state_fails_the_exchange,
+                a_node_can_be_rejected_by_one_member,
+                a_joiner_can_reject_a_merge,
+                a_seed_can_reject_a_joiner,
+                clusters_with_incompatible_versions_do_not_merge,
+                the_first_node_keeps_a_claimed_name,
+            ],
+            callbacks: [callbacks_can_use_their_node],
+            subscriptions: [
+                subscribers_receive_all_events_in_order,
+                a_slow_subscriber_receives_a_snapshot,
+            ],
+            shutdown: [
+                calls_return_closed_after_shutdown,
+                shutdown_ends_waiting_calls,
+                shutdown_frees_the_port,
+                dropping_the_last_handle_ends_the_node,
+                an_exchange_does_not_keep_a_node_running,
+            ],
+            large: [
+                a_large_cluster_follows_updates_failures_and_returns,
+            ],
+        });
+        section!(native_format, $setup, $runtime, [$($no_native_format)?], {
+            messages: [broadcasts_are_delivered_once, a_fast_sender_is_slowed_down],
+            streams: [a_slow_application_delays_reliable_senders, large_messages_wait_for_memory],
+        });
+        every_scenario!(@blocking blocked_threads, $setup, real, [$($no_real_time)?]);
+        every_scenario!(@blocking blocked_only_thread, $setup, single, [$($no_real_time)?]);
+        section!(slow_decisions, $setup, real, [$($no_real_time)?], {
+            decisions: [a_slow_admission_does_not_make_the_seed_busy],
+        });
+        section!(crashes, $setup, $runtime, [$($no_crashes)?], {
+            crashes: [
+                a_crash_is_detected_before_a_suspicion_expires,
+                a_partition_does_not_look_like_a_crash,
+            ],
+        });
+        section!(keys, $setup, $runtime, [$($no_keys)?], {
+            encryption: [
+                nodes_with_another_key_or_none_cannot_join_and_report_the_reason,
+                a_node_with_a_large_state_and_another_key_receives_the_reason,
+                rejected_packets_are_counted_by_reason,
+                clusters_with_different_labels_do_not_mix,
+                a_running_cluster_gets_a_label,
+                a_label_that_is_too_long_is_an_error,
+                a_running_cluster_changes_to_encryption,
+                key_changes_that_would_cut_off_members_are_rejected,
+                a_key_rotation_loses_no_messages,
+                a_stream_uses_one_key_until_its_end,
+                a_repeated_rotation_continues_with_the_same_key,
+                plaintext_requests_about_keys_are_rejected,
+                labels_and_key_rotations_work_together,
+            ],
+        });
+        section!(certificates, $setup, $runtime, [$($no_certificates)?], {
+            certificates: [
+                only_valid_certificates_of_the_ca_give_access,
+                a_certificate_for_another_name_is_an_error_at_the_start,
+                a_node_can_only_join_with_the_name_of_its_certificate,
+                a_failed_reload_keeps_the_current_certificate,
+                connections_survive_a_certificate_that_peers_reject,
+                the_ca_is_replaced_in_three_steps,
+                a_member_of_a_removed_ca_returns_with_a_new_certificate,
+            ],
+        });
+    };
+    (@blocking $name:ident, $setup:ident, $runtime:ident, $reason:tt) => {
+        section!($name, $setup, $runtime, $reason, {
+            callbacks: [
+                notifications_can_wait_for_their_node,
+                a_blocked_notification_does_not_stall_the_node,
+                a_slow_delegate_receives_a_snapshot,
+                a_joiner_can_wait_for_the_state_of_its_seed,
+            ],
+        });
+    };
+}
+
+mod net {
+    every_scenario!(Net, real, no_certificates: "the transport has no TLS");
+}
+
+mod net_with_keys {
+    every_scenario!(
+        NetWithKeys, real,
+        no_keys: "these scenarios choose the keys of each node, and `net` runs them",
+        no_certificates: "the transport has no TLS"
+    );
 }
 
 mod tcp {
-    use memberlist::tcp::TcpTransport;
-    memberlist_tests::every_scenario!(real TcpTransport);
-    mod blocked_threads {
-        use super::*;
-        memberlist_tests::every_blocking_scenario!(TcpTransport);
-    }
+    every_scenario!(Tcp, real, no_certificates: "TLS is disabled");
+}
+
+mod tcp_with_tls {
+    every_scenario!(TcpWithTls, real);
+}
+
+mod quic {
+    every_scenario!(Quic, real);
 }
 
 mod memory {
-    use memberlist::memory::MemoryTransport;
-    memberlist_tests::every_scenario!(virtual MemoryTransport);
+    every_scenario!(
+        Memory, virtual,
+        no_real_time: "virtual time does not advance while a thread is blocked",
+        no_crashes: "the in-memory network does not show crashes",
+        no_keys: "a sender that never waits stops virtual time; `key_rotations.rs` has rotations in memory",
+        no_certificates: "the transport has no TLS"
+    );
 }
 
-/// All nodes use Go's format.
 mod hashicorp {
-    use memberlist::memory::MemoryTransport;
-    use memberlist_tests::wire_formats::{Hashicorp, WithFormat};
-    memberlist_tests::every_scenario_of_any_format!(virtual WithFormat<Hashicorp, MemoryTransport>);
+    every_scenario!(
+        Hashicorp, virtual,
+        no_native_format: "Go's format has no receipts, and its nodes do not forward broadcasts",
+        no_real_time: "virtual time does not advance while a thread is blocked",
+        no_crashes: "the in-memory network does not show crashes",
+        no_keys: "Go's format has no key requests",
+        no_certificates: "the transport has no TLS"
+    );
 }
 
-/// All nodes accept both formats.
 mod mixed {
-    use memberlist::memory::MemoryTransport;
-    use memberlist_tests::wire_formats::{Mixed, WithFormat};
-    memberlist_tests::every_scenario_of_any_format!(virtual WithFormat<Mixed, MemoryTransport>);
+    every_scenario!(
+        Mixed, virtual,
+        no_native_format: "members use Go's format until their first probe",
+        no_real_time: "virtual time does not advance while a thread is blocked",
+        no_crashes: "the in-memory network does not show crashes",
+        no_keys: "members use Go's format until their first probe",
+        no_certificates: "the transport has no TLS"
+    );
 }

@@ -2,27 +2,24 @@
 
 use std::time::Duration;
 
-use memberlist::memory::MemoryTransport;
 use memberlist::{Finding, NodeState};
 use memberlist_tests::cluster::until_state;
 use memberlist_tests::wait::until_async;
-use memberlist_tests::{Cluster, TestNode};
-
-type Node = TestNode<MemoryTransport>;
+use memberlist_tests::{Cluster, Setup, TestNode};
 
 /// Returns the explanation of one member by another.
-async fn explanation(at: &Node, of: &str) -> String {
+async fn explanation(at: &TestNode, of: &str) -> String {
     at.explain(of).await.unwrap().map(|why| why.to_string()).unwrap_or_default()
 }
 
-async fn finds(at: &Node, of: &str, is: impl Fn(&Finding) -> bool) -> bool {
+async fn finds(at: &TestNode, of: &str, is: impl Fn(&Finding) -> bool) -> bool {
     let why = at.explain(of).await.unwrap();
     why.is_some_and(|why| why.findings.iter().any(is))
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_node_that_is_cut_off_in_one_direction_is_explained_on_both_sides() {
-    let cluster = Cluster::<MemoryTransport>::new();
+    let cluster = Cluster::new(Setup::Memory);
     // Suspicions last long enough for every other node to receive a packet of the node that is cut off.
     let nodes = cluster.joined_with(5, |config| config.protocol.suspicion_mult = 15).await;
     let (cut_off, others) = nodes.split_last().unwrap();
@@ -70,7 +67,7 @@ async fn a_node_that_is_cut_off_in_one_direction_is_explained_on_both_sides() {
 
 #[tokio::test(start_paused = true)]
 async fn healthy_members_are_explained_and_non_members_are_not() {
-    let cluster = Cluster::<MemoryTransport>::new();
+    let cluster = Cluster::new(Setup::Memory);
     let nodes = cluster.joined(3).await;
     until_async("n1 has been probed", || async {
         explanation(&nodes[0], "n1").await.contains("ago: answered after")

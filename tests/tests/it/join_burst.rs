@@ -1,12 +1,7 @@
 //! Join bursts: more nodes join one seed than it can serve at the same time.
 
-use std::future::Future;
-use std::io;
-use std::net::SocketAddr;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use memberlist::memory::{LinkConfig, MemoryNetwork, MemoryTransport};
@@ -16,111 +11,29 @@ use memberlist::protocol::wire::Dialect;
 use memberlist::protocol::wire::stream::{FrameNumber, MessageFrames, PushPullStart, preamble};
 use memberlist::protocol::{ExchangeError, NodeId};
 use memberlist::security::{Keyring, SecretKey};
-use memberlist::transport::{Destination, OpenError, RecvError, SendError, Source};
 use memberlist::{
     Builder, Config, Delegate, Encryption, JoinError, Memberlist, Transport, WireFormat,
 };
-use memberlist_tests::{Cluster, quick, within};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
+use memberlist_tests::transport::{Hooks, Inner};
+use memberlist_tests::{Cluster, Setup, TestTransport, quick, within};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-/// The number of accepted streams that are open, and its maximum.
+/// Counts the accepted streams until they are dropped.
 #[derive(Default)]
 struct Counts {
-    open: AtomicUsize,
+    /// Each open stream holds a clone.
+    open: Arc<()>,
     most: AtomicUsize,
 }
 
-/// A transport that counts the accepted streams until they are dropped.
-struct Counting {
-    inner: MemoryTransport,
-    counts: Arc<Counts>,
-}
-
-struct Counted<S> {
-    inner: S,
-    counts: Option<Arc<Counts>>,
-}
-
-impl<S> Drop for Counted<S> {
-    fn drop(&mut self) {
-        if let Some(counts) = &self.counts {
-            counts.open.fetch_sub(1, Ordering::Relaxed);
-        }
-    }
-}
-
-impl<S: AsyncRead + Unpin> AsyncRead for Counted<S> {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.inner).poll_read(cx, buf)
-    }
-}
-
-impl<S: AsyncWrite + Unpin> AsyncWrite for Counted<S> {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.inner).poll_write(cx, buf)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.inner).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.inner).poll_shutdown(cx)
-    }
-}
-
-impl Transport for Counting {
-    type Stream = Counted<<MemoryTransport as Transport>::Stream>;
-
-    fn advertise_addr(&self) -> SocketAddr {
-        self.inner.advertise_addr()
-    }
-
-    async fn send_packet(&self, to: &Destination, packet: &[u8]) -> Result<(), SendError> {
-        self.inner.send_packet(to, packet).await
-    }
-
-    fn poll_recv_packet(
-        &self,
-        cx: &mut Context<'_>,
-        buf: &mut [u8],
-    ) -> Poll<Result<(usize, Source), RecvError>> {
-        self.inner.poll_recv_packet(cx, buf)
-    }
-
-    async fn open_stream(
-        &self,
-        to: &Destination,
-        timeout: Duration,
-    ) -> Result<Self::Stream, OpenError> {
-        let inner = self.inner.open_stream(to, timeout).await?;
-        Ok(Counted { inner, counts: None })
-    }
-
-    async fn accept_stream(&self) -> Result<(Self::Stream, Source), RecvError> {
-        let (inner, source) = self.inner.accept_stream().await?;
-        let open = self.counts.open.fetch_add(1, Ordering::Relaxed) + 1;
-        self.counts.most.fetch_max(open, Ordering::Relaxed);
-        Ok((Counted { inner, counts: Some(Arc::clone(&self.counts)) }, source))
-    }
-
-    fn max_packet_bytes(&self, to: &Destination) -> usize {
-        self.inner.max_packet_bytes(to)
-    }
-
-    fn close(&self) -> impl Future<Output = ()> + Send {
-        self.inner.close()
+impl Hooks for Counts {
+    fn stream_guard(&self) -> Option<Box<dyn Send>> {
+        let guard = Arc::clone(&self.open);
+        self.most.fetch_max(Arc::strong_count(&guard) - 1, Ordering::Relaxed);
+        Some(Box::new(guard))
     }
 }
 
@@ -150,7 +63,7 @@ async fn all_nodes_of_a_join_burst_join() {
     let mut small = config("seed");
     small.max_inbound_streams = 8;
     small.protocol.max_push_pulls = 4;
-    let transport = Counting { inner: bind(&network), counts: Arc::clone(&counts) };
+    let transport = TestTransport::new(Inner::Memory(bind(&network)), counts.clone());
     let seed = Memberlist::start(transport, small).await.unwrap();
     let mut joins = JoinSet::new();
     for i in 0..JOINING {
@@ -316,7 +229,7 @@ async fn a_join_that_is_cancelled_between_attempts_is_not_retried() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rejected_streams_get_a_busy_answer() {
     for encrypted in [false, true] {
-        let cluster = Cluster::<NetTransport>::new();
+        let cluster = Cluster::new(Setup::Net);
         let encryption = || encrypted.then(|| Encryption::new(Keyring::new(key())));
         let config = |name: &str| {
             let mut config = quick(name);

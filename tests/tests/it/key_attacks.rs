@@ -2,12 +2,11 @@
 
 use std::time::Duration;
 
-use memberlist::net::NetTransport;
 use memberlist::security::{FRAME_HEAD, Label, Version, seal_frame};
 use memberlist::{Builder, Encryption, NodeState};
 use memberlist_tests::cluster::{join_all, until_state};
-use memberlist_tests::keys::{Node, encrypted, fingerprint, held, key, keyring, keys};
-use memberlist_tests::{Cluster, quick, until};
+use memberlist_tests::keys::{encrypted, fingerprint, held, key, keyring, keys};
+use memberlist_tests::{Cluster, Setup, TestNode, quick, until};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -26,7 +25,7 @@ fn captured(keys: &[u8], messages: &[(u8, &[u8])]) -> Vec<u8> {
     bytes
 }
 
-async fn play(to: &Node, bytes: &[u8]) -> Vec<u8> {
+async fn play(to: &TestNode, bytes: &[u8]) -> Vec<u8> {
     let mut stream = TcpStream::connect(to.addr()).await.unwrap();
     stream.write_all(bytes).await.unwrap();
     stream.shutdown().await.unwrap();
@@ -38,7 +37,7 @@ async fn play(to: &Node, bytes: &[u8]) -> Vec<u8> {
 /// Key 2 became known, so the rotation to it was undone. The attacker has recorded its requests, and sends them again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replayed_requests_about_keys_have_no_effect() {
-    let cluster = Cluster::<NetTransport>::new();
+    let cluster = Cluster::new(Setup::Net);
     let victim = cluster.start(Builder::new(encrypted("victim", &[1]))).await;
     let install = captured(&[1], &[(20, &[&[0, 1, 1][..], &[2; 32]].concat())]);
     let activate = captured(&[1], &[(20, &[&[0, 1, 2][..], &fingerprint(2).to_bytes()].concat())]);
@@ -53,7 +52,7 @@ async fn replayed_requests_about_keys_have_no_effect() {
 /// An attacker without a key sends a member's reliable message again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replayed_message_is_delivered_once() {
-    let cluster = Cluster::<NetTransport>::new();
+    let cluster = Cluster::new(Setup::Net);
     let (builder, mut messages) = Builder::new(encrypted("b", &[1])).messages();
     let b = cluster.start(builder).await;
     let head = [&[0, 4, 0][..], &[9; 16], b"\x01a\x01b"].concat();
@@ -72,7 +71,7 @@ async fn a_replayed_message_is_delivered_once() {
 /// key 1.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_key_that_was_installed_by_hand_is_not_sent_to_nodes_with_the_old_one() {
-    let cluster = Cluster::<NetTransport>::new();
+    let cluster = Cluster::new(Setup::Net);
     let member = cluster.start(Builder::new(encrypted("member", &[2, 1]))).await;
     let attacker = cluster.start(Builder::new(encrypted("attacker", &[1]))).await;
     let _ = attacker.join([member.addr().to_string()]).await;
@@ -83,7 +82,7 @@ async fn a_key_that_was_installed_by_hand_is_not_sent_to_nodes_with_the_old_one(
 /// An attacker without a key sends a node's own request back as the answer.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_mirrored_request_is_not_accepted_as_an_answer() {
-    let cluster = Cluster::<NetTransport>::new();
+    let cluster = Cluster::new(Setup::Net);
     let node = cluster.start(Builder::new(encrypted("node", &[1]))).await;
     let mirror = TcpListener::bind((node.addr().ip(), 0)).await.unwrap();
     let at = mirror.local_addr().unwrap();
@@ -102,7 +101,7 @@ async fn a_mirrored_request_is_not_accepted_as_an_answer() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_keyring_is_rotated() {
-    let cluster = Cluster::<NetTransport>::new();
+    let cluster = Cluster::new(Setup::Net);
     let all: Vec<u8> = (1..=63).collect();
     let node = cluster.start(Builder::new(encrypted("node", &all))).await;
     let (new, _) = keys(&node).rotate().await.unwrap();
@@ -112,7 +111,7 @@ async fn a_full_keyring_is_rotated() {
 /// Attackers without a key send large messages slowly. Messages between members must still arrive.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn peers_without_a_key_do_not_use_up_the_memory_for_members() {
-    let cluster = Cluster::<NetTransport>::new();
+    let cluster = Cluster::new(Setup::Net);
     let a = cluster.start(Builder::new(encrypted("a", &[1]))).await;
     let (builder, mut messages) = Builder::new(encrypted("b", &[1])).messages();
     let b = cluster.start(builder).await;
@@ -145,7 +144,7 @@ async fn a_removal_that_cannot_be_saved_fails() {
     let mut config = quick("node");
     let file = folder.join("keyring.json");
     config.encryption = Some(Encryption::from_file(&file, vec![key(2), key(1)]).unwrap());
-    let cluster = Cluster::<NetTransport>::new();
+    let cluster = Cluster::new(Setup::Net);
     let node = cluster.start(Builder::new(config)).await;
     std::fs::remove_dir_all(&folder).unwrap();
     for _ in 0..2 {
@@ -162,7 +161,7 @@ async fn a_removal_that_cannot_be_saved_fails() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn simultaneous_rotations_cut_off_no_member() {
     for round in 0..8 {
-        let cluster = Cluster::<NetTransport>::new();
+        let cluster = Cluster::new(Setup::Net);
         let nodes = cluster
             .joined_with(4, |config| {
                 config.encryption = Some(Encryption::new(keyring(&[1])));
@@ -184,7 +183,7 @@ async fn simultaneous_rotations_cut_off_no_member() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rotation_reports_dead_members_that_were_reaped() {
-    let cluster = Cluster::<NetTransport>::new();
+    let cluster = Cluster::new(Setup::Net);
     let nodes = cluster
         .joined_with(3, |config| {
             config.protocol.gossip_to_the_dead_time = Duration::from_secs(1);
@@ -207,7 +206,7 @@ async fn a_rotation_reports_dead_members_that_were_reaped() {
 /// could choose its place in a stream.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn peers_without_a_key_get_no_encrypted_answers() {
-    let cluster = Cluster::<NetTransport>::new();
+    let cluster = Cluster::new(Setup::Net);
     let mut config = encrypted("node", &[1]);
     // The node encrypts nothing on its own.
     config.protocol.probe_interval = Duration::ZERO;
@@ -228,7 +227,7 @@ async fn peers_without_a_key_get_no_encrypted_answers() {
 /// The only plaintext answer that a node accepts to an encrypted request is an error.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_plaintext_error_is_reported_as_unauthenticated() {
-    let cluster = Cluster::<NetTransport>::new();
+    let cluster = Cluster::new(Setup::Net);
     let node = cluster.start(Builder::new(encrypted("node", &[1]))).await;
     // Answers with one frame: an error, and a push/pull without members.
     let refusal = b"M\x01\0\0\0\x08\0\0\0\0\x01\x16no";

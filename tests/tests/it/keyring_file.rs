@@ -4,11 +4,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use memberlist::net::NetTransport;
 use memberlist::security::KeyringFile;
 use memberlist::{Builder, Encryption};
-use memberlist_tests::keys::{Node, key, keyring, keys};
-use memberlist_tests::{Cluster, quick};
+use memberlist_tests::keys::{key, keyring, keys};
+use memberlist_tests::{Cluster, Setup, TestNode, quick};
 
 /// A folder for one test, empty.
 fn folder(test: &str) -> PathBuf {
@@ -17,10 +16,10 @@ fn folder(test: &str) -> PathBuf {
     folder
 }
 
-async fn node(encryption: Encryption) -> Node {
+async fn node(encryption: Encryption) -> TestNode {
     let mut config = quick("node");
     config.encryption = Some(encryption);
-    Cluster::<NetTransport>::new().start(Builder::new(config)).await
+    Cluster::new(Setup::Net).start(Builder::new(config)).await
 }
 
 fn has_key(file: &Path, n: u8) -> bool {

@@ -2,7 +2,6 @@
 
 mod addresses;
 mod cluster;
-mod encryption;
 mod explain;
 mod faulty;
 mod join_burst;
@@ -13,9 +12,11 @@ mod metrics;
 mod packet_limits;
 mod pause;
 mod quic;
+mod scenarios;
 mod seeds;
 mod settings;
 mod short_programs;
 mod stress;
 mod tidy;
 mod vectors;
+mod wrapper;

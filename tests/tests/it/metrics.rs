@@ -4,17 +4,14 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use memberlist::memory::MemoryTransport;
 use memberlist::metrics::{CATALOGUE, MetricKind, Metrics};
 use memberlist::security::{KeySize, Keyring, SecretKey};
 use memberlist::{Builder, Encryption, NodeState};
-use memberlist_tests::{Cluster, TestNode, agree, quick, until};
+use memberlist_tests::{Cluster, Setup, TestNode, agree, quick, until};
 use metrics_util::debugging::{DebugValue, DebuggingRecorder, Snapshotter};
 
-type Node = TestNode<MemoryTransport>;
-
 /// Starts a node with its own recorder. The node writes its metrics without a delay.
-async fn start(cluster: &Cluster<MemoryTransport>, name: &str, key: &SecretKey) -> (Node, Reader) {
+async fn start(cluster: &Cluster, name: &str, key: &SecretKey) -> (TestNode, Reader) {
     let recorder = DebuggingRecorder::new();
     let reader = Reader(recorder.snapshotter(), RefCell::default());
     let mut config = quick(name);
@@ -26,8 +23,8 @@ async fn start(cluster: &Cluster<MemoryTransport>, name: &str, key: &SecretKey) 
 }
 
 /// Starts two nodes that know each other. Also returns the metrics of the first one.
-async fn two() -> (Node, Reader, Node) {
-    let cluster = Cluster::<MemoryTransport>::new();
+async fn two() -> (TestNode, Reader, TestNode) {
+    let cluster = Cluster::new(Setup::Memory);
     let key = SecretKey::generate(KeySize::Bits128).unwrap();
     let (a, metrics) = start(&cluster, "a", &key).await;
     let (b, _) = start(&cluster, "b", &key).await;
@@ -95,7 +92,7 @@ async fn a_node_writes_exactly_the_metrics_of_the_catalogue() {
 
 #[tokio::test]
 async fn metrics_follow_the_state_of_the_cluster() {
-    let cluster = Cluster::<MemoryTransport>::new();
+    let cluster = Cluster::new(Setup::Memory);
     let key = SecretKey::generate(KeySize::Bits128).unwrap();
     let (a, metrics) = start(&cluster, "a", &key).await;
     let mut events = a.subscribe();
@@ -143,7 +140,7 @@ async fn metrics_follow_the_state_of_the_cluster() {
 
 #[tokio::test]
 async fn histograms_are_recorded_at_once() {
-    let cluster = Cluster::<MemoryTransport>::new();
+    let cluster = Cluster::new(Setup::Memory);
     let key = SecretKey::generate(KeySize::Bits128).unwrap();
     let (a, metrics) = start(&cluster, "a", &key).await;
     let mut nodes = vec![a];
@@ -184,7 +181,7 @@ async fn histograms_are_recorded_at_once() {
 
 #[tokio::test]
 async fn the_number_of_series_for_keys_is_limited() {
-    let cluster = Cluster::<MemoryTransport>::new();
+    let cluster = Cluster::new(Setup::Memory);
     let key = SecretKey::generate(KeySize::Bits128).unwrap();
     let (a, metrics) = start(&cluster, "a", &key).await;
     for _ in 0..80 {

@@ -4,7 +4,7 @@ use memberlist::memory::{MemoryNetwork, MemoryTransport};
 use memberlist::protocol::{BroadcastError, DropReason};
 use memberlist::{Builder, Finding, Memberlist, Messages, SendError, StartError};
 use memberlist_tests::cluster::join_all;
-use memberlist_tests::{Cluster, agree, quick, within};
+use memberlist_tests::{Cluster, Setup, agree, quick, within};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
@@ -66,7 +66,7 @@ async fn a_transport_with_too_small_packets_is_rejected() {
 #[tokio::test(start_paused = true)]
 async fn large_messages_arrive_where_large_packets_are_lost() {
     const MESSAGES: usize = 20;
-    let cluster = Cluster::<MemoryTransport>::new();
+    let cluster = Cluster::new(Setup::Memory);
     cluster.rules().limit_packets(1200);
     let mut nodes = Vec::new();
     let mut inboxes = Vec::new();

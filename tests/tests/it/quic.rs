@@ -1,4 +1,4 @@
-//! Features that only the transport over QUIC has.
+//! QUIC on a network that loses and delays datagrams.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -63,73 +63,4 @@ async fn no_member_is_declared_dead_on_a_lossy_network() {
         let lost: u64 = node.transport().connections().iter().map(|c| c.lost_packets).sum();
         assert!(lost > 0, "the network loses nothing");
     }
-}
-
-/// Otherwise the node would start, and all peers would reject it.
-#[tokio::test]
-async fn a_certificate_for_another_name_is_an_error_at_the_start() {
-    let ca = TlsConfig::cluster_ca().unwrap();
-    let addr = "127.0.0.1:0".parse().unwrap();
-    let bind = |bound| {
-        let tls = ca.tls("a").unwrap().bind_names(bound).unwrap();
-        QuicTransport::bind(QuicConfig::new(addr, tls)).unwrap()
-    };
-    let error = Builder::new(Config::lan("b")).start(bind(true)).await.map(drop).unwrap_err();
-    assert!(error.to_string().contains("is b") && error.to_string().contains("names a"), "{error}");
-    Builder::new(Config::lan("a")).start(bind(true)).await.unwrap();
-    Builder::new(Config::lan("b")).start(bind(false)).await.unwrap();
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_can_only_join_with_the_name_of_its_certificate() {
-    let ca = TlsConfig::cluster_ca().unwrap();
-    let start = async |name: &str, certified: &str| {
-        let tls = ca.tls(certified).unwrap().bind_names(name == certified).unwrap();
-        let quic = QuicConfig::new("127.0.0.1:0".parse().unwrap(), tls);
-        let transport = QuicTransport::bind(quic).unwrap();
-        Builder::new(memberlist_tests::quick(name)).start(transport).await.unwrap()
-    };
-    let (a, b) = (start("a", "a").await, start("b", "b").await);
-    b.join([a.addr().to_string()]).await.unwrap();
-    memberlist_tests::agree(&[&a, &b]).await;
-    // This node has a certificate of the cluster, but another name.
-    let impostor = start("c", "mallory").await;
-    let refused = impostor.join([a.addr().to_string()]).await.unwrap_err();
-    let text = refused.to_string();
-    assert!(text.contains("expected mallory, but c answered"), "{text}");
-    let ping = memberlist_tests::wait::until_async("its packets are rejected", async || {
-        // The node has no members, so it sends to an address.
-        let _ = impostor.join([b.addr().to_string()]).await;
-        b.stats().await.unwrap().drops_total() > 0
-    });
-    ping.await;
-    assert_eq!((a.member_count(), b.member_count()), (2, 2));
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn labels_and_key_rotations_work_over_quic() {
-    let cluster = memberlist_tests::Cluster::<QuicTransport>::new();
-    let with = |name: &str, label: &str| {
-        let mut config = memberlist_tests::keys::encrypted(name, &[1]);
-        config.label = label.to_owned();
-        Builder::new(config)
-    };
-    let a = cluster.start(with("a", "blue")).await;
-    let b = cluster.start(with("b", "blue")).await;
-    b.join([a.addr().to_string()]).await.unwrap();
-    memberlist_tests::agree(&[&a, &b]).await;
-    let (new, report) = a.keys().unwrap().rotate().await.unwrap();
-    assert_eq!(report.failures().count(), 0);
-    let held = |node: &memberlist_tests::TestNode<QuicTransport>| -> Vec<_> {
-        node.keys().unwrap().local().into_iter().map(|key| key.fingerprint).collect()
-    };
-    assert_eq!((held(&a), held(&b)), (vec![new], vec![new]));
-    b.send_reliable("a", "under the new key").await.unwrap();
-
-    let red = cluster.start(with("red", "red")).await;
-    let error = red.join([a.addr().to_string()]).await.unwrap_err();
-    assert!(error.to_string().contains("label"), "{error}");
-    let late = cluster.start(with("late", "blue")).await;
-    late.join([a.addr().to_string()]).await.unwrap_err();
-    assert_eq!(a.member_count(), 2);
 }

@@ -5,14 +5,14 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use hickory_proto::op::{Header, Message, MessageType, ResponseCode};
+use hickory_proto::op::{Message, ResponseCode};
 use hickory_proto::rr::rdata::{A, AAAA, SRV};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
-use memberlist::memory::{MemoryNetwork, MemoryTransport};
+use memberlist::memory::MemoryNetwork;
 use memberlist::net::{NetConfig, NetTransport};
 use memberlist::{Builder, Config, JoinError, Memberlist, NodeState, SeedResult};
 use memberlist_tests::cluster::own_loopback;
-use memberlist_tests::{Cluster, agree, quick, until, within};
+use memberlist_tests::{Cluster, Setup, agree, quick, until, within};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, UdpSocket};
 
@@ -59,20 +59,17 @@ impl NameServer {
     }
 
     fn answer(&self, query_bytes: &[u8], limit: usize) -> Vec<u8> {
-        let query_bytes = Message::from_vec(query_bytes).unwrap();
-        let query = query_bytes.queries()[0].clone();
+        let request = Message::from_vec(query_bytes).unwrap();
+        let query = request.queries[0].clone();
         let key = (query.name().to_lowercase().to_utf8(), query.query_type());
         let found = self.records.lock().unwrap().get(&key).cloned();
-        let mut header = Header::response_from_request(query_bytes.header());
-        header.set_message_type(MessageType::Response);
-        header.set_authoritative(true);
+        let mut answer = request.into_response();
+        answer.metadata.authoritative = true;
         if found.is_none() {
             let fails = key.0.starts_with("broken");
-            let code = if fails { ResponseCode::ServFail } else { ResponseCode::NXDomain };
-            header.set_response_code(code);
+            answer.metadata.response_code =
+                if fails { ResponseCode::ServFail } else { ResponseCode::NXDomain };
         }
-        let mut answer = Message::new();
-        answer.set_header(header).add_query(query.clone());
         for data in found.into_iter().flatten() {
             answer.add_answer(Record::from_rdata(query.name().clone(), 60, data));
         }
@@ -80,9 +77,7 @@ impl NameServer {
         if bytes.len() <= limit {
             return bytes;
         }
-        let mut cut = Message::new();
-        cut.set_header(*header.set_truncated(true)).add_query(query);
-        cut.to_vec().unwrap()
+        answer.truncate().to_vec().unwrap()
     }
 
     async fn serve_udp(self, socket: UdpSocket) {
@@ -248,8 +243,8 @@ async fn a_node_joins_its_seeds_while_it_is_alone_and_has_not_left() {
 async fn invalid_seeds_are_rejected_at_the_start() {
     let mut config = quick("a");
     config.seeds = vec!["10.0.0.1:x".to_owned()];
-    let cluster = Cluster::<MemoryTransport>::new();
-    let started = Builder::new(config).start(cluster.transport().await).await;
+    let cluster = Cluster::new(Setup::Memory);
+    let started = Builder::new(config).start(cluster.transport()).await;
     let error = started.err().unwrap().to_string();
     assert!(error.contains("`seeds`"), "{error}");
 }
@@ -267,7 +262,7 @@ async fn delayed_server(
     tokio::spawn(async move {
         let mut buf = [0; 4096];
         while let Ok((len, from)) = udp.recv_from(&mut buf).await {
-            let query = Message::from_vec(&buf[..len]).unwrap().queries()[0].clone();
+            let query = Message::from_vec(&buf[..len]).unwrap().queries[0].clone();
             if !silent(&query.name().to_lowercase().to_utf8(), query.query_type()) {
                 tokio::time::sleep(pause).await;
                 udp.send_to(&server.answer(&buf[..len], 4096), from).await.unwrap();

@@ -3,21 +3,21 @@
 
 use std::time::Duration;
 
-use memberlist::memory::MemoryTransport;
-use memberlist::net::NetTransport;
-use memberlist_tests::scenarios::churn::churn;
+use memberlist_tests::Setup;
+
+use crate::scenarios::churn::churn;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "current_thread", start_paused = true)]
 async fn churn_in_virtual_time() {
     for seed in 0..3 {
-        churn::<MemoryTransport>(MINUTE, seed).await;
+        churn(Setup::Memory, MINUTE, seed).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "takes more than a minute"]
 async fn churn_over_sockets() {
-    churn::<NetTransport>(MINUTE, 1).await;
+    churn(Setup::Net, MINUTE, 1).await;
 }

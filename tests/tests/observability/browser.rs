@@ -1,7 +1,5 @@
 //! The agent's page in a real browser.
 
-use std::io::Write;
-
 use crate::devtools::{Browser, browser};
 use crate::http::start;
 
@@ -33,11 +31,7 @@ fn points(line: &str) -> String {
 #[test]
 #[ignore = "needs Chromium: cargo test -p memberlist-tests --test observability -- --ignored"]
 fn the_page_shows_the_state_of_a_running_agent() {
-    let Some(program) = browser() else {
-        let text = "NOT RUN: neither chromium nor chromium-browser is installed";
-        writeln!(std::io::stderr(), "{text}").unwrap();
-        return;
-    };
+    let program = browser().expect("chromium or chromium-browser must be installed");
     let (a, http) = start("a", &["--label", "blue", "--meta", "zone=east rack=12"]);
     let flags = ["--label", "blue", "--join", &a.addr];
     let (mut b, _) = start("b", &[&flags[..], &["--meta", "zone=west rack=3"]].concat());

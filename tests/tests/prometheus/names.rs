@@ -3,12 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use memberlist::memory::MemoryTransport;
 use memberlist::metrics::{CATALOGUE, Metrics};
 use memberlist::security::{KeySize, Keyring, SecretKey};
 use memberlist::{Builder, Encryption};
 use memberlist_tests::prometheus::Naming;
-use memberlist_tests::{Cluster, quick, until};
+use memberlist_tests::{Cluster, Setup, quick, until};
 use metrics_0_25::with_local_recorder;
 use metrics_exporter_prometheus_0_19::PrometheusBuilder;
 
@@ -20,7 +19,7 @@ pub(crate) async fn page(naming: Naming) -> String {
         .unwrap()
         .build_recorder();
     let handle = recorder.handle();
-    let cluster = Cluster::<MemoryTransport>::new();
+    let cluster = Cluster::new(Setup::Memory);
     let key = SecretKey::generate(KeySize::Bits128).unwrap();
     let mut config = quick("a");
     config.encryption = Some(Encryption::new(Keyring::new(key)));

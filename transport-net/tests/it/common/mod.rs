@@ -1,6 +1,7 @@
 //! Functions that the tests share.
 
 use std::future::poll_fn;
+use std::io::Write;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
@@ -19,11 +20,12 @@ pub(crate) fn v6(port: u16) -> SocketAddr {
     (Ipv6Addr::LOCALHOST, port).into()
 }
 
-#[allow(clippy::print_stderr, reason = "a skipped test must say so")]
+/// Returns whether this machine has the address `::1`. Otherwise it writes a line at which `.ci/run` fails.
 pub(crate) fn has_ipv6() -> bool {
     let has = UdpSocket::bind(v6(0)).is_ok();
     if !has {
-        eprintln!("skipped: this machine has no ::1");
+        // The test harness would capture `eprintln!`.
+        std::io::stderr().write_all(b"SKIPPED ipv6: tests of transport-net\n").unwrap();
     }
     has
 }

@@ -9,10 +9,9 @@ use memberlist::{
     Refusal, Rejection, RemoteRecord, SeedResult,
 };
 
-use crate::cluster::{join_all, state};
-use crate::transports::TestTransport;
-use crate::wait::{MAX_WAIT, agree, until, until_async, within};
-use crate::{Cluster, EventLog, quick};
+use memberlist_tests::cluster::{join_all, state};
+use memberlist_tests::wait::{MAX_WAIT, agree, until, until_async, within};
+use memberlist_tests::{Cluster, EventLog, Setup, quick};
 
 /// An application with a state. It stores the states that it receives.
 #[derive(Clone)]
@@ -43,8 +42,8 @@ impl Delegate for Stateful {
 }
 
 /// Both nodes send their state at the join, and again in later exchanges.
-pub async fn application_states_are_exchanged<T: TestTransport>() {
-    let cluster = Cluster::<T>::new();
+pub(crate) async fn application_states_are_exchanged(setup: Setup) {
+    let cluster = Cluster::new(setup);
     let apps = [Stateful::new("A"), Stateful::new("B")];
     let mut nodes = Vec::new();
     for app in &apps {
@@ -72,8 +71,8 @@ impl Delegate for PanicsAtState {
 }
 
 /// Each exchange fails on both sides without a delay. The node can still serve the next one.
-pub async fn a_delegate_that_panics_at_its_state_fails_the_exchange<T: TestTransport>() {
-    let cluster = Cluster::<T>::new();
+pub(crate) async fn a_delegate_that_panics_at_its_state_fails_the_exchange(setup: Setup) {
+    let cluster = Cluster::new(setup);
     let mut config = quick("panicking");
     // The next exchange can begin before the last one has ended.
     config.protocol.max_push_pulls = 2;
@@ -109,8 +108,8 @@ impl Delegate for PanicsAtAdmission {
 }
 
 /// The node itself keeps running.
-pub async fn a_delegate_that_panics_at_admission_admits_no_node<T: TestTransport>() {
-    let cluster = Cluster::<T>::new();
+pub(crate) async fn a_delegate_that_panics_at_admission_admits_no_node(setup: Setup) {
+    let cluster = Cluster::new(setup);
     let panicking =
         cluster.start(Builder::new(quick("panicking")).delegate(PanicsAtAdmission)).await;
     let other = cluster.node("other").await;
@@ -120,6 +119,27 @@ pub async fn a_delegate_that_panics_at_admission_admits_no_node<T: TestTransport
     assert_eq!(panicking.member_count(), 1);
     let again = within("another join", other.join([panicking.addr().to_string()])).await;
     assert_eq!(rejection(again), Rejection::Application);
+}
+
+/// Needs this time to admit a merge.
+struct SlowAdmission(Duration);
+
+impl Delegate for SlowAdmission {
+    fn admit_merge(&self, _: &Peer, _: &[RemoteRecord]) -> Result<(), Refusal> {
+        tokio::task::block_in_place(|| std::thread::sleep(self.0));
+        Ok(())
+    }
+}
+
+/// The decision takes longer than a push/pull may wait in the queue.
+pub(crate) async fn a_slow_admission_does_not_make_the_seed_busy(setup: Setup) {
+    let cluster = Cluster::new(setup);
+    let config = quick("slow");
+    let delegate = SlowAdmission(config.protocol.stream_timeout / 10);
+    let slow = cluster.start(Builder::new(config).delegate(delegate)).await;
+    let other = cluster.node("other").await;
+    within("a join", other.join([slow.addr().to_string()])).await.unwrap();
+    agree(&[&slow, &other]).await;
 }
 
 /// Rejects the node of this name, and merges with clusters that have it.
@@ -152,8 +172,8 @@ impl Delegate for RejectsNode {
 }
 
 /// One member rejects the node, and the others admit it.
-pub async fn a_node_can_be_rejected_by_one_member<T: TestTransport>() {
-    let cluster = Cluster::<T>::new();
+pub(crate) async fn a_node_can_be_rejected_by_one_member(setup: Setup) {
+    let cluster = Cluster::new(setup);
     let strict = cluster.start(Builder::new(quick("strict")).delegate(RejectsNode("bad"))).await;
     let open = cluster.node("open").await;
     strict.join([open.addr().to_string()]).await.unwrap();
@@ -172,8 +192,8 @@ pub async fn a_node_can_be_rejected_by_one_member<T: TestTransport>() {
 }
 
 /// The join fails, and the joiner admits no member of the cluster.
-pub async fn a_joiner_can_reject_a_merge<T: TestTransport>() {
-    let cluster = Cluster::<T>::new();
+pub(crate) async fn a_joiner_can_reject_a_merge(setup: Setup) {
+    let cluster = Cluster::new(setup);
     let nodes = cluster.joined(2).await;
     let joiner = cluster.start(Builder::new(quick("joiner")).delegate(RejectsMerge("n1"))).await;
     let Err(JoinError::NoneReached(results)) = joiner.join([nodes[0].addr().to_string()]).await
@@ -186,8 +206,8 @@ pub async fn a_joiner_can_reject_a_merge<T: TestTransport>() {
 }
 
 /// The rejected node receives the reason. No other member admits it.
-pub async fn a_seed_can_reject_a_joiner<T: TestTransport>() {
-    let cluster = Cluster::<T>::new();
+pub(crate) async fn a_seed_can_reject_a_joiner(setup: Setup) {
+    let cluster = Cluster::new(setup);
     let seed = cluster.start(Builder::new(quick("seed")).delegate(RejectsMerge("bad"))).await;
     let other = cluster.node("other").await;
     other.join([seed.addr().to_string()]).await.unwrap();
@@ -208,8 +228,8 @@ pub async fn a_seed_can_reject_a_joiner<T: TestTransport>() {
 }
 
 /// The error states the versions.
-pub async fn clusters_with_incompatible_versions_do_not_merge<T: TestTransport>() {
-    let cluster = Cluster::<T>::new();
+pub(crate) async fn clusters_with_incompatible_versions_do_not_merge(setup: Setup) {
+    let cluster = Cluster::new(setup);
     let nodes = cluster
         .joined_with(2, |config: &mut Config| config.protocol.application_versions = (1, 2, 2))
         .await;
@@ -233,8 +253,8 @@ fn rejection(join: Result<Vec<SeedResult>, JoinError>) -> Rejection {
 }
 
 /// The seed rejects the second node and reports the conflict. The leave of the second node does not affect the first.
-pub async fn the_first_node_keeps_a_claimed_name<T: TestTransport>() {
-    let cluster = Cluster::<T>::new();
+pub(crate) async fn the_first_node_keeps_a_claimed_name(setup: Setup) {
+    let cluster = Cluster::new(setup);
     let nodes = cluster.joined(3).await;
     let all: Vec<_> = nodes.iter().collect();
     let log = EventLog::of(all[0]).await;

@@ -6,13 +6,12 @@ use std::time::Duration;
 use memberlist::protocol::MetaError;
 use memberlist::{Event, PingError, UpdateError};
 
-use crate::transports::TestTransport;
-use crate::wait::{agree, until, until_async, within};
-use crate::{Cluster, EventLog, Traffic};
+use memberlist_tests::wait::{agree, until, until_async, within};
+use memberlist_tests::{Cluster, EventLog, Setup, Traffic};
 
 /// Each node changes its meta once.
-pub async fn new_meta_reaches_all_members<T: TestTransport>() {
-    let cluster = Cluster::<T>::new();
+pub(crate) async fn new_meta_reaches_all_members(setup: Setup) {
+    let cluster = Cluster::new(setup);
     let nodes = cluster.joined(5).await;
     let log = EventLog::of(&nodes[4]).await;
     for (i, node) in nodes.iter().enumerate() {
@@ -26,8 +25,8 @@ pub async fn new_meta_reaches_all_members<T: TestTransport>() {
 }
 
 /// The node keeps its previous meta.
-pub async fn meta_above_the_limit_is_rejected<T: TestTransport>() {
-    let cluster = Cluster::<T>::new();
+pub(crate) async fn meta_above_the_limit_is_rejected(setup: Setup) {
+    let cluster = Cluster::new(setup);
     let nodes = cluster.joined(2).await;
     nodes[0].update_meta(vec![b'x'; 512]).await.unwrap();
     let before = nodes[0].local_member().unwrap();
@@ -39,8 +38,8 @@ pub async fn meta_above_the_limit_is_rejected<T: TestTransport>() {
 }
 
 /// A ping of a non-member, or without an answer, returns an error.
-pub async fn a_ping_measures_the_round_trip<T: TestTransport>() {
-    let cluster = Cluster::<T>::new();
+pub(crate) async fn a_ping_measures_the_round_trip(setup: Setup) {
+    let cluster = Cluster::new(setup);
     let nodes = cluster.joined(2).await;
     let rtt = nodes[0].ping("n1").await.unwrap();
     assert!(rtt < Duration::from_millis(150), "an answer after the timeout was accepted: {rtt:?}");
@@ -53,8 +52,11 @@ pub async fn a_ping_measures_the_round_trip<T: TestTransport>() {
 }
 
 /// The nodes listen on `::1`.
-pub async fn a_cluster_works_over_ipv6<T: TestTransport>() {
-    let cluster = Cluster::<T>::at(IpAddr::V6(Ipv6Addr::LOCALHOST));
+pub(crate) async fn a_cluster_works_over_ipv6(setup: Setup) {
+    if !memberlist_tests::skip::has_ipv6() {
+        return;
+    }
+    let cluster = Cluster::at(setup, IpAddr::V6(Ipv6Addr::LOCALHOST));
     let nodes = cluster.joined(3).await;
     assert!(nodes.iter().all(|node| node.addr().is_ipv6()));
     until_async("probes are answered", || async {
@@ -69,8 +71,8 @@ pub async fn a_cluster_works_over_ipv6<T: TestTransport>() {
 }
 
 /// Many tasks call one node at the same time.
-pub async fn concurrent_calls_are_all_answered<T: TestTransport>() {
-    let cluster = Cluster::<T>::new();
+pub(crate) async fn concurrent_calls_are_all_answered(setup: Setup) {
+    let cluster = Cluster::new(setup);
     let node = cluster.node("n0").await;
     let calls: Vec<_> = (0..500)
         .map(|_| {

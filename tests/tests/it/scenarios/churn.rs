@@ -8,20 +8,19 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::time::{Instant, sleep};
 
-use crate::cluster::{addrs, join_all};
-use crate::events::replay;
-use crate::transports::TestTransport;
-use crate::wait::{MAX_WAIT, agree, until, until_async, within};
-use crate::{Cluster, EventLog, TestNode, quick};
+use memberlist_tests::cluster::{addrs, join_all};
+use memberlist_tests::events::replay;
+use memberlist_tests::wait::{MAX_WAIT, agree, until, until_async, within};
+use memberlist_tests::{Cluster, EventLog, Setup, TestNode, quick};
 
 const NODES: usize = 20;
 /// The first nodes never stop. They are the seeds, and the first one records the events.
 const STABLE: usize = 2;
 
 /// The state of the node with one name.
-enum Slot<T: TestTransport> {
-    Up(TestNode<T>),
-    Left(TestNode<T>),
+enum Slot {
+    Up(TestNode),
+    Left(TestNode),
     Down(SocketAddr),
 }
 
@@ -34,26 +33,26 @@ fn settings(slot: usize) -> Config {
     config
 }
 
-struct Churn<T: TestTransport> {
-    cluster: Cluster<T>,
-    slots: Vec<Slot<T>>,
+struct Churn {
+    cluster: Cluster,
+    slots: Vec<Slot>,
     rng: StdRng,
     metas: u32,
 }
 
-impl<T: TestTransport> Churn<T> {
-    fn node(&self, slot: usize) -> Option<&TestNode<T>> {
+impl Churn {
+    fn node(&self, slot: usize) -> Option<&TestNode> {
         match &self.slots[slot] {
             Slot::Up(node) | Slot::Left(node) => Some(node),
             Slot::Down(_) => None,
         }
     }
 
-    fn nodes(&self) -> Vec<&TestNode<T>> {
+    fn nodes(&self) -> Vec<&TestNode> {
         (0..NODES).filter_map(|slot| self.node(slot)).collect()
     }
 
-    async fn join(&self, node: &TestNode<T>) {
+    async fn join(&self, node: &TestNode) {
         let seeds: Vec<_> =
             (0..STABLE).filter_map(|s| self.node(s)).map(|n| n.addr().to_string()).collect();
         // The join fails if a partition separates the node from both seeds.
@@ -115,8 +114,8 @@ impl<T: TestTransport> Churn<T> {
 /// Runs twenty nodes through random changes and partitions for the given time.
 ///
 /// Afterwards, all nodes agree, and the events at the first node form a possible sequence.
-pub async fn churn<T: TestTransport>(duration: Duration, seed: u64) {
-    let cluster = Cluster::<T>::new();
+pub(crate) async fn churn(setup: Setup, duration: Duration, seed: u64) {
+    let cluster = Cluster::new(setup);
     let mut nodes = Vec::new();
     for slot in 0..NODES {
         nodes.push(cluster.start(Builder::new(settings(slot))).await);

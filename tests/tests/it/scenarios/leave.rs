@@ -7,17 +7,16 @@ use memberlist::protocol::BroadcastError;
 use memberlist::{Builder, Event, LeaveError, NodeState, SendError};
 
 use super::messages::{next, node_with_messages};
-use crate::cluster::{state, until_state};
-use crate::transports::TestTransport;
-use crate::wait::{MAX_WAIT, agree, until, within};
-use crate::{Cluster, EventLog, quick};
+use memberlist_tests::cluster::{state, until_state};
+use memberlist_tests::wait::{MAX_WAIT, agree, until, within};
+use memberlist_tests::{Cluster, EventLog, Setup, quick};
 
 /// No gossip tick within a test.
 const NEVER: Duration = Duration::from_secs(3600);
 
 /// When `leave` returns, the leave message has been sent. The node can stop at once, and no member reports a failure.
-pub async fn the_leave_message_reaches_all_members<T: TestTransport>() {
-    let cluster = Cluster::<T>::new();
+pub(crate) async fn the_leave_message_reaches_all_members(setup: Setup) {
+    let cluster = Cluster::new(setup);
     let mut nodes = cluster.joined(5).await;
     let leaver = nodes.remove(2);
     let logs = [EventLog::of(&nodes[0]).await, EventLog::of(&nodes[3]).await];
@@ -41,8 +40,8 @@ pub async fn the_leave_message_reaches_all_members<T: TestTransport>() {
 }
 
 /// A node that has left cannot broadcast, but it can still send to one member.
-pub async fn a_node_can_leave_twice<T: TestTransport>() {
-    let cluster = Cluster::<T>::new();
+pub(crate) async fn a_node_can_leave_twice(setup: Setup) {
+    let cluster = Cluster::new(setup);
     let nodes = cluster.joined(3).await;
     let leaver = &nodes[0];
     let (first, second) = tokio::join!(leaver.leave(MAX_WAIT), leaver.leave(MAX_WAIT));
@@ -56,8 +55,8 @@ pub async fn a_node_can_leave_twice<T: TestTransport>() {
 }
 
 /// Without live members, there is no node to send the leave message to.
-pub async fn the_last_member_leaves_without_waiting_for_gossip<T: TestTransport>() {
-    let cluster = Cluster::<T>::new();
+pub(crate) async fn the_last_member_leaves_without_waiting_for_gossip(setup: Setup) {
+    let cluster = Cluster::new(setup);
     let mut nodes = cluster
         .joined_with(2, |config| {
             config.protocol.gossip_interval = NEVER;
@@ -78,8 +77,8 @@ pub async fn the_last_member_leaves_without_waiting_for_gossip<T: TestTransport>
 }
 
 /// The node has left in spite of the timeout.
-pub async fn a_leave_can_time_out<T: TestTransport>() {
-    let cluster = Cluster::<T>::new();
+pub(crate) async fn a_leave_can_time_out(setup: Setup) {
+    let cluster = Cluster::new(setup);
     let nodes = cluster
         .joined_with(2, |config| {
             // No packet that could carry the leave message.
@@ -97,8 +96,8 @@ pub async fn a_leave_can_time_out<T: TestTransport>() {
 }
 
 /// The same handle leaves and joins twice.
-pub async fn a_node_can_join_again_after_its_leave<T: TestTransport>() {
-    let cluster = Cluster::<T>::new();
+pub(crate) async fn a_node_can_join_again_after_its_leave(setup: Setup) {
+    let cluster = Cluster::new(setup);
     let nodes = cluster.joined(3).await;
     let all: Vec<_> = nodes.iter().collect();
     let log = EventLog::of(&nodes[0]).await;
@@ -115,8 +114,8 @@ pub async fn a_node_can_join_again_after_its_leave<T: TestTransport>() {
 }
 
 /// Nodes that leave at the same time do not wait for each other.
-pub async fn all_members_can_leave_together<T: TestTransport>() {
-    let cluster = Cluster::<T>::new();
+pub(crate) async fn all_members_can_leave_together(setup: Setup) {
+    let cluster = Cluster::new(setup);
     let nodes = cluster.joined(4).await;
     let (a, b, c, d) = tokio::join!(
         nodes[0].leave(MAX_WAIT),
@@ -129,8 +128,8 @@ pub async fn all_members_can_leave_together<T: TestTransport>() {
 }
 
 /// Accepted broadcasts arrive, although the node stops directly after its leave.
-pub async fn a_leave_waits_for_broadcasts<T: TestTransport>() {
-    let cluster = Cluster::<T>::new();
+pub(crate) async fn a_leave_waits_for_broadcasts(setup: Setup) {
+    let cluster = Cluster::new(setup);
     let leaver = cluster.node("leaver").await;
     let mut others = Vec::new();
     for i in 0..3 {
@@ -154,8 +153,8 @@ pub async fn a_leave_waits_for_broadcasts<T: TestTransport>() {
 }
 
 /// The timeout of the leave is too short for the queued broadcasts.
-pub async fn a_leave_reports_unsent_broadcasts<T: TestTransport>() {
-    let cluster = Cluster::<T>::new();
+pub(crate) async fn a_leave_reports_unsent_broadcasts(setup: Setup) {
+    let cluster = Cluster::new(setup);
     let nodes = cluster
         .joined_with(3, |config| config.protocol.user_broadcast_bytes_per_second = 1000)
         .await;

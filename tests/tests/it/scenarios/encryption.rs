@@ -1,22 +1,20 @@
-//! Labels and encryption on real sockets: which nodes can join, why others are rejected, and keys that change at run
-//! time.
+//! Labels and encryption: which nodes can join, why others are rejected, and keys that change at run time.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use memberlist::net::NetTransport;
 use memberlist::protocol::DropReason;
 use memberlist::security::{KeySize, KeyringFile, SecretKey};
 use memberlist::{
     Builder, Bytes, Config, Delegate, Encryption, ExchangeError, InboundLabel, JoinError,
-    KeyFailure, KeysError, NodeState,
+    KeyFailure, KeysError, NodeState, Transport,
 };
 use memberlist_tests::cluster::{join_all, until_state};
-use memberlist_tests::keys::{Node, encrypted, fingerprint, held, key, keyring, keys};
-use memberlist_tests::wait::until_async;
-use memberlist_tests::{Cluster, EventLog, agree, quick, until};
+use memberlist_tests::keys::{encrypted, fingerprint, held, key, keyring, keys};
+use memberlist_tests::wait::{MAX_WAIT, until_async};
+use memberlist_tests::{Cluster, EventLog, Setup, TestNode, agree, quick, until};
 
 /// Returns why a join failed at its only address.
 fn reason(error: &JoinError) -> &ExchangeError {
@@ -24,19 +22,18 @@ fn reason(error: &JoinError) -> &ExchangeError {
     seeds[0].attempts[0].result.as_ref().unwrap_err()
 }
 
-async fn refused(joiner: &Node, seed: &Node) -> ExchangeError {
+async fn refused(joiner: &TestNode, seed: &TestNode) -> ExchangeError {
     let error = joiner.join([seed.addr().to_string()]).await.unwrap_err();
     assert_eq!(seed.member_count(), 1, "{} has joined", joiner.name());
     reason(&error).clone()
 }
 
-async fn drops(node: &Node, reason: DropReason) -> u64 {
+async fn drops(node: &TestNode, reason: DropReason) -> u64 {
     node.stats().await.unwrap().drops(reason)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_with_another_key_or_none_cannot_join_and_report_the_reason() {
-    let cluster = Cluster::<NetTransport>::new();
+pub(crate) async fn nodes_with_another_key_or_none_cannot_join_and_report_the_reason(setup: Setup) {
+    let cluster = Cluster::new(setup);
     let seed = cluster.start(Builder::new(encrypted("seed", &[1]))).await;
     let wrong = cluster.start(Builder::new(encrypted("wrong", &[2]))).await;
     let plain = cluster.node("plain").await;
@@ -71,15 +68,14 @@ async fn nodes_with_another_key_or_none_cannot_join_and_report_the_reason() {
 }
 
 /// The node is still writing when it is rejected.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_with_a_large_state_and_another_key_receives_the_reason() {
+pub(crate) async fn a_node_with_a_large_state_and_another_key_receives_the_reason(setup: Setup) {
     struct Large;
     impl Delegate for Large {
         fn local_state(&self, _: bool) -> Bytes {
             vec![1; 12 << 20].into()
         }
     }
-    let cluster = Cluster::<NetTransport>::new();
+    let cluster = Cluster::new(setup);
     let seed = cluster.start(Builder::new(encrypted("seed", &[1]))).await;
     let mut config = encrypted("joiner", &[2]);
     config.protocol.compression = false;
@@ -90,9 +86,8 @@ async fn a_node_with_a_large_state_and_another_key_receives_the_reason() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rejected_packets_are_counted_by_reason() {
-    let cluster = Cluster::<NetTransport>::new();
+pub(crate) async fn rejected_packets_are_counted_by_reason(setup: Setup) {
+    let cluster = Cluster::new(setup);
     let labelled = |name: &str, label: &str, keys: &[u8]| {
         let mut config = encrypted(name, keys);
         config.label = label.to_owned();
@@ -136,9 +131,8 @@ async fn rejected_packets_are_counted_by_reason() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clusters_with_different_labels_do_not_mix() {
-    let cluster = Cluster::<NetTransport>::new();
+pub(crate) async fn clusters_with_different_labels_do_not_mix(setup: Setup) {
+    let cluster = Cluster::new(setup);
     let labelled = |name: &str, label: &str| {
         let mut config = quick(name);
         config.label = label.to_owned();
@@ -154,8 +148,7 @@ async fn clusters_with_different_labels_do_not_mix() {
 }
 
 /// First all nodes accept the label, then all send it, then all check it. Each step replaces one node after another.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_running_cluster_gets_a_label() {
+pub(crate) async fn a_running_cluster_gets_a_label(setup: Setup) {
     for key in [None, Some(1)] {
         let step = |name: &str, label: &str, outgoing: bool, inbound: InboundLabel| {
             let mut config = quick(name);
@@ -165,14 +158,14 @@ async fn a_running_cluster_gets_a_label() {
             config.encryption = key.map(|n| Encryption::new(keyring(&[n])));
             config
         };
-        let cluster = Cluster::<NetTransport>::new();
+        let cluster = Cluster::new(setup);
         let steps = [
             ("", true, InboundLabel::Check),
             ("blue", false, InboundLabel::Optional),
             ("blue", true, InboundLabel::Optional),
             ("blue", true, InboundLabel::Check),
         ];
-        let mut nodes: Vec<Node> = Vec::new();
+        let mut nodes: Vec<TestNode> = Vec::new();
         for (label, outgoing, inbound) in steps {
             for i in 0..3 {
                 // One node at a time is replaced.
@@ -200,20 +193,18 @@ async fn a_running_cluster_gets_a_label() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_label_that_is_too_long_is_an_error() {
-    let cluster = Cluster::<NetTransport>::new();
+pub(crate) async fn a_label_that_is_too_long_is_an_error(setup: Setup) {
+    let cluster = Cluster::new(setup);
     let mut config = quick("a");
     config.label = "x".repeat(256);
-    let transport = cluster.transport().await;
+    let transport = cluster.transport();
     let error = Builder::new(config).start(transport).await.unwrap_err();
     assert!(error.to_string().contains("255"), "{error}");
 }
 
 /// First all nodes get keys, then all encrypt, then all reject plaintext.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_running_cluster_changes_to_encryption() {
-    let cluster = Cluster::<NetTransport>::new();
+pub(crate) async fn a_running_cluster_changes_to_encryption(setup: Setup) {
+    let cluster = Cluster::new(setup);
     let nodes = cluster
         .joined_with(4, |config| {
             let mut encryption = Encryption::new(keyring(&[1]));
@@ -235,8 +226,8 @@ async fn a_running_cluster_changes_to_encryption() {
         logs.push(EventLog::of(node).await);
     }
     for step in [
-        |node: &Node| keys(node).set_encrypt_outgoing(true),
-        |node: &Node| keys(node).set_verify_incoming(true),
+        |node: &TestNode| keys(node).set_encrypt_outgoing(true),
+        |node: &TestNode| keys(node).set_verify_incoming(true),
     ] {
         for node in &nodes {
             step(node);
@@ -261,9 +252,8 @@ async fn a_running_cluster_changes_to_encryption() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn key_changes_that_would_cut_off_members_are_rejected() {
-    let cluster = Cluster::<NetTransport>::new();
+pub(crate) async fn key_changes_that_would_cut_off_members_are_rejected(setup: Setup) {
+    let cluster = Cluster::new(setup);
     let nodes = cluster
         .joined_with(3, |config| {
             config.encryption = Some(Encryption::new(keyring(&[1])));
@@ -297,14 +287,13 @@ async fn key_changes_that_would_cut_off_members_are_rejected() {
 }
 
 /// Meanwhile one member is down, and a new node joins.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_key_rotation_loses_no_messages() {
+pub(crate) async fn a_key_rotation_loses_no_messages(setup: Setup) {
     let patient = |mut config: Config| {
         // On a busy machine, a shorter suspicion could declare a live member dead.
         config.protocol.suspicion_mult = 10;
         config
     };
-    let cluster = Cluster::<NetTransport>::new();
+    let cluster = Cluster::new(setup);
     let mut nodes = Vec::new();
     for i in 0..4 {
         let config = patient(encrypted(&format!("n{i}"), &[1]));
@@ -336,7 +325,7 @@ async fn a_key_rotation_loses_no_messages() {
     });
 
     nodes[3].shutdown().await;
-    let survivors: Vec<&Node> = nodes[..3].iter().chain([&receiver]).collect();
+    let survivors: Vec<&TestNode> = nodes[..3].iter().chain([&receiver]).collect();
     until_state(&survivors, "n3", NodeState::Dead).await;
     // A node that has only the old key joins when the new one is already in use.
     assert!(keys(&nodes[1]).install(key(2)).await.is_complete());
@@ -344,7 +333,7 @@ async fn a_key_rotation_loses_no_messages() {
     let newcomer = cluster.start(Builder::new(patient(encrypted("newcomer", &[1])))).await;
     newcomer.join([nodes[0].addr().to_string()]).await.unwrap();
     until("the new node encrypts with the new key", || held(&newcomer)[0] == fingerprint(2)).await;
-    let all: Vec<&Node> = survivors.iter().copied().chain([&newcomer]).collect();
+    let all: Vec<&TestNode> = survivors.iter().copied().chain([&newcomer]).collect();
     agree(&all).await;
 
     // Another member completes the rotation.
@@ -362,7 +351,7 @@ async fn a_key_rotation_loses_no_messages() {
     back.shutdown().await;
     let back = cluster.start_at(away, Builder::new(patient(encrypted("n3", &[2])))).await;
     back.join([nodes[0].addr().to_string()]).await.unwrap();
-    let all: Vec<&Node> = all.into_iter().chain([&back]).collect();
+    let all: Vec<&TestNode> = all.into_iter().chain([&back]).collect();
     agree(&all).await;
 
     stop.store(true, Ordering::Relaxed);
@@ -374,9 +363,8 @@ async fn a_key_rotation_loses_no_messages() {
 }
 
 /// The receiver confirms a message with the key of that message, which the sender has removed in the meantime.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stream_uses_one_key_until_its_end() {
-    let cluster = Cluster::<NetTransport>::new();
+pub(crate) async fn a_stream_uses_one_key_until_its_end(setup: Setup) {
+    let cluster = Cluster::new(setup);
     let ring = keyring(&[1]);
     let mut config = quick("sender");
     config.encryption = Some(Encryption::new(ring.clone()));
@@ -409,12 +397,11 @@ async fn a_stream_uses_one_key_until_its_end() {
     second.await.unwrap().unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_repeated_rotation_continues_with_the_same_key() {
+pub(crate) async fn a_repeated_rotation_continues_with_the_same_key(setup: Setup) {
     let folder = std::env::temp_dir().join(format!("memberlist-keys-{}", std::process::id()));
     std::fs::create_dir_all(&folder).unwrap();
     let file = folder.join("keyring.json");
-    let cluster = Cluster::<NetTransport>::new();
+    let cluster = Cluster::new(setup);
     let mut nodes = Vec::new();
     for i in 0..3 {
         let mut config = encrypted(&format!("n{i}"), &[1]);
@@ -448,16 +435,16 @@ async fn a_repeated_rotation_continues_with_the_same_key() {
 }
 
 /// They are rejected even while the node accepts plaintext.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn plaintext_requests_about_keys_are_rejected() {
+pub(crate) async fn plaintext_requests_about_keys_are_rejected(setup: Setup) {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    let cluster = Cluster::<NetTransport>::new();
+    let cluster = Cluster::new(setup);
     let mut encryption = Encryption::new(keyring(&[1]));
     encryption.verify_incoming = false;
     let mut config = quick("victim");
     config.encryption = Some(encryption);
     let victim = cluster.start(Builder::new(config)).await;
-    let mut stream = tokio::net::TcpStream::connect(victim.addr()).await.unwrap();
+    let dialler = cluster.transport();
+    let mut stream = dialler.open_stream(&victim.addr().into(), MAX_WAIT).await.unwrap();
     // Topic 1, install, 16 bytes.
     let body = [&[0, 1, 1][..], &[7; 16]].concat();
     let frame = [&[0, 0, 0, 0, 1, 20][..], &body].concat();
@@ -468,4 +455,28 @@ async fn plaintext_requests_about_keys_are_rejected() {
     // The answer is encrypted, so the test checks only that the keys are the same.
     assert!(!answer.is_empty());
     assert_eq!(held(&victim), [fingerprint(1)]);
+}
+
+pub(crate) async fn labels_and_key_rotations_work_together(setup: Setup) {
+    let cluster = Cluster::new(setup);
+    let with = |name: &str, label: &str| {
+        let mut config = encrypted(name, &[1]);
+        config.label = label.to_owned();
+        Builder::new(config)
+    };
+    let a = cluster.start(with("a", "blue")).await;
+    let b = cluster.start(with("b", "blue")).await;
+    b.join([a.addr().to_string()]).await.unwrap();
+    agree(&[&a, &b]).await;
+    let (new, report) = a.keys().unwrap().rotate().await.unwrap();
+    assert_eq!(report.failures().count(), 0);
+    assert_eq!((held(&a), held(&b)), (vec![new], vec![new]));
+    b.send_reliable("a", "under the new key").await.unwrap();
+
+    let red = cluster.start(with("red", "red")).await;
+    let error = red.join([a.addr().to_string()]).await.unwrap_err();
+    assert!(error.to_string().contains("label"), "{error}");
+    let late = cluster.start(with("late", "blue")).await;
+    late.join([a.addr().to_string()]).await.unwrap_err();
+    assert_eq!(a.member_count(), 2);
 }

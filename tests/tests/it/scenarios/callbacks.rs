@@ -12,28 +12,27 @@ use memberlist::{
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 
-use crate::cluster::{join_all, until_state};
-use crate::transports::TestTransport;
-use crate::wait::{agree, until, until_async, within};
-use crate::{Cluster, EventLog, TestNode, Traffic, quick};
+use memberlist_tests::cluster::{addrs, join_all, until_state};
+use memberlist_tests::wait::{agree, until, until_async, within};
+use memberlist_tests::{Cluster, EventLog, Setup, TestNode, Traffic, quick};
 
 /// A delegate that uses its own node in every callback.
-struct Reentrant<T: TestTransport>(Arc<Inner<T>>);
+struct Reentrant(Arc<Inner>);
 
-struct Inner<T: TestTransport> {
+struct Inner {
     /// Whether notifications wait for answers of the node.
     waits: bool,
-    node: OnceLock<TestNode<T>>,
+    node: OnceLock<TestNode>,
     calls: Mutex<BTreeMap<&'static str, usize>>,
 }
 
-impl<T: TestTransport> Clone for Reentrant<T> {
+impl Clone for Reentrant {
     fn clone(&self) -> Self {
         Self(Arc::clone(&self.0))
     }
 }
 
-impl<T: TestTransport> Reentrant<T> {
+impl Reentrant {
     fn new(waits: bool) -> Self {
         Self(Arc::new(Inner { waits, node: OnceLock::new(), calls: Mutex::default() }))
     }
@@ -85,7 +84,7 @@ impl<T: TestTransport> Reentrant<T> {
     }
 }
 
-impl<T: TestTransport> Delegate for Reentrant<T> {
+impl Delegate for Reentrant {
     fn node_meta(&self, _: usize) -> Option<Bytes> {
         self.read("node_meta");
         None
@@ -158,17 +157,17 @@ impl<T: TestTransport> Delegate for Reentrant<T> {
 }
 
 /// Every callback is called, reads from the node, and starts tasks.
-pub async fn callbacks_can_use_their_node<T: TestTransport>() {
-    exercise::<T>(false).await;
+pub(crate) async fn callbacks_can_use_their_node(setup: Setup) {
+    exercise(setup, false).await;
 }
 
 /// Notifications wait for answers of the node. This needs the real clock: virtual time stops while a thread is blocked.
-pub async fn notifications_can_wait_for_their_node<T: TestTransport>() {
-    exercise::<T>(true).await;
+pub(crate) async fn notifications_can_wait_for_their_node(setup: Setup) {
+    exercise(setup, true).await;
 }
 
-async fn exercise<T: TestTransport>(waits: bool) {
-    let cluster = Cluster::<T>::new();
+async fn exercise(setup: Setup, waits: bool) {
+    let cluster = Cluster::new(setup);
     let (mut nodes, mut apps) = (Vec::new(), Vec::new());
     for i in 0..4 {
         let mut config = quick(&format!("n{i}"));
@@ -192,7 +191,8 @@ async fn exercise<T: TestTransport>(waits: bool) {
     until("a stream probe is allowed", || apps[0].calls("allows_stream_ping") > 0).await;
     cluster.rules().heal();
     agree(&nodes.iter().collect::<Vec<_>>()).await;
-    nodes[3].shutdown().await;
+    // A lost host becomes suspect first. A crash would skip that state.
+    cluster.rules().partition(&addrs(&[&nodes[0], &nodes[1], &nodes[2]]), &[nodes[3].addr()]);
 
     let notifications = [
         "notify_message",
@@ -265,8 +265,8 @@ impl Delegate for Blocking {
 }
 
 /// Probes, joins and reads continue while a notification blocks its thread.
-pub async fn a_blocked_notification_does_not_stall_the_node<T: TestTransport>() {
-    let cluster = Cluster::<T>::new();
+pub(crate) async fn a_blocked_notification_does_not_stall_the_node(setup: Setup) {
+    let cluster = Cluster::new(setup);
     let app = Blocking::default();
     let guard = app.release_on_drop();
     // Long enough for answers on a busy machine.
@@ -297,7 +297,7 @@ pub async fn a_blocked_notification_does_not_stall_the_node<T: TestTransport>() 
 }
 
 /// The wait ends when `merge_remote_state` has returned.
-pub async fn a_joiner_can_wait_for_the_state_of_its_seed<T: TestTransport>() {
+pub(crate) async fn a_joiner_can_wait_for_the_state_of_its_seed(setup: Setup) {
     struct Seed;
     impl Delegate for Seed {
         fn local_state(&self, _: bool) -> Bytes {
@@ -312,7 +312,7 @@ pub async fn a_joiner_can_wait_for_the_state_of_its_seed<T: TestTransport>() {
             self.1.lock().unwrap().push(state);
         }
     }
-    let cluster = Cluster::<T>::new();
+    let cluster = Cluster::new(setup);
     let seed = cluster.start(Builder::new(quick("seed")).delegate(Seed)).await;
     let app = Joiner::default();
     let guard = app.0.release_on_drop();
@@ -329,7 +329,7 @@ pub async fn a_joiner_can_wait_for_the_state_of_its_seed<T: TestTransport>() {
 }
 
 /// The snapshot replaces the events that the delegate has missed.
-pub async fn a_slow_delegate_receives_a_snapshot<T: TestTransport>() {
+pub(crate) async fn a_slow_delegate_receives_a_snapshot(setup: Setup) {
     /// Blocks at the first join, and stores the size and the missed events of each snapshot.
     #[derive(Clone, Default)]
     struct Slow(Blocking, Arc<Mutex<Vec<(usize, u64)>>>);
@@ -344,7 +344,7 @@ pub async fn a_slow_delegate_receives_a_snapshot<T: TestTransport>() {
             }
         }
     }
-    let cluster = Cluster::<T>::new();
+    let cluster = Cluster::new(setup);
     let app = Slow::default();
     let guard = app.0.release_on_drop();
     let mut config = quick("n0");

@@ -3,13 +3,12 @@
 use std::time::Duration;
 
 use memberlist::address::AddressError;
-use memberlist::{Builder, ExchangeError, JoinError, SeedError, SeedResult};
+use memberlist::{Builder, ExchangeError, JoinError, SeedError, SeedResult, Transport};
 use tokio::io::AsyncReadExt;
 
-use crate::fake_peer::FakePeer;
-use crate::transports::TestTransport;
-use crate::wait::{agree, until, within};
-use crate::{Cluster, TestNode, quick};
+use memberlist_tests::fake_peer::FakePeer;
+use memberlist_tests::wait::{agree, until, within};
+use memberlist_tests::{Cluster, Setup, TestNode, quick};
 
 /// A deadline that no test reaches.
 const NEVER: Duration = Duration::from_secs(3600);
@@ -26,20 +25,19 @@ fn seeds_of(results: &Result<Vec<SeedResult>, JoinError>) -> &[SeedResult] {
 }
 
 /// Starts a node whose streams do not time out.
-async fn node_without_timeout<T: TestTransport>(cluster: &Cluster<T>, name: &str) -> TestNode<T> {
+async fn node_without_timeout(cluster: &Cluster, name: &str) -> TestNode {
     let mut config = quick(name);
     config.protocol.stream_timeout = NEVER;
     cluster.start(Builder::new(config)).await
 }
 
 /// Joins valid, dead, hostile and misspelt seeds at the same time. The seed that never answers does not delay the others.
-pub async fn each_seed_has_its_own_result<T: TestTransport>() {
-    let cluster = Cluster::<T>::new();
+pub(crate) async fn each_seed_has_its_own_result(setup: Setup) {
+    let cluster = Cluster::new(setup);
     let (a, b) = (cluster.node("a").await, cluster.node("b").await);
     let joiner = node_without_timeout(&cluster, "joiner").await;
-    let silent = FakePeer::silent(cluster.transport().await);
-    let garbage =
-        FakePeer::answering(cluster.transport().await, b"HTTP/1.1 400 Bad Request\r\n\r\n");
+    let silent = FakePeer::silent(cluster.transport());
+    let garbage = FakePeer::answering(cluster.transport(), b"HTTP/1.1 400 Bad Request\r\n\r\n");
     let dead = cluster.unused_addr().await;
 
     let seeds = [
@@ -68,7 +66,12 @@ pub async fn each_seed_has_its_own_result<T: TestTransport>() {
     assert_eq!(given, seeds.iter().collect::<Vec<_>>());
     let joined: Vec<_> = results.iter().map(SeedResult::is_joined).collect();
     assert_eq!(joined, [false, true, false, false, true, false, false, true, true]);
-    assert!(matches!(error(&results[2]), ExchangeError::BadAnswer { .. }), "{results:?}");
+    match (setup, error(&results[2])) {
+        (Setup::NetWithKeys, error) => {
+            assert!(matches!(error, ExchangeError::Layer { .. }), "{error}")
+        }
+        (_, error) => assert!(matches!(error, ExchangeError::BadAnswer { .. }), "{error}"),
+    }
     assert!(has_no_listener(error(&results[3])), "{results:?}");
     let malformed = SeedError::Address(AddressError::Malformed {
         address: "[::1".to_owned(),
@@ -88,10 +91,10 @@ fn has_no_listener(error: &ExchangeError) -> bool {
 }
 
 /// The node itself keeps running.
-pub async fn a_dropped_join_closes_its_streams<T: TestTransport>() {
-    let cluster = Cluster::<T>::new();
+pub(crate) async fn a_dropped_join_closes_its_streams(setup: Setup) {
+    let cluster = Cluster::new(setup);
     let joiner = node_without_timeout(&cluster, "joiner").await;
-    let fake = cluster.transport().await;
+    let fake = cluster.transport();
     let seed = fake.advertise_addr().to_string();
     let joining = {
         let joiner = joiner.clone();
@@ -110,8 +113,8 @@ pub async fn a_dropped_join_closes_its_streams<T: TestTransport>() {
 }
 
 /// Failed joins do not change the member table.
-pub async fn failed_joins_return_typed_errors<T: TestTransport>() {
-    let cluster = Cluster::<T>::new();
+pub(crate) async fn failed_joins_return_typed_errors(setup: Setup) {
+    let cluster = Cluster::new(setup);
     let node = cluster.node("a").await;
     let none: [&str; 0] = [];
     assert!(matches!(node.join(none).await, Err(JoinError::NoSeeds)));
@@ -140,7 +143,7 @@ pub async fn failed_joins_return_typed_errors<T: TestTransport>() {
     let mut config = quick("short-timeout");
     config.protocol.stream_timeout = Duration::from_millis(200);
     let short_timeout = cluster.start(Builder::new(config)).await;
-    let silent = FakePeer::silent(cluster.transport().await);
+    let silent = FakePeer::silent(cluster.transport());
     let late = within("the timeout", short_timeout.join([silent.addr().to_string()])).await;
     assert!(matches!(error(&seeds_of(&late)[0]), ExchangeError::Timeout { .. }), "{late:?}");
 
@@ -150,8 +153,8 @@ pub async fn failed_joins_return_typed_errors<T: TestTransport>() {
 }
 
 /// Nodes with shared settings have their own address among the seeds.
-pub async fn a_node_can_list_itself_as_a_seed<T: TestTransport>() {
-    let cluster = Cluster::<T>::new();
+pub(crate) async fn a_node_can_list_itself_as_a_seed(setup: Setup) {
+    let cluster = Cluster::new(setup);
     let (a, b) = (cluster.node("a").await, cluster.node("b").await);
     let seeds = [a.addr().to_string(), b.addr().to_string()];
     let results = within("the join of a", a.join(&seeds)).await.unwrap();
@@ -166,8 +169,8 @@ pub async fn a_node_can_list_itself_as_a_seed<T: TestTransport>() {
 }
 
 /// Twenty nodes join one seed at the same moment.
-pub async fn a_join_burst_converges<T: TestTransport>() {
-    let cluster = Cluster::<T>::new();
+pub(crate) async fn a_join_burst_converges(setup: Setup) {
+    let cluster = Cluster::new(setup);
     let mut nodes = Vec::new();
     for i in 0..20 {
         nodes.push(cluster.node(&format!("n{i}")).await);
@@ -187,8 +190,8 @@ pub async fn a_join_burst_converges<T: TestTransport>() {
 }
 
 /// One member of the first cluster joins one member of the second.
-pub async fn two_clusters_merge<T: TestTransport>() {
-    let cluster = Cluster::<T>::new();
+pub(crate) async fn two_clusters_merge(setup: Setup) {
+    let cluster = Cluster::new(setup);
     let one = cluster.joined(3).await;
     let others = [cluster.node("x").await, cluster.node("y").await];
     others[0].join([others[1].addr().to_string()]).await.unwrap();

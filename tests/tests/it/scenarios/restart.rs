@@ -4,10 +4,9 @@ use std::time::Duration;
 
 use memberlist::{Builder, Config, NodeState};
 
-use crate::cluster::{state, until_state};
-use crate::transports::TestTransport;
-use crate::wait::{MAX_WAIT, agree, until};
-use crate::{Cluster, EventLog, TestNode, quick};
+use memberlist_tests::cluster::{addrs, state, until_state};
+use memberlist_tests::wait::{MAX_WAIT, agree, until};
+use memberlist_tests::{Cluster, EventLog, Setup, TestNode, quick};
 
 fn builder(name: &str, change: impl Fn(&mut Config)) -> Builder {
     let mut config = quick(name);
@@ -16,19 +15,22 @@ fn builder(name: &str, change: impl Fn(&mut Config)) -> Builder {
 }
 
 /// Stops a node without a leave message, and returns its address.
-async fn kill<T: TestTransport>(node: TestNode<T>) -> std::net::SocketAddr {
+async fn kill(node: TestNode) -> std::net::SocketAddr {
     let addr = node.addr();
     node.shutdown().await;
     addr
 }
 
 /// Every member reports the death once, with its reason.
-pub async fn a_killed_node_is_declared_dead<T: TestTransport>() {
-    let cluster = Cluster::<T>::new();
+pub(crate) async fn a_killed_node_is_declared_dead(setup: Setup) {
+    let cluster = Cluster::new(setup);
     let mut nodes = cluster.joined(4).await;
     let logs = [EventLog::of(&nodes[0]).await, EventLog::of(&nodes[1]).await];
-    kill(nodes.remove(3)).await;
+    let lost = nodes.remove(3);
     let rest: Vec<_> = nodes.iter().collect();
+    // The host is lost with the node, so no connection closes. `crashes.rs` has the other case.
+    cluster.rules().partition(&addrs(&rest), &[lost.addr()]);
+    kill(lost).await;
     until_state(&rest, "n3", NodeState::Dead).await;
     agree(&rest).await;
 
@@ -50,8 +52,8 @@ pub async fn a_killed_node_is_declared_dead<T: TestTransport>() {
 }
 
 /// The node starts again at the same address, directly after it was declared dead.
-pub async fn a_dead_node_can_return<T: TestTransport>() {
-    let cluster = Cluster::<T>::new();
+pub(crate) async fn a_dead_node_can_return(setup: Setup) {
+    let cluster = Cluster::new(setup);
     let mut nodes = cluster.joined(3).await;
     let addr = kill(nodes.remove(2)).await;
     until_state(&[&nodes[0], &nodes[1]], "n2", NodeState::Dead).await;
@@ -64,8 +66,8 @@ pub async fn a_dead_node_can_return<T: TestTransport>() {
 }
 
 /// The node starts again at the same address after all members have reaped it.
-pub async fn a_reaped_node_can_return<T: TestTransport>() {
-    let cluster = Cluster::<T>::new();
+pub(crate) async fn a_reaped_node_can_return(setup: Setup) {
+    let cluster = Cluster::new(setup);
     let change = |config: &mut Config| {
         config.protocol.gossip_to_the_dead_time = Duration::from_millis(200);
         config.protocol.reconnect_interval = Duration::ZERO;
@@ -87,8 +89,8 @@ pub async fn a_reaped_node_can_return<T: TestTransport>() {
 
 /// The node starts again at the same address before a member suspects it. Its new meta replaces the old one, although
 /// that had a higher incarnation.
-pub async fn a_node_can_restart_before_its_failure_is_detected<T: TestTransport>() {
-    let cluster = Cluster::<T>::new();
+pub(crate) async fn a_node_can_restart_before_its_failure_is_detected(setup: Setup) {
+    let cluster = Cluster::new(setup);
     let mut nodes = cluster.joined(3).await;
     for meta in ["first", "second", "third"] {
         nodes[2].update_meta(meta).await.unwrap();
@@ -105,8 +107,8 @@ pub async fn a_node_can_restart_before_its_failure_is_detected<T: TestTransport>
 }
 
 /// The node returns with other meta, at the incarnation that the members have stored.
-pub async fn a_restart_at_the_same_incarnation_updates_the_meta<T: TestTransport>() {
-    let cluster = Cluster::<T>::new();
+pub(crate) async fn a_restart_at_the_same_incarnation_updates_the_meta(setup: Setup) {
+    let cluster = Cluster::new(setup);
     let mut nodes = cluster.joined(3).await;
     let addr = kill(nodes.remove(2)).await;
     let fresh = builder("n2", |config| config.meta = "new".into());
@@ -116,8 +118,8 @@ pub async fn a_restart_at_the_same_incarnation_updates_the_meta<T: TestTransport
 }
 
 /// The restarted node joins no seed. The members reconnect to it.
-pub async fn members_find_a_restarted_node<T: TestTransport>() {
-    let cluster = Cluster::<T>::new();
+pub(crate) async fn members_find_a_restarted_node(setup: Setup) {
+    let cluster = Cluster::new(setup);
     let change = |config: &mut Config| {
         config.protocol.reconnect_interval = Duration::from_millis(300);
     };
@@ -129,8 +131,8 @@ pub async fn members_find_a_restarted_node<T: TestTransport>() {
 }
 
 /// The node starts at another address after it was declared dead.
-pub async fn a_dead_node_can_return_at_another_address<T: TestTransport>() {
-    let cluster = Cluster::<T>::new();
+pub(crate) async fn a_dead_node_can_return_at_another_address(setup: Setup) {
+    let cluster = Cluster::new(setup);
     let mut nodes = cluster.joined(3).await;
     let old = kill(nodes.remove(2)).await;
     until_state(&[&nodes[0], &nodes[1]], "n2", NodeState::Dead).await;
@@ -141,8 +143,8 @@ pub async fn a_dead_node_can_return_at_another_address<T: TestTransport>() {
 }
 
 /// The members accept the new address at once. `dead_node_reclaim_time` has no effect after a leave.
-pub async fn a_node_that_left_can_return_at_another_address<T: TestTransport>() {
-    let cluster = Cluster::<T>::new();
+pub(crate) async fn a_node_that_left_can_return_at_another_address(setup: Setup) {
+    let cluster = Cluster::new(setup);
     let mut nodes = cluster.joined(3).await;
     let leaver = nodes.remove(2);
     let old = leaver.addr();
@@ -157,8 +159,8 @@ pub async fn a_node_that_left_can_return_at_another_address<T: TestTransport>() 
 }
 
 /// Members try to reconnect to a dead member. Another node that now has its address does not join the cluster.
-pub async fn another_node_at_the_address_of_a_dead_member_stays_apart<T: TestTransport>() {
-    let cluster = Cluster::<T>::new();
+pub(crate) async fn another_node_at_the_address_of_a_dead_member_stays_apart(setup: Setup) {
+    let cluster = Cluster::new(setup);
     let change = |config: &mut Config| {
         config.protocol.reconnect_interval = Duration::from_millis(100);
     };
@@ -167,7 +169,7 @@ pub async fn another_node_at_the_address_of_a_dead_member_stays_apart<T: TestTra
     until_dead_or_reaped(&nodes[0], "n1").await;
     let other = cluster.start_at(addr, builder("other", change)).await;
     let attempts = nodes[0].stats().await.unwrap().reconnects + 3;
-    crate::wait::until_async("the node has tried to reconnect", || async {
+    memberlist_tests::wait::until_async("the node has tried to reconnect", || async {
         nodes[0].stats().await.unwrap().reconnects >= attempts
     })
     .await;
@@ -175,7 +177,7 @@ pub async fn another_node_at_the_address_of_a_dead_member_stays_apart<T: TestTra
     assert!(other.member("n0").is_none());
 }
 
-async fn until_dead_or_reaped<T: TestTransport>(at: &TestNode<T>, name: &str) {
+async fn until_dead_or_reaped(at: &TestNode, name: &str) {
     until("the member is dead or reaped", || {
         state(at, name).is_none_or(|state| state == NodeState::Dead)
     })

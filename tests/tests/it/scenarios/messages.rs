@@ -7,18 +7,17 @@ use std::time::Duration;
 use memberlist::protocol::BroadcastError;
 use memberlist::{Builder, Delegate, Messages, NodeId, SendError, UserMessage, WireFormat};
 
-use crate::cluster::join_all;
-use crate::transports::TestTransport;
-use crate::wait::{agree, until, until_async, within};
-use crate::{Cluster, TestNode, quick};
+use memberlist_tests::cluster::join_all;
+use memberlist_tests::wait::{agree, until, until_async, within};
+use memberlist_tests::{Cluster, Setup, TestNode, quick};
 use tokio::time::Instant;
 
 /// Starts a node whose messages go to a queue of this capacity.
-pub(super) async fn node_with_messages<T: TestTransport>(
-    cluster: &Cluster<T>,
+pub(super) async fn node_with_messages(
+    cluster: &Cluster,
     name: &str,
     capacity: usize,
-) -> (TestNode<T>, Messages) {
+) -> (TestNode, Messages) {
     let mut config = quick(name);
     config.message_capacity = capacity;
     let (builder, messages) = Builder::new(config).messages();
@@ -46,8 +45,8 @@ const NODES: usize = 8;
 const EACH: usize = 10;
 
 /// Broadcasts messages from each node, and waits until each node has received all messages of the others.
-async fn broadcast_from_all_nodes<T: TestTransport>() -> (Vec<TestNode<T>>, Vec<Inbox>) {
-    let cluster = Cluster::<T>::new();
+async fn broadcast_from_all_nodes(setup: Setup) -> (Vec<TestNode>, Vec<Inbox>) {
+    let cluster = Cluster::new(setup);
     let (mut nodes, mut inboxes) = (Vec::new(), Vec::new());
     for i in 0..NODES {
         let inbox = Inbox::default();
@@ -71,8 +70,8 @@ async fn broadcast_from_all_nodes<T: TestTransport>() -> (Vec<TestNode<T>>, Vec<
 }
 
 /// A broadcast may arrive more than once. It never returns to its sender.
-pub async fn broadcasts_reach_all_other_members<T: TestTransport>() {
-    let (nodes, inboxes) = broadcast_from_all_nodes::<T>().await;
+pub(crate) async fn broadcasts_reach_all_other_members(setup: Setup) {
+    let (nodes, inboxes) = broadcast_from_all_nodes(setup).await;
     for (node, inbox) in nodes.iter().zip(&inboxes) {
         for (_, text) in inbox.0.lock().unwrap().keys() {
             assert!(!text.ends_with(node.name()), "{text} at {}", node.name());
@@ -81,8 +80,8 @@ pub async fn broadcasts_reach_all_other_members<T: TestTransport>() {
 }
 
 /// Each broadcast reaches every other member exactly once.
-pub async fn broadcasts_are_delivered_once<T: TestTransport>() {
-    let (nodes, inboxes) = broadcast_from_all_nodes::<T>().await;
+pub(crate) async fn broadcasts_are_delivered_once(setup: Setup) {
+    let (nodes, inboxes) = broadcast_from_all_nodes(setup).await;
     // Each node receives several copies of each broadcast. A repeated delivery would have happened by now.
     let copies = (2 * (NODES - 1) * EACH) as u64;
     for node in &nodes {
@@ -101,9 +100,9 @@ pub async fn broadcasts_are_delivered_once<T: TestTransport>() {
 }
 
 /// All accepted broadcasts arrive.
-pub async fn a_fast_sender_is_slowed_down<T: TestTransport>() {
+pub(crate) async fn a_fast_sender_is_slowed_down(setup: Setup) {
     const BROADCASTS: u32 = 1000;
-    let cluster = Cluster::<T>::new();
+    let cluster = Cluster::new(setup);
     let sender = cluster.node("sender").await;
     let (receiver, mut messages) =
         node_with_messages(&cluster, "receiver", 2 * BROADCASTS as usize).await;
@@ -124,8 +123,8 @@ pub async fn a_fast_sender_is_slowed_down<T: TestTransport>() {
 }
 
 /// A message that is too long or has no valid receiver returns an error.
-pub async fn packets_carry_messages_to_one_member<T: TestTransport>() {
-    let cluster = Cluster::<T>::new();
+pub(crate) async fn packets_carry_messages_to_one_member(setup: Setup) {
+    let cluster = Cluster::new(setup);
     let a = cluster.node("a").await;
     let (b, mut messages) = node_with_messages(&cluster, "b", 16).await;
     a.join([b.addr().to_string()]).await.unwrap();
@@ -158,14 +157,14 @@ pub async fn packets_carry_messages_to_one_member<T: TestTransport>() {
     match message.origin {
         Some(origin) => assert_eq!(origin.as_str(), "a"),
         // Go's format does not name the origin.
-        None => assert_ne!(T::WIRE_FORMAT, WireFormat::Native),
+        None => assert_ne!(setup.wire_format(), WireFormat::Native),
     }
 }
 
 /// Messages above the capacity of the queue are dropped and counted. The application receives the others later.
-pub async fn packets_for_a_slow_application_are_dropped<T: TestTransport>() {
+pub(crate) async fn packets_for_a_slow_application_are_dropped(setup: Setup) {
     const SENT: u64 = 60;
-    let cluster = Cluster::<T>::new();
+    let cluster = Cluster::new(setup);
     let a = cluster.node("a").await;
     let (b, mut messages) = node_with_messages(&cluster, "b", 4).await;
     a.join([b.addr().to_string()]).await.unwrap();

@@ -3,19 +3,18 @@
 use std::time::Duration;
 
 use memberlist::{
-    Builder, Closed, JoinError, LeaveError, NodeState, PingError, SendError, UpdateError,
+    Builder, Closed, JoinError, LeaveError, NodeState, PingError, SendError, Transport, UpdateError,
 };
 
 use super::messages::node_with_messages;
-use crate::cluster::until_state;
-use crate::fake_peer::FakePeer;
-use crate::transports::TestTransport;
-use crate::wait::{MAX_WAIT, until, until_async, within};
-use crate::{Cluster, EventLog, quick};
+use memberlist_tests::cluster::until_state;
+use memberlist_tests::fake_peer::FakePeer;
+use memberlist_tests::wait::{MAX_WAIT, until, until_async, within};
+use memberlist_tests::{Cluster, EventLog, Setup, quick};
 
 /// The member table can still be read.
-pub async fn calls_return_closed_after_shutdown<T: TestTransport>() {
-    let cluster = Cluster::<T>::new();
+pub(crate) async fn calls_return_closed_after_shutdown(setup: Setup) {
+    let cluster = Cluster::new(setup);
     let nodes = cluster.joined(2).await;
     let (node, other) = (&nodes[0], nodes[1].addr());
     node.shutdown().await;
@@ -43,8 +42,8 @@ pub async fn calls_return_closed_after_shutdown<T: TestTransport>() {
 }
 
 /// A join, a reliable message and a leave wait when the node is shut down.
-pub async fn shutdown_ends_waiting_calls<T: TestTransport>() {
-    let cluster = Cluster::<T>::new();
+pub(crate) async fn shutdown_ends_waiting_calls(setup: Setup) {
+    let cluster = Cluster::new(setup);
     let never = Duration::from_secs(3600);
     let mut config = quick("a");
     let protocol = &mut config.protocol;
@@ -58,7 +57,7 @@ pub async fn shutdown_ends_waiting_calls<T: TestTransport>() {
     a.join([b.addr().to_string()]).await.unwrap();
     a.send_reliable("b", "fills the queue").await.unwrap();
 
-    let silent = FakePeer::silent(cluster.transport().await);
+    let silent = FakePeer::silent(cluster.transport());
     let seed = silent.addr().to_string();
     let node = a.clone();
     let join = tokio::spawn(async move { node.join([seed]).await });
@@ -77,10 +76,10 @@ pub async fn shutdown_ends_waiting_calls<T: TestTransport>() {
 }
 
 /// Other nodes have open streams to the node at its shutdown.
-pub async fn shutdown_frees_the_port<T: TestTransport>() {
-    let cluster = Cluster::<T>::new();
+pub(crate) async fn shutdown_frees_the_port(setup: Setup) {
+    let cluster = Cluster::new(setup);
     let nodes = cluster.joined(2).await;
-    let dialler = cluster.transport().await;
+    let dialler = cluster.transport();
     let to = nodes[0].addr().into();
     let mut held = Vec::new();
     for _ in 0..4 {
@@ -98,8 +97,8 @@ pub async fn shutdown_frees_the_port<T: TestTransport>() {
 }
 
 /// The node sends no leave message. Subscriptions and message queues do not keep it running.
-pub async fn dropping_the_last_handle_ends_the_node<T: TestTransport>() {
-    let cluster = Cluster::<T>::new();
+pub(crate) async fn dropping_the_last_handle_ends_the_node(setup: Setup) {
+    let cluster = Cluster::new(setup);
     let a = cluster.node("a").await;
     let (b, mut messages) = node_with_messages(&cluster, "b", 4).await;
     let addr = b.addr();
@@ -116,8 +115,8 @@ pub async fn dropping_the_last_handle_ends_the_node<T: TestTransport>() {
 }
 
 /// The peer of the exchange never answers.
-pub async fn an_exchange_does_not_keep_a_node_running<T: TestTransport>() {
-    let cluster = Cluster::<T>::new();
+pub(crate) async fn an_exchange_does_not_keep_a_node_running(setup: Setup) {
+    let cluster = Cluster::new(setup);
     let mut config = quick("a");
     config.protocol.stream_timeout = Duration::from_secs(3600);
     config.protocol.push_pull_interval = Duration::from_millis(100);
@@ -126,7 +125,7 @@ pub async fn an_exchange_does_not_keep_a_node_running<T: TestTransport>() {
     a.join([b.addr().to_string()]).await.unwrap();
     let addr = a.addr();
     // From now on, each periodic exchange waits for its dial.
-    cluster.rules().block(addr, b.addr(), crate::Traffic::Streams);
+    cluster.rules().block(addr, b.addr(), memberlist_tests::Traffic::Streams);
     until("an exchange waits for its dial", || cluster.rules().dials_held() > 0).await;
     drop(a);
     until_async("the port is free", || cluster.is_free(addr)).await;

@@ -4,10 +4,9 @@ use std::time::Duration;
 
 use memberlist::{Config, Event, NodeState};
 
-use crate::cluster::{addrs, state, until_state};
-use crate::transports::TestTransport;
-use crate::wait::{agree, until, until_async};
-use crate::{Cluster, EventLog, TestNode, Traffic};
+use memberlist_tests::cluster::{addrs, state, until_state};
+use memberlist_tests::wait::{agree, until, until_async};
+use memberlist_tests::{Cluster, EventLog, Setup, TestNode, Traffic};
 
 /// Makes nodes reconnect to failed members after a short time.
 fn reconnect_often(config: &mut Config) {
@@ -15,14 +14,14 @@ fn reconnect_often(config: &mut Config) {
 }
 
 /// The partition ends before the suspicions expire.
-pub async fn a_short_partition_causes_no_deaths<T: TestTransport>() {
-    let cluster = Cluster::<T>::new();
+pub(crate) async fn a_short_partition_causes_no_deaths(setup: Setup) {
+    let cluster = Cluster::new(setup);
     // Suspicions last longer than the partition, even on a busy machine.
     let nodes = cluster.joined_with(4, |config| config.protocol.suspicion_mult = 25).await;
     let all: Vec<_> = nodes.iter().collect();
     let log = EventLog::of(all[0]).await;
     cluster.rules().partition(&addrs(&all[..2]), &addrs(&all[2..]));
-    let suspects = |at: &TestNode<T>, names: [&str; 2]| {
+    let suspects = |at: &TestNode, names: [&str; 2]| {
         names.iter().any(|name| state(at, name) == Some(NodeState::Suspect))
     };
     until("each side suspects the other", || {
@@ -37,14 +36,14 @@ pub async fn a_short_partition_causes_no_deaths<T: TestTransport>() {
 }
 
 /// Splits a cluster until each side has declared the other one dead or, with `until_reaped`, has reaped it.
-async fn long_partition<T: TestTransport>(change: impl Fn(&mut Config), until_reaped: bool) {
-    let cluster = Cluster::<T>::new();
+async fn long_partition(setup: Setup, change: impl Fn(&mut Config), until_reaped: bool) {
+    let cluster = Cluster::new(setup);
     let nodes = cluster.joined_with(5, change).await;
     let all: Vec<_> = nodes.iter().collect();
     let (one, other) = all.split_at(2);
     let logs = [EventLog::of(one[0]).await, EventLog::of(other[0]).await];
     cluster.rules().partition(&addrs(one), &addrs(other));
-    let have_failed = |at: &TestNode<T>, members: &[&TestNode<T>]| {
+    let have_failed = |at: &TestNode, members: &[&TestNode]| {
         members.iter().all(|node| match state(at, node.name()) {
             Some(state) => state == NodeState::Dead && !until_reaped,
             None => until_reaped,
@@ -59,7 +58,7 @@ async fn long_partition<T: TestTransport>(change: impl Fn(&mut Config), until_re
     // So far, no node has lost a member of its own side. After the partition this can happen for a moment: a late
     // message of the other side declares the member dead, until the member refutes it.
     for (log, own) in logs.iter().zip([one, other]) {
-        let is_lost = |node: &&TestNode<T>| log.gone().iter().any(|name| name == node.name());
+        let is_lost = |node: &&TestNode| log.gone().iter().any(|name| name == node.name());
         assert!(!own.iter().any(is_lost), "{:#?}", log.all());
     }
     cluster.rules().heal();
@@ -67,22 +66,22 @@ async fn long_partition<T: TestTransport>(change: impl Fn(&mut Config), until_re
 }
 
 /// Each side has declared the other one dead. The nodes reconnect without a join.
-pub async fn a_long_partition_heals<T: TestTransport>() {
-    long_partition::<T>(reconnect_often, false).await;
+pub(crate) async fn a_long_partition_heals(setup: Setup) {
+    long_partition(setup, reconnect_often, false).await;
 }
 
 /// Each side has also reaped the members of the other one.
-pub async fn a_partition_heals_after_the_members_are_reaped<T: TestTransport>() {
+pub(crate) async fn a_partition_heals_after_the_members_are_reaped(setup: Setup) {
     let change = |config: &mut Config| {
         reconnect_often(config);
         config.protocol.gossip_to_the_dead_time = Duration::from_millis(200);
     };
-    long_partition::<T>(change, true).await;
+    long_partition(setup, change, true).await;
 }
 
 /// One node cannot reach the member directly.
-pub async fn indirect_probes_keep_a_member_alive<T: TestTransport>() {
-    let cluster = Cluster::<T>::new();
+pub(crate) async fn indirect_probes_keep_a_member_alive(setup: Setup) {
+    let cluster = Cluster::new(setup);
     let nodes = cluster.joined_with(4, |config| config.protocol.indirect_probes = 3).await;
     let all: Vec<_> = nodes.iter().collect();
     let logs = [EventLog::of(all[0]).await, EventLog::of(all[1]).await];
@@ -98,8 +97,8 @@ pub async fn indirect_probes_keep_a_member_alive<T: TestTransport>() {
 }
 
 /// The node receives nothing from the others. It becomes degraded, and it causes no death of another member.
-pub async fn a_node_that_receives_nothing_is_declared_dead<T: TestTransport>() {
-    let cluster = Cluster::<T>::new();
+pub(crate) async fn a_node_that_receives_nothing_is_declared_dead(setup: Setup) {
+    let cluster = Cluster::new(setup);
     let nodes = cluster.joined_with(4, reconnect_often).await;
     let all: Vec<_> = nodes.iter().collect();
     let logs = [EventLog::of(all[0]).await, EventLog::of(all[1]).await];
@@ -117,8 +116,8 @@ pub async fn a_node_that_receives_nothing_is_declared_dead<T: TestTransport>() {
 }
 
 /// All packets between two nodes are lost. The nodes count the probes that a stream has answered.
-pub async fn stream_probes_keep_a_member_alive<T: TestTransport>() {
-    let cluster = Cluster::<T>::new();
+pub(crate) async fn stream_probes_keep_a_member_alive(setup: Setup) {
+    let cluster = Cluster::new(setup);
     let nodes = cluster.joined(2).await;
     let log = EventLog::of(&nodes[0]).await;
     let (a, b) = (nodes[0].addr(), nodes[1].addr());
@@ -139,8 +138,8 @@ pub async fn stream_probes_keep_a_member_alive<T: TestTransport>() {
 }
 
 /// Exchanges of states fail, but packets still arrive.
-pub async fn members_stay_alive_without_streams<T: TestTransport>() {
-    let cluster = Cluster::<T>::new();
+pub(crate) async fn members_stay_alive_without_streams(setup: Setup) {
+    let cluster = Cluster::new(setup);
     let change = |config: &mut Config| {
         config.protocol.push_pull_interval = Duration::from_millis(200);
         config.protocol.stream_timeout = Duration::from_millis(200);

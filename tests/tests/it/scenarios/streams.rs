@@ -7,13 +7,12 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use super::messages::{next, node_with_messages};
-use crate::transports::TestTransport;
-use crate::wait::{until, within};
-use crate::{Cluster, quick};
+use memberlist_tests::wait::{until, within};
+use memberlist_tests::{Cluster, Setup, quick};
 
 /// The messages have from 0 bytes to 1 MiB.
-pub async fn reliable_messages_arrive_unchanged<T: TestTransport>() {
-    let cluster = Cluster::<T>::new();
+pub(crate) async fn reliable_messages_arrive_unchanged(setup: Setup) {
+    let cluster = Cluster::new(setup);
     let a = cluster.node("a").await;
     let (b, mut messages) = node_with_messages(&cluster, "b", 16).await;
     a.join([b.addr().to_string()]).await.unwrap();
@@ -33,14 +32,14 @@ pub async fn reliable_messages_arrive_unchanged<T: TestTransport>() {
         match message.origin {
             Some(origin) => assert_eq!(origin.as_str(), "a"),
             // Go's format does not name the origin.
-            None => assert_ne!(T::WIRE_FORMAT, WireFormat::Native),
+            None => assert_ne!(setup.wire_format(), WireFormat::Native),
         }
     }
 }
 
 /// A message that is too long or has no receiver fails before a stream is opened.
-pub async fn invalid_messages_open_no_stream<T: TestTransport>() {
-    let cluster = Cluster::<T>::new();
+pub(crate) async fn invalid_messages_open_no_stream(setup: Setup) {
+    let cluster = Cluster::new(setup);
     let a = cluster.node("a").await;
     let (b, mut messages) = node_with_messages(&cluster, "b", 16).await;
     a.join([b.addr().to_string()]).await.unwrap();
@@ -54,10 +53,10 @@ pub async fn invalid_messages_open_no_stream<T: TestTransport>() {
 }
 
 /// The application reads no messages for longer than the stream timeout. Then each message arrives exactly once.
-pub async fn a_slow_application_delays_reliable_senders<T: TestTransport>() {
+pub(crate) async fn a_slow_application_delays_reliable_senders(setup: Setup) {
     const SENT: usize = 8;
     const CAPACITY: usize = 2;
-    let cluster = Cluster::<T>::new();
+    let cluster = Cluster::new(setup);
     let timeout = Duration::from_secs(1);
     let mut config = quick("a");
     config.protocol.stream_timeout = timeout;
@@ -92,8 +91,8 @@ pub async fn a_slow_application_delays_reliable_senders<T: TestTransport>() {
 }
 
 /// The application of the receiver has dropped its message queue.
-pub async fn messages_without_a_reader_are_rejected<T: TestTransport>() {
-    let cluster = Cluster::<T>::new();
+pub(crate) async fn messages_without_a_reader_are_rejected(setup: Setup) {
+    let cluster = Cluster::new(setup);
     let a = cluster.node("a").await;
     let (b, messages) = node_with_messages(&cluster, "b", 16).await;
     a.join([b.addr().to_string()]).await.unwrap();
@@ -105,10 +104,10 @@ pub async fn messages_without_a_reader_are_rejected<T: TestTransport>() {
 }
 
 /// Together, the messages exceed the receiver's memory limit.
-pub async fn large_messages_wait_for_memory<T: TestTransport>() {
+pub(crate) async fn large_messages_wait_for_memory(setup: Setup) {
     const SENDERS: usize = 16;
     const BYTES: usize = 15 << 20;
-    let cluster = Cluster::<T>::new();
+    let cluster = Cluster::new(setup);
     let mut senders = Vec::new();
     for i in 0..SENDERS {
         senders.push(cluster.node(&format!("n{i}")).await);

@@ -2,15 +2,14 @@
 
 use memberlist::{Builder, Event, NodeState};
 
-use crate::cluster::until_state;
-use crate::events::replay;
-use crate::transports::TestTransport;
-use crate::wait::{MAX_WAIT, agree, until, within};
-use crate::{Cluster, EventLog, quick};
+use memberlist_tests::cluster::until_state;
+use memberlist_tests::events::replay;
+use memberlist_tests::wait::{MAX_WAIT, agree, until, within};
+use memberlist_tests::{Cluster, EventLog, Setup, quick};
 
 /// The order is the same for each subscriber. The last events match the member table of the node.
-pub async fn subscribers_receive_all_events_in_order<T: TestTransport>() {
-    let cluster = Cluster::<T>::new();
+pub(crate) async fn subscribers_receive_all_events_in_order(setup: Setup) {
+    let cluster = Cluster::new(setup);
     let watcher = cluster.node("watcher").await;
     let mut logs = Vec::new();
     for _ in 0..3 {
@@ -50,8 +49,8 @@ pub async fn subscribers_receive_all_events_in_order<T: TestTransport>() {
 }
 
 /// The snapshot states how many events were missed. Later events follow it.
-pub async fn a_slow_subscriber_receives_a_snapshot<T: TestTransport>() {
-    let cluster = Cluster::<T>::new();
+pub(crate) async fn a_slow_subscriber_receives_a_snapshot(setup: Setup) {
+    let cluster = Cluster::new(setup);
     let mut config = quick("watcher");
     config.event_capacity = 4;
     let watcher = cluster.start(Builder::new(config)).await;

@@ -1,0 +1,129 @@
+//! Rules that block traffic between nodes, by their advertised addresses.
+//!
+//! Blocked packets are lost. Blocked dials wait, and open streams continue.
+
+use std::collections::HashSet;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use futures::future::BoxFuture;
+use tokio::sync::watch;
+
+use crate::transport::{Fate, Hooks, Traffic};
+
+/// The rules that all transports of a cluster share. Clones share them too. At first, nothing is blocked.
+#[derive(Clone, Debug)]
+pub struct Rules(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    blocked: Mutex<HashSet<(SocketAddr, SocketAddr, Traffic)>>,
+    changed: watch::Sender<()>,
+    /// Larger packets are lost.
+    max_packet_bytes: AtomicUsize,
+    packets_lost: AtomicU64,
+    dials_held: AtomicU64,
+}
+
+impl Default for Rules {
+    fn default() -> Self {
+        Self(Arc::new(Shared {
+            blocked: Mutex::default(),
+            changed: watch::Sender::new(()),
+            max_packet_bytes: AtomicUsize::new(usize::MAX),
+            packets_lost: AtomicU64::new(0),
+            dials_held: AtomicU64::new(0),
+        }))
+    }
+}
+
+impl Rules {
+    fn blocked(&self) -> MutexGuard<'_, HashSet<(SocketAddr, SocketAddr, Traffic)>> {
+        self.0.blocked.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Blocks one direction for one kind of traffic.
+    pub fn block(&self, from: SocketAddr, to: SocketAddr, traffic: Traffic) {
+        self.blocked().insert((from, to, traffic));
+    }
+
+    /// Blocks everything in one direction.
+    pub fn block_all(&self, from: SocketAddr, to: SocketAddr) {
+        self.block(from, to, Traffic::Packets);
+        self.block(from, to, Traffic::Streams);
+    }
+
+    /// Blocks everything between two groups of nodes, in both directions.
+    pub fn partition(&self, one: &[SocketAddr], other: &[SocketAddr]) {
+        for &a in one {
+            for &b in other {
+                self.block_all(a, b);
+                self.block_all(b, a);
+            }
+        }
+    }
+
+    /// Loses packets above this size. The transports report the size as safe for every path.
+    pub fn limit_packets(&self, max_bytes: usize) {
+        self.0.max_packet_bytes.store(max_bytes, Ordering::Relaxed);
+    }
+
+    fn max_packet_bytes(&self) -> usize {
+        self.0.max_packet_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Removes all rules. The limit on packets stays.
+    pub fn heal(&self) {
+        self.blocked().clear();
+        self.0.changed.send_replace(());
+    }
+
+    /// Returns the number of packets that the rules have lost.
+    pub fn packets_lost(&self) -> u64 {
+        self.0.packets_lost.load(Ordering::Relaxed)
+    }
+
+    /// Returns the number of dials that had to wait for a rule.
+    pub fn dials_held(&self) -> u64 {
+        self.0.dials_held.load(Ordering::Relaxed)
+    }
+
+    fn passes(&self, from: SocketAddr, to: SocketAddr, traffic: Traffic) -> bool {
+        !self.blocked().contains(&(from, to, traffic))
+    }
+
+    /// A stream needs both directions, as TCP needs its acknowledgements.
+    fn stream_passes(&self, a: SocketAddr, b: SocketAddr) -> bool {
+        self.passes(a, b, Traffic::Streams) && self.passes(b, a, Traffic::Streams)
+    }
+
+    async fn wait_for_stream(&self, a: SocketAddr, b: SocketAddr) {
+        let mut changed = self.0.changed.subscribe();
+        if !self.stream_passes(a, b) {
+            self.0.dials_held.fetch_add(1, Ordering::Relaxed);
+        }
+        while !self.stream_passes(a, b) {
+            // The sender lives as long as `self`.
+            let _ = changed.changed().await;
+        }
+    }
+}
+
+impl Hooks for Rules {
+    fn packet_fate(&self, from: SocketAddr, to: SocketAddr, bytes: usize) -> Fate {
+        if self.passes(from, to, Traffic::Packets) && bytes <= self.max_packet_bytes() {
+            return Fate::Sent;
+        }
+        self.0.packets_lost.fetch_add(1, Ordering::Relaxed);
+        Fate::Lost
+    }
+
+    fn before_dial(&self, from: SocketAddr, to: SocketAddr) -> BoxFuture<'_, ()> {
+        Box::pin(self.wait_for_stream(from, to))
+    }
+
+    fn safe_packet_bytes(&self) -> Option<usize> {
+        Some(self.max_packet_bytes()).filter(|bytes| *bytes < usize::MAX)
+    }
+}

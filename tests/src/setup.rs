@@ -1,0 +1,99 @@
+//! The combinations of transport, encryption and wire format that the scenarios run with.
+
+use std::error::Error;
+use std::net::SocketAddr;
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use memberlist::memory::MemoryNetwork;
+use memberlist::net::{NetConfig, NetTransport};
+use memberlist::quic::{QuicConfig, QuicTransport, TlsConfig};
+use memberlist::tcp::{TcpConfig, TcpTransport};
+use memberlist::{Config, Encryption, WireFormat};
+
+use crate::keys::keyring;
+use crate::transport::Inner;
+
+/// Longer than any test, so that only the deadlines of the library have an effect.
+const TRANSPORT_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// The transport, encryption and wire format of a [`Cluster`](crate::Cluster).
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Setup {
+    /// UDP and TCP.
+    Net,
+    /// UDP and TCP, with a key on each node.
+    NetWithKeys,
+    /// TCP alone.
+    Tcp,
+    /// TCP alone, with certificates.
+    TcpWithTls,
+    /// QUIC with its defaults, so without crash detection.
+    Quic,
+    /// QUIC with the TCP port for crash detection.
+    QuicShowingCrashes,
+    /// The in-memory network.
+    Memory,
+    /// The in-memory network, with the format of Go `memberlist`.
+    Hashicorp,
+    /// The in-memory network, with both formats.
+    Mixed,
+}
+
+impl Setup {
+    /// Returns the wire format of the nodes.
+    pub fn wire_format(self) -> WireFormat {
+        match self {
+            Self::Hashicorp => WireFormat::Hashicorp,
+            Self::Mixed => WireFormat::Mixed,
+            _ => WireFormat::Native,
+        }
+    }
+
+    pub(crate) fn configure(self, config: &mut Config) {
+        config.protocol.wire_format = self.wire_format();
+        if self == Self::NetWithKeys {
+            config.encryption.get_or_insert_with(|| Encryption::new(keyring(&[1])));
+        }
+    }
+
+    /// Binds a transport. Without `tls`, a transport with certificates gets the shared ones.
+    pub(crate) fn bind(
+        self,
+        network: &MemoryNetwork,
+        at: SocketAddr,
+        tls: Option<TlsConfig>,
+    ) -> Result<Inner, Box<dyn Error + Send + Sync>> {
+        let tls = || tls.unwrap_or_else(shared_tls);
+        Ok(match self {
+            Self::Net | Self::NetWithKeys => {
+                let mut config = NetConfig::new(at);
+                config.read_timeout = TRANSPORT_TIMEOUT;
+                config.write_timeout = TRANSPORT_TIMEOUT;
+                Inner::Net(NetTransport::bind(config)?)
+            }
+            Self::Tcp | Self::TcpWithTls => {
+                let mut config = TcpConfig::new(at);
+                config.tls = (self == Self::TcpWithTls).then(tls);
+                config.read_timeout = TRANSPORT_TIMEOUT;
+                config.write_timeout = TRANSPORT_TIMEOUT;
+                Inner::Tcp(TcpTransport::bind(config)?)
+            }
+            Self::Quic | Self::QuicShowingCrashes => {
+                let mut config = QuicConfig::new(at, tls());
+                config.shows_crashes = self == Self::QuicShowingCrashes;
+                config.read_timeout = TRANSPORT_TIMEOUT;
+                config.write_timeout = TRANSPORT_TIMEOUT;
+                Inner::Quic(QuicTransport::bind(config)?)
+            }
+            Self::Memory | Self::Hashicorp | Self::Mixed => Inner::Memory(network.bind(at)?),
+        })
+    }
+}
+
+/// Returns a certificate that all nodes of all clusters share, because it takes time to create one. Names are not
+/// bound to certificates.
+fn shared_tls() -> TlsConfig {
+    static TLS: OnceLock<TlsConfig> = OnceLock::new();
+    TLS.get_or_init(|| TlsConfig::cluster_ca().unwrap().tls("node").unwrap()).clone()
+}

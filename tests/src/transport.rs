@@ -1,0 +1,318 @@
+//! The one wrapper around the transports of the tests.
+//!
+//! It forwards every method of [`Transport`], so a node has the same crash detection and mesh as without it. [`Hooks`]
+//! inject faults. The wrapper has no type parameter, so the node is compiled once for all transports.
+
+use std::io;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use memberlist::Transport;
+use memberlist::memory::MemoryTransport;
+use memberlist::net::NetTransport;
+use memberlist::quic::{QuicTransport, TlsConfig, TlsError};
+use memberlist::tcp::TcpTransport;
+use memberlist::transport::{
+    Destination, EcoString, IdleStream, OpenError, RecvError, SendError, Source,
+};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::{Instant, sleep, timeout_at};
+
+/// A kind of traffic.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum Traffic {
+    /// Packets.
+    Packets,
+    /// New streams, and checks of a process.
+    Streams,
+}
+
+/// What happens to an outbound packet.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Fate {
+    /// The transport sends the packet.
+    Sent,
+    /// The packet is lost without an error.
+    Lost,
+    /// The sender waits for this time, and the packet is lost.
+    LostAfter(Duration),
+}
+
+/// Changes the behaviour of a [`TestTransport`]. The defaults change nothing.
+pub trait Hooks: Send + Sync + 'static {
+    /// Decides on an outbound packet.
+    fn packet_fate(&self, _from: SocketAddr, _to: SocketAddr, _bytes: usize) -> Fate {
+        Fate::Sent
+    }
+
+    /// Delays a dial. The delay counts towards the dial's timeout.
+    fn before_dial(&self, _from: SocketAddr, _to: SocketAddr) -> BoxFuture<'_, ()> {
+        Box::pin(async {})
+    }
+
+    /// Runs before each attempt to receive a packet or to accept a stream. An error fails the attempt.
+    fn before_receive(&self, _traffic: Traffic) -> Result<(), RecvError> {
+        Ok(())
+    }
+
+    /// Changes the source of an inbound packet or stream.
+    fn source(&self, source: Source) -> Source {
+        source
+    }
+
+    /// Returns a value that an accepted stream holds until it is dropped or becomes idle.
+    fn stream_guard(&self) -> Option<Box<dyn Send>> {
+        None
+    }
+
+    /// Overrides [`Transport::safe_packet_bytes`].
+    fn safe_packet_bytes(&self) -> Option<usize> {
+        None
+    }
+}
+
+impl Hooks for () {}
+
+/// One of the library's transports, or one of their streams.
+pub enum Inner<N = NetTransport, T = TcpTransport, Q = QuicTransport, M = MemoryTransport> {
+    /// UDP and TCP.
+    Net(N),
+    /// TCP alone.
+    Tcp(T),
+    /// QUIC.
+    Quic(Q),
+    /// The in-memory network.
+    Memory(M),
+}
+
+/// Evaluates `$call` with the content of any variant. `$variant` is the constructor of this variant.
+macro_rules! dispatch {
+    ($value:expr, |$inner:ident| $call:expr) => {
+        match $value {
+            Inner::Net($inner) => $call,
+            Inner::Tcp($inner) => $call,
+            Inner::Quic($inner) => $call,
+            Inner::Memory($inner) => $call,
+        }
+    };
+    ($value:expr, |$inner:ident, $variant:ident| $call:expr) => {
+        dispatch!(@each $value, $inner, $variant, $call, Net Tcp Quic Memory)
+    };
+    (@each $value:expr, $inner:ident, $variant:ident, $call:expr, $($name:ident)*) => {
+        match $value {
+            $(Inner::$name($inner) => {
+                let $variant = Inner::$name;
+                $call
+            })*
+        }
+    };
+}
+
+/// A transport of the library with [`Hooks`].
+pub struct TestTransport {
+    inner: Inner,
+    hooks: Arc<dyn Hooks>,
+    idle_streams_made: AtomicUsize,
+}
+
+impl TestTransport {
+    /// Wraps a transport.
+    pub fn new(inner: Inner, hooks: Arc<dyn Hooks>) -> Self {
+        Self { inner, hooks, idle_streams_made: AtomicUsize::new(0) }
+    }
+
+    /// Returns the transport without the hooks.
+    pub fn inner(&self) -> &Inner {
+        &self.inner
+    }
+
+    /// Returns the number of streams that have become idle, in both directions.
+    pub fn idle_streams_made(&self) -> usize {
+        self.idle_streams_made.load(Ordering::Relaxed)
+    }
+
+    /// Replaces the certificates.
+    ///
+    /// # Panics
+    /// If the transport does not support certificates.
+    pub fn reload(&self, tls: TlsConfig) -> Result<(), TlsError> {
+        match &self.inner {
+            Inner::Tcp(inner) => inner.reload(tls),
+            Inner::Quic(inner) => inner.reload(tls),
+            Inner::Net(_) | Inner::Memory(_) => panic!("the transport has no certificates"),
+        }
+    }
+
+    /// Waits until the hooks allow a dial. Returns the rest of the timeout.
+    async fn delay_dial(&self, to: &Destination, timeout: Duration) -> Result<Duration, OpenError> {
+        let deadline = Instant::now() + timeout;
+        let allowed = self.hooks.before_dial(self.advertise_addr(), to.addr);
+        let timed_out = |_| OpenError::Timeout { to: to.addr, timeout };
+        timeout_at(deadline, allowed).await.map_err(timed_out)?;
+        Ok(deadline.saturating_duration_since(Instant::now()))
+    }
+}
+
+impl Transport for TestTransport {
+    type Stream = TestStream;
+
+    async fn send_packet(&self, to: &Destination, packet: &[u8]) -> Result<(), SendError> {
+        match self.hooks.packet_fate(self.advertise_addr(), to.addr, packet.len()) {
+            Fate::Sent => dispatch!(&self.inner, |inner| inner.send_packet(to, packet).await)?,
+            Fate::Lost => {}
+            Fate::LostAfter(delay) => sleep(delay).await,
+        }
+        Ok(())
+    }
+
+    fn poll_recv_packet(
+        &self,
+        cx: &mut Context<'_>,
+        buf: &mut [u8],
+    ) -> Poll<Result<(usize, Source), RecvError>> {
+        self.hooks.before_receive(Traffic::Packets)?;
+        let received = dispatch!(&self.inner, |inner| inner.poll_recv_packet(cx, buf));
+        received.map_ok(|(len, source)| (len, self.hooks.source(source)))
+    }
+
+    async fn open_stream(
+        &self,
+        to: &Destination,
+        timeout: Duration,
+    ) -> Result<TestStream, OpenError> {
+        let timeout = self.delay_dial(to, timeout).await?;
+        dispatch!(&self.inner, |inner, variant| {
+            let stream = Box::pin(inner.open_stream(to, timeout)).await?;
+            Ok(TestStream { inner: variant(stream), _guard: None })
+        })
+    }
+
+    async fn accept_stream(&self) -> Result<(TestStream, Source), RecvError> {
+        self.hooks.before_receive(Traffic::Streams)?;
+        dispatch!(&self.inner, |inner, variant| {
+            let (stream, source) = inner.accept_stream().await?;
+            let stream = TestStream { inner: variant(stream), _guard: self.hooks.stream_guard() };
+            Ok((stream, self.hooks.source(source)))
+        })
+    }
+
+    async fn make_idle(
+        &self,
+        stream: TestStream,
+        to: Option<&Destination>,
+    ) -> io::Result<IdleStream> {
+        let idle = match (&self.inner, stream.inner) {
+            (Inner::Net(inner), Inner::Net(stream)) => inner.make_idle(stream, to).await,
+            (Inner::Tcp(inner), Inner::Tcp(stream)) => inner.make_idle(stream, to).await,
+            (Inner::Quic(inner), Inner::Quic(stream)) => inner.make_idle(stream, to).await,
+            (Inner::Memory(inner), Inner::Memory(stream)) => inner.make_idle(stream, to).await,
+            _ => panic!("the stream belongs to another transport"),
+        }?;
+        self.idle_streams_made.fetch_add(1, Ordering::Relaxed);
+        Ok(idle)
+    }
+
+    async fn check_process(&self, to: &Destination, timeout: Duration) -> Result<(), OpenError> {
+        let timeout = self.delay_dial(to, timeout).await?;
+        dispatch!(&self.inner, |inner| inner.check_process(to, timeout).await)
+    }
+
+    fn safe_packet_bytes(&self) -> Option<usize> {
+        self.hooks.safe_packet_bytes().or(dispatch!(&self.inner, |inner| inner.safe_packet_bytes()))
+    }
+
+    fn advertise_addr(&self) -> SocketAddr {
+        dispatch!(&self.inner, |inner| inner.advertise_addr())
+    }
+
+    fn renew_advertise_addr(&self) -> io::Result<SocketAddr> {
+        dispatch!(&self.inner, |inner| inner.renew_advertise_addr())
+    }
+
+    async fn interfaces_changed(&self) {
+        dispatch!(&self.inner, |inner| inner.interfaces_changed().await);
+    }
+
+    fn shows_crashes(&self) -> bool {
+        dispatch!(&self.inner, |inner| inner.shows_crashes())
+    }
+
+    fn needs_connections(&self) -> bool {
+        dispatch!(&self.inner, |inner| inner.needs_connections())
+    }
+
+    fn max_packet_bytes(&self, to: &Destination) -> usize {
+        dispatch!(&self.inner, |inner| inner.max_packet_bytes(to))
+    }
+
+    fn assured_packet_bytes(&self) -> usize {
+        dispatch!(&self.inner, |inner| inner.assured_packet_bytes())
+    }
+
+    fn rtt(&self, to: &Destination) -> Option<Duration> {
+        dispatch!(&self.inner, |inner| inner.rtt(to))
+    }
+
+    fn is_encrypted(&self) -> bool {
+        dispatch!(&self.inner, |inner| inner.is_encrypted())
+    }
+
+    fn own_name(&self) -> Option<EcoString> {
+        dispatch!(&self.inner, |inner| inner.own_name())
+    }
+
+    fn set_metrics_labels(&self, labels: &[(String, String)]) {
+        dispatch!(&self.inner, |inner| inner.set_metrics_labels(labels));
+    }
+
+    async fn close(&self) {
+        dispatch!(&self.inner, |inner| inner.close().await);
+    }
+}
+
+type StreamOf<T> = <T as Transport>::Stream;
+type InnerStream = Inner<
+    StreamOf<NetTransport>,
+    StreamOf<TcpTransport>,
+    StreamOf<QuicTransport>,
+    StreamOf<MemoryTransport>,
+>;
+
+/// A stream of a [`TestTransport`].
+pub struct TestStream {
+    inner: InnerStream,
+    _guard: Option<Box<dyn Send>>,
+}
+
+impl AsyncRead for TestStream {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        dispatch!(&mut self.inner, |inner| Pin::new(inner).poll_read(cx, buf))
+    }
+}
+
+impl AsyncWrite for TestStream {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        dispatch!(&mut self.inner, |inner| Pin::new(inner).poll_write(cx, buf))
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        dispatch!(&mut self.inner, |inner| Pin::new(inner).poll_flush(cx))
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        dispatch!(&mut self.inner, |inner| Pin::new(inner).poll_shutdown(cx))
+    }
+}

@@ -1,0 +1,20 @@
+//! Scenarios for clusters over any transport.
+//!
+//! A scenario is a function that panics if a check fails. `cluster.rs` makes a test of it for each setup.
+
+pub(crate) mod callbacks;
+pub(crate) mod certificates;
+pub(crate) mod churn;
+pub(crate) mod crashes;
+pub(crate) mod decisions;
+pub(crate) mod encryption;
+pub(crate) mod join;
+pub(crate) mod large;
+pub(crate) mod leave;
+pub(crate) mod members;
+pub(crate) mod messages;
+pub(crate) mod partition;
+pub(crate) mod restart;
+pub(crate) mod shutdown;
+pub(crate) mod streams;
+pub(crate) mod subscriptions;

@@ -1,0 +1,107 @@
+//! The wrapper around the transports of the tests, and its rules.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use memberlist::Transport;
+use memberlist::memory::{MemoryNetwork, MemoryTransport};
+use memberlist::transport::{Destination, OpenError};
+use memberlist_tests::transport::Inner;
+use memberlist_tests::{Cluster, Rules, Setup, TestTransport, Traffic};
+
+const TRAIT: &str = include_str!("../../../transport/src/transport.rs");
+const WRAPPER: &str = include_str!("../../src/transport.rs");
+
+/// Returns the name and the remaining code of each method in the item that starts with `header`.
+fn methods<'a>(source: &'a str, header: &str) -> Vec<(&'a str, &'a str)> {
+    let (_, item) = source.split_once(header).unwrap();
+    let (item, _) = item.split_once("\n}").unwrap();
+    item.split(" fn ").skip(1).map(|method| method.split_once(['(', '<']).unwrap()).collect()
+}
+
+/// Returns the methods of the trait that the wrapper does not pass to its inner transport.
+fn not_forwarded<'a>(definition: &'a str, wrapper: &str) -> Vec<&'a str> {
+    let implemented = methods(wrapper, "impl Transport for TestTransport");
+    let is_forwarded = |name: &str| {
+        let call = format!("inner.{name}(");
+        implemented.iter().any(|(other, code)| *other == name && code.contains(&call))
+    };
+    let names = methods(definition, "pub trait Transport").into_iter().map(|(name, _)| name);
+    names.filter(|name| !is_forwarded(name)).collect()
+}
+
+/// The compiler accepts a wrapper without the methods that have a default.
+#[test]
+fn every_method_of_the_trait_is_forwarded() {
+    assert_eq!(not_forwarded(TRAIT, WRAPPER), [""; 0]);
+}
+
+#[test]
+fn a_method_that_is_not_forwarded_is_found() {
+    let extended = TRAIT.replace(" fn close(", " fn is_new(&self) {} fn close(");
+    assert_eq!(not_forwarded(&extended, WRAPPER), ["is_new"]);
+    let constant = WRAPPER.replace("inner.shows_crashes()", "false");
+    assert_eq!(not_forwarded(TRAIT, &constant), ["shows_crashes"]);
+}
+
+#[tokio::test]
+async fn nodes_of_a_cluster_have_the_features_of_their_transport() {
+    for (setup, expected) in [
+        (Setup::Net, [true, false, false, false]),
+        (Setup::NetWithKeys, [true, false, false, true]),
+        (Setup::Tcp, [true, true, false, false]),
+        (Setup::TcpWithTls, [true, true, true, false]),
+        (Setup::Quic, [false, true, true, false]),
+    ] {
+        let node = Cluster::new(setup).node("a").await;
+        let transport = node.transport();
+        let found = [
+            transport.shows_crashes(),
+            transport.needs_connections(),
+            transport.is_encrypted(),
+            node.keys().is_some(),
+        ];
+        assert_eq!(found, expected, "{setup:?}");
+    }
+}
+
+fn two() -> (TestTransport, MemoryTransport, Rules) {
+    let network = MemoryNetwork::new(1);
+    let rules = Rules::default();
+    let bind = || network.bind("10.0.0.1:0".parse().unwrap()).unwrap();
+    (TestTransport::new(Inner::Memory(bind()), Arc::new(rules.clone())), bind(), rules)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_rule_blocks_one_direction_and_one_kind_of_traffic() {
+    let (a, b, rules) = two();
+    let (from, to) = (a.advertise_addr(), b.advertise_addr());
+    rules.block(from, to, Traffic::Packets);
+    rules.block(to, from, Traffic::Packets);
+    a.send_packet(&to.into(), b"lost").await.unwrap();
+    assert_eq!(rules.packets_lost(), 1);
+    a.open_stream(&to.into(), Duration::from_secs(1)).await.unwrap();
+    rules.heal();
+    a.send_packet(&to.into(), b"seen").await.unwrap();
+    let mut buf = [0; 65_536];
+    let received = std::future::poll_fn(|cx| b.poll_recv_packet(cx, &mut buf)).await;
+    assert_eq!(received.unwrap().0, 4);
+    assert_eq!((&buf[..4], rules.packets_lost()), (&b"seen"[..], 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_blocked_dial_waits_until_the_rules_end_or_it_times_out() {
+    let (a, b, rules) = two();
+    let to: Destination = b.advertise_addr().into();
+    rules.block(b.advertise_addr(), a.advertise_addr(), Traffic::Streams);
+    let second = Duration::from_secs(1);
+    let late = a.open_stream(&to, second).await;
+    assert!(matches!(late, Err(OpenError::Timeout { timeout, .. }) if timeout == second));
+    let heal = async {
+        tokio::time::sleep(second / 2).await;
+        rules.heal();
+    };
+    let (opened, ()) = tokio::join!(a.open_stream(&to, second), heal);
+    opened.unwrap();
+    assert_eq!(rules.dials_held(), 2);
+}
