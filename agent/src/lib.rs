@@ -46,6 +46,7 @@
 //! Under `nohup` it continues when its terminal closes.
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
+#![cfg_attr(not(unix), allow(unused, reason = "only Unix has the control socket"))]
 
 mod args;
 mod certs;
