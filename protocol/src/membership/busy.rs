@@ -21,7 +21,7 @@ use super::timer::{Timer, TimerKey};
 use super::{Membership, OperationId, StreamRequestKind};
 use crate::config::Config;
 use crate::error::ExchangeError;
-use crate::node::{NodeId, NodeState, Peer};
+use crate::node::{NodeId, Peer};
 use crate::rejection::Rejection;
 use crate::stats::DropReason;
 use crate::wire::stream::{Busy, MAX_BUSY_OTHERS, MAX_RETRY_AFTER};
@@ -97,13 +97,9 @@ impl Membership {
         if self.leaving {
             return Vec::new();
         }
-        let own = &self.id;
-        let chosen = self.members.random(MAX_BUSY_OTHERS, &mut self.rng, |record| {
-            let id = &record.id;
-            record.state() == NodeState::Alive && id != own && Some(id) != asker
-        });
-        let node = |position| &self.members.at(position).node;
-        chosen.into_iter().map(|at| Peer::named(node(at).addr, node(at).id.clone())).collect()
+        let chosen =
+            self.select(self.clock).any_alive(MAX_BUSY_OTHERS, |record| Some(&record.id) != asker);
+        chosen.into_iter().map(|at| self.peer_at(at)).collect()
     }
 
     // ---- the side that asks -------------------------------------------------------------------

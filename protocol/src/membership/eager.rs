@@ -177,7 +177,7 @@ impl Membership {
         let affordable = self.eager.bucket.tokens as usize / packet;
         let fan_out = affordable.clamp(1, self.config.gossip_nodes);
         // Suspects are included, because they must receive the suspicion to refute it.
-        let chosen = self.gossip_targets(fan_out, now, |record| record.state().is_live());
+        let chosen = self.select(now).gossip(fan_out, |record| record.state().is_live());
         self.gossip_across_zones(chosen.len(), true, now);
         let mut reaches_alive = false;
         for position in chosen {

@@ -64,6 +64,6 @@ impl Membership {
         self.stats.alives_accepted += 1;
         self.queue_announcement(node, alive.incarnation, now);
         self.members_changed(now);
-        self.mesh.compute_again();
+        self.topology.extensions_changed();
     }
 }

@@ -284,12 +284,12 @@ impl Membership {
             return;
         }
         let window = self.config.gossip_to_the_dead_time;
-        let chosen =
-            self.gossip_targets(self.config.gossip_nodes, now, |record| match record.state() {
-                NodeState::Alive | NodeState::Suspect => true,
-                NodeState::Dead => now.saturating_duration_since(record.since) <= window,
-                NodeState::Left => false,
-            });
+        let count = self.config.gossip_nodes;
+        let chosen = self.select(now).gossip(count, |record| match record.state() {
+            NodeState::Alive | NodeState::Suspect => true,
+            NodeState::Dead => now.saturating_duration_since(record.since) <= window,
+            NodeState::Left => false,
+        });
         // A node that leaves does not wait until dead members have received its leave message.
         let has_no_live_member = self.leaving && !self.can_gossip();
         if chosen.is_empty() || has_no_live_member {

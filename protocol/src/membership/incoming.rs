@@ -84,6 +84,9 @@ impl Membership {
         self.answer_old_leave_message(&mut answers, now);
         if let Some(sender) = &answers.sender {
             self.note_received(sender.as_str(), now);
+            if self.members.position(sender.as_str()).is_some() {
+                self.topology.note_contact(sender, now);
+            }
         }
         if answers.has_refused {
             self.hold_packet(from, bytes, now);

@@ -2,7 +2,7 @@
 //!
 //! | module | mechanism |
 //! |---|---|
-//! | `mesh` | the few peers that get most packets, if each peer costs a connection |
+//! | `peers` | the selection of peers, with the mesh and the zones |
 //! | `zones` | the rules that keep most traffic in the own zone |
 //! | `members`, `tombstones` | the member table, the probe ring, and what remains of reaped members |
 //! | `transition` | the rules for alive and dead messages |
@@ -65,9 +65,9 @@ mod load;
 mod meet;
 pub(crate) mod members;
 mod merge;
-mod mesh;
 mod outgoing;
 mod packet_size;
+mod peers;
 mod probe;
 mod push_pull;
 mod rate;
@@ -267,7 +267,7 @@ pub struct Membership {
     own_update: Option<view::OwnUpdate>,
     pub(crate) history: History,
     crash: crash::CrashDetection,
-    pub(crate) mesh: mesh::Mesh,
+    topology: peers::Topology,
     zones: zones::ZoneState,
 
     outbox: VecDeque<Outgoing>,
@@ -322,7 +322,7 @@ impl Membership {
             eager: eager::Eager::new(&config, now),
             load: load::Load::default(),
             crash: crash::CrashDetection::new(app.supports_idle_streams()),
-            mesh: mesh::Mesh::new(app.needs_connections()),
+            topology: peers::Topology::new(app.needs_connections()),
             zones: zones::ZoneState::default(),
             config,
             app,

@@ -15,7 +15,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use rand::RngExt;
 
 use super::event::{FailedProbe, OperationId, RelayOutcome, StreamOutcome};
 use super::exchange::Purpose as ExchangePurpose;
@@ -101,8 +100,7 @@ impl Membership {
         }
         let preferred = self.probe_next.take().and_then(|id| self.members.position(id.as_str()));
         let preferred = preferred.filter(|at| self.members.at(*at).state().is_live());
-        let next = preferred.or_else(|| self.next_partner_to_probe(now));
-        let Some(position) = next.or_else(|| self.next_to_probe(now)) else {
+        let Some(position) = preferred.or_else(|| self.next_to_probe(now)) else {
             return;
         };
         let record = self.members.at(position);
@@ -167,35 +165,14 @@ impl Membership {
         probe.timeout = Some(self.timers.arm(probe.sent_at + wait, Timer::ProbeTimeout));
     }
 
-    /// Moves on to the next live member of the ring, and returns its position.
-    ///
-    /// At the end of the ring, this reaps dead members, shuffles the ring, and starts again. So even in a cluster of
-    /// two, a probe starts at every tick. Returns `None` if no other member is live.
+    /// Returns the next member of the round robin, and reaps members at the end of a round.
     pub(crate) fn next_to_probe(&mut self, now: Instant) -> Option<usize> {
-        let mut has_restarted = false;
-        let (own_zone, crossing) = (self.own_record().zone(), self.crossing_probe_chance(now));
-        loop {
-            let at = self.members.probe_index;
-            if at >= self.members.len() {
-                if has_restarted {
-                    return None;
-                }
-                has_restarted = true;
-                self.reap(now);
-                self.members.shuffle(&mut self.rng);
-                self.members.probe_index = 0;
-                continue;
-            }
-            self.members.probe_index += 1;
-            let record = self.members.at(at);
-            if !record.state().is_live() || record.id == self.id {
-                continue;
-            }
-            let may_skip = crossing < 1.0 && self.may_skip_probe(own_zone, record);
-            if !may_skip || self.rng.random::<f64>() < crossing {
-                return Some(at);
-            }
-        }
+        let expired = self.is_expired(now);
+        let mut reaped = Vec::new();
+        let next =
+            self.select(now).next_probe(&mut |members| reaped.extend(members.reap(&expired, now)));
+        self.report_reaped(reaped);
+        next
     }
 
     /// Asks relays and tries a stream, because the direct ping was not answered in time.
@@ -255,11 +232,8 @@ impl Membership {
     }
 
     fn ask_relays(&mut self, probe: &mut Probe, now: Instant) {
-        let chosen = match self.has_mesh() {
-            true => self.relays_to(&probe.node.id, self.config.indirect_probes, now),
-            false => self.relays_by_zone(&probe.node.id, self.config.indirect_probes),
-        };
-        for position in chosen {
+        let count = self.config.indirect_probes;
+        for position in self.select(now).relays(&probe.node.id, count) {
             let node = Arc::clone(&self.members.at(position).node);
             let (_, max, _) = node.versions.protocol();
             let wants_nack = self.config.lifeguard.health_aware_probe && max >= NACK_VERSION;
@@ -422,7 +396,7 @@ impl Membership {
         let (id, incarnation) = (probe.node.id.clone(), probe.incarnation);
         let own = self.id.clone();
         self.stats.probes_failed += 1;
-        self.note_failed_probe(&id, now);
+        self.select(now).note_failed_probe(&id);
         let suspect = Suspect { incarnation, node: id.as_str(), from: own.as_str() };
         self.suspect(&suspect, Some(Arc::clone(&failed)), now);
         self.end_probe(ProbeOutcome::Failed(failed), health_delta, silent_relays, now);

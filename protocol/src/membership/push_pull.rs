@@ -43,14 +43,7 @@ impl Membership {
         if self.leaving {
             return;
         }
-        let zone = self.exchange_zone();
-        let own = &self.id;
-        let chosen = self.members.random(1, &mut self.rng, |record| {
-            record.state() == NodeState::Alive
-                && record.id != *own
-                && zone.is_none_or(|zone| record.is_near(zone))
-        });
-        let Some(&position) = chosen.first() else {
+        let Some(position) = self.select(now).push_pull() else {
             return;
         };
         let is_push_pull = self.next_exchange_is_push_pull(position);

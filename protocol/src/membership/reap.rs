@@ -7,18 +7,22 @@ use std::time::Instant;
 
 use super::members::Record;
 use super::{Event, Membership, Tombstone};
+use crate::node::NodeId;
 
 impl Membership {
-    /// Moves members that have been dead or left long enough to the tombstones.
-    pub(crate) fn reap(&mut self, now: Instant) {
+    /// Returns the condition that a member has been dead or left long enough.
+    pub(crate) fn is_expired(&self, now: Instant) -> impl Fn(&Record) -> bool + use<> {
         let age = self.config.gossip_to_the_dead_time;
         let own = self.id.clone();
-        let expired = |record: &Record| {
+        move |record: &Record| {
             record.state().is_gone()
                 && record.id != own
                 && now.saturating_duration_since(record.since) > age
-        };
-        for name in self.members.reap(expired, now) {
+        }
+    }
+
+    pub(crate) fn report_reaped(&mut self, names: Vec<NodeId>) {
+        for name in names {
             self.stats.reaped += 1;
             self.events.push_back(Event::Reaped(name));
         }

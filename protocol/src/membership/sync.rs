@@ -201,12 +201,6 @@ impl Membership {
         self.config.delta_sync && reads_native && !self.leaving
     }
 
-    /// Returns whether another member has confirmed this node's view, and no difference has lasted for this time since.
-    pub(crate) fn has_confirmed_view(&self, within: Duration, now: Instant) -> bool {
-        let lasts = |since: Instant| now.saturating_duration_since(since) >= within;
-        self.uses_delta_sync() && !self.sync.differs_since.is_some_and(lasts)
-    }
-
     fn gossip_time(&self) -> Duration {
         gossip_time(&self.config, self.members.len())
     }
@@ -448,7 +442,7 @@ impl Membership {
             true => VIEW_REQUESTS,
             false => VIEW_REQUESTS_IN_BURST,
         };
-        let chosen = self.gossip_targets(count, now, |record| {
+        let chosen = self.select(now).gossip(count, |record| {
             record.state() == NodeState::Alive
                 && record.sends_digest != Some(false)
                 && (record.native || !is_mixed)

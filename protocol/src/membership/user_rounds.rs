@@ -28,13 +28,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::broadcast::{BroadcastQueue, Encoded, Part};
-use super::digest::ViewDigest;
 use super::members::Record;
 use super::outgoing::{Outgoing, Sendable};
+use super::peers::SUCCESSORS;
 use super::timer::{Timer, TimerKey};
 use super::{Membership, scale};
 use crate::message::MessageKind;
-use crate::node::{NodeId, NodeState, Peer};
+use crate::node::{NodeState, Peer};
 use crate::stats::DropReason;
 use crate::wire::{Dialect, PacketWriter, WireFormat};
 
@@ -48,8 +48,6 @@ const OVERHEAD_BYTES: usize = 32;
 const MAX_DELAY: Duration = Duration::from_millis(500);
 /// The number of gossip intervals after a round in which gossip ticks and pings repeat its broadcasts.
 pub(crate) const REPEATED_INTERVALS: u32 = 10;
-/// The number of members after this one, in the order of names, that are in each round.
-const SUCCESSORS: usize = 2;
 
 /// The time after the first broadcast to a joined member. Members that join in this time also receive the earlier
 /// broadcasts.
@@ -86,15 +84,6 @@ pub(crate) struct UserRounds {
     spent_until: Option<Instant>,
     running: VecDeque<Round>,
     for_joiners: Option<ForJoiners>,
-    successors: Option<Successors>,
-}
-
-/// The next two live members in the order of names.
-#[derive(Debug)]
-struct Successors {
-    view: ViewDigest,
-    found_at: Instant,
-    names: Vec<NodeId>,
 }
 
 /// The receivers of a round.
@@ -247,7 +236,10 @@ impl Membership {
     }
 
     fn begin_user_round(&mut self, audience: Audience, now: Instant) {
-        let chosen = self.audience(audience, now);
+        let chosen = match audience {
+            Audience::All => self.select(now).everyone(),
+            Audience::Few => self.select(now).broadcast(),
+        };
         let is_alive = |at: &&usize| self.members.at(**at).state() == NodeState::Alive;
         let alive = chosen.iter().filter(is_alive).count() as u32;
         if alive == 0 || self.user.fresh() == 0 {
@@ -293,14 +285,10 @@ impl Membership {
         let mut to: VecDeque<Peer> = chosen.into_iter().map(|at| self.peer_at(at)).collect();
         if audience == Audience::Few {
             let is_author = taken.iter().any(|broadcast| broadcast.from.is_none());
-            to.extend(self.receivers_across_zones(is_author, 1, now));
+            let far = self.select(now).broadcast_across_zones(is_author, 1);
+            to.extend(far.into_iter().map(|at| self.peer_at(at)));
         }
         self.user.rounds.running.push_back(Round::new(taken.into(), to));
-    }
-
-    pub(crate) fn peer_at(&self, position: usize) -> Peer {
-        let node = &self.members.at(position).node;
-        Peer::named(node.addr, node.id.clone())
     }
 
     /// Sends as much of the running rounds as the budget allows.
@@ -345,75 +333,6 @@ impl Membership {
         writer.parts() > 0
     }
 
-    // ---- receivers of a round -----------------------------------------------------------------
-
-    /// Returns the positions of a round's receivers in the member table.
-    fn audience(&mut self, audience: Audience, now: Instant) -> Vec<usize> {
-        let own = self.id.clone();
-        if audience == Audience::All {
-            let is_there = |record: &Record| record.state().is_live() && record.id != own;
-            return self.members.random(usize::MAX, &mut self.rng, is_there);
-        }
-        let all_read_native = self.config.wire_format == WireFormat::Native;
-        let reads = |record: &Record| all_read_native || record.native;
-        let successors = match self.has_mesh() {
-            true => self.next_partners(SUCCESSORS, now),
-            false => self.successors(now),
-        };
-        let mut chosen: Vec<usize> =
-            successors.iter().filter_map(|name| self.members.position(name.as_str())).collect();
-        chosen.retain(|at| reads(self.members.at(*at)));
-        let zone = self.active_zone();
-        let is_other = |record: &Record| {
-            record.state().is_live()
-                && !successors.contains(&record.id)
-                && reads(record)
-                && zone.is_none_or(|zone| record.is_near(zone))
-        };
-        let others = match self.has_mesh() {
-            true => self.gossip_targets(self.config.gossip_nodes, now, is_other),
-            false => self.members.random(self.config.gossip_nodes, &mut self.rng, |record| {
-                record.id != own && is_other(record)
-            }),
-        };
-        chosen.extend(others);
-        chosen
-    }
-
-    /// Returns the next two live members in the order of names. After the last name, the order continues with the
-    /// first.
-    ///
-    /// The search reads the whole member table. While members change, it runs at most once per gossip interval.
-    fn successors(&mut self, now: Instant) -> Vec<NodeId> {
-        let (view, interval) = (self.members.view(), self.config.gossip_interval);
-        let is_live = |name: &NodeId| {
-            self.members.get(name.as_str()).is_some_and(|record| record.state().is_live())
-        };
-        if let Some(known) = &self.user.rounds.successors {
-            let is_recent = now.saturating_duration_since(known.found_at) < interval;
-            if known.view == view || is_recent && known.names.iter().all(is_live) {
-                return known.names.clone();
-            }
-        }
-        let own = &self.id;
-        let zone = self.active_zone();
-        let is_near = |record: &&Record| zone.is_none_or(|zone| record.is_near(zone));
-        let others = self.members.iter().filter(|record| record.state().is_live());
-        let others = others.filter(is_near).map(|record| &record.id).filter(|id| *id != own);
-        let mut nearest: Vec<(bool, &NodeId)> = Vec::with_capacity(SUCCESSORS + 1);
-        for id in others {
-            let distance = (id.as_str() < own.as_str(), id);
-            let at = nearest
-                .partition_point(|known| (known.0, known.1.as_str()) < (distance.0, id.as_str()));
-            nearest.insert(at, distance);
-            nearest.truncate(SUCCESSORS);
-        }
-        let names: Vec<NodeId> = nearest.into_iter().map(|(_, id)| id.clone()).collect();
-        let found = Successors { view, found_at: now, names: names.clone() };
-        self.user.rounds.successors = Some(found);
-        names
-    }
-
     // ---- joining members ----------------------------------------------------------------------
 
     /// Stores broadcasts that were made while no other member was alive. The newest [`FOR_JOINERS_BYTES`] are kept.
@@ -439,14 +358,11 @@ impl Membership {
     fn send_to_joiners(&mut self, now: Instant) {
         let Some(kept) = &mut self.user.rounds.for_joiners else { return };
         let since = std::mem::replace(&mut kept.sent_at, now);
-        let own = &self.id;
-        let joined = self.members.random(JOINERS, &mut self.rng, |record| {
-            record.state() == NodeState::Alive && record.since > since && record.id != *own
-        });
         let broadcasts = Arc::clone(&kept.broadcasts);
         if now > kept.until || self.leaving {
             self.user.rounds.for_joiners = None;
         }
+        let joined = self.select(now).any_alive(JOINERS, |record| record.since > since);
         if !joined.is_empty() {
             let to = joined.into_iter().map(|at| self.peer_at(at)).collect();
             self.user.rounds.running.push_back(Round::new(broadcasts, to));

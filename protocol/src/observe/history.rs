@@ -278,7 +278,6 @@ impl Membership {
     pub(crate) fn note_received(&mut self, name: &str, now: Instant) {
         if let Some(record) = self.members.get_mut(name) {
             record.received_at = Some(now);
-            self.mesh.note_contact(&record.node.id, now);
         }
     }
 

@@ -8,7 +8,7 @@ use super::super::event::CrashEvidence;
 use super::super::timer::Timer;
 use super::{DialResult, shows_crashes};
 use crate::message::{CrashStep, Dead};
-use crate::node::{Node, NodeId, NodeState, Peer};
+use crate::node::{Node, NodeId, Peer};
 
 /// The number of witnesses that are asked at a time.
 const ASKED: usize = 4;
@@ -165,16 +165,10 @@ impl Membership {
     /// Asks random members to check this member too. Requests and reports can be lost, so a member may be asked again.
     fn ask_witnesses(&mut self, name: &NodeId) {
         let Some(inquiry) = self.crash.inquiries.get(name) else { return };
-        let (own, incarnation) = (&self.id, inquiry.incarnation);
-        let chosen = self.members.random(ASKED, &mut self.rng, |record| {
-            let id = &record.node.id;
-            let is_other = id != own && id != name && !inquiry.refused.contains(id);
-            is_other && record.state() == NodeState::Alive && shows_crashes(&record.node)
-        });
-        let node = |position| &self.members.at(position).node;
-        let chosen: Vec<Peer> =
-            chosen.into_iter().map(|at| Peer::named(node(at).addr, node(at).id.clone())).collect();
-        for witness in chosen {
+        let incarnation = inquiry.incarnation;
+        let reported = inquiry.refused.clone();
+        for position in self.select(self.clock).witnesses(name, &reported, ASKED) {
+            let witness = self.peer_at(position);
             if let Some(inquiry) = self.crash.inquiries.get_mut(name) {
                 inquiry.asked.extend(witness.name.clone().filter(|id| !inquiry.asked.contains(id)));
             }

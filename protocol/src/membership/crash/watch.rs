@@ -6,16 +6,12 @@
 
 use std::time::{Duration, Instant};
 
-use super::super::digest::{self, ViewDigest};
+use super::super::digest::ViewDigest;
 use super::super::exchange::StreamEnd;
 use super::super::timer::Timer;
-use super::super::zones::table::ZoneId;
 use super::super::{Event, Membership, OperationId, StreamRequestKind};
-use super::shows_crashes;
 use crate::node::{NodeId, Peer};
 
-/// The number of members that a node watches.
-const WATCHED: usize = 3;
 /// How long the members must be the same before the ring is computed.
 const SETTLING: Duration = Duration::from_secs(1);
 /// The longest delay of the ring, if the members change all the time.
@@ -114,7 +110,7 @@ impl Membership {
 
     /// Chooses the members to watch, and closes the streams to the former ones.
     fn choose_watched(&mut self, now: Instant) {
-        let next = self.next_on_ring();
+        let next = self.select(now).watched();
         let watches = std::mem::take(&mut self.crash.watches);
         for (name, watch) in watches {
             match (next.contains(&name), watch.stream) {
@@ -126,29 +122,6 @@ impl Membership {
             let new = Watch { stream: None, since: now, failures: 0 };
             self.crash.watches.entry(name).or_insert(new);
         }
-    }
-
-    fn next_on_ring(&self) -> Vec<NodeId> {
-        let place = |name: &NodeId| digest::hash(digest::RING_KEY, name.as_str(), 0);
-        let own = place(&self.id);
-        // Idle streams stay in the own zone, unless the zone has too few members.
-        let is_large = |zone: &ZoneId| self.members.zones().live(*zone) > WATCHED;
-        let zone = self.active_zone().filter(is_large);
-        let mut next: Vec<(u64, &NodeId)> = Vec::with_capacity(WATCHED + 1);
-        for record in self.members.iter().filter(|record| record.state().is_live()) {
-            let name = &record.node.id;
-            let is_near = zone.is_none_or(|zone| record.is_near(zone));
-            if *name == self.id || !is_near || !shows_crashes(&record.node) {
-                continue;
-            }
-            let distance = place(name).wrapping_sub(own);
-            let at = next.partition_point(|(other, _)| *other < distance);
-            if at < WATCHED {
-                next.insert(at, (distance, name));
-                next.truncate(WATCHED);
-            }
-        }
-        next.into_iter().map(|(_, name)| name.clone()).collect()
     }
 
     /// Closes all idle streams with a goodbye.

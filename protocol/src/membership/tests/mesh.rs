@@ -32,8 +32,8 @@ fn member_of(i: usize, n: usize, now: Instant) -> Membership {
 
 /// Returns the partners of a node whose members have been the same for a long time.
 fn partners_of(machine: &mut Membership, now: Instant) -> BTreeSet<String> {
-    machine.next_partners(usize::MAX, now);
-    let partners = machine.next_partners(usize::MAX, now + secs(60));
+    machine.select(now).next_partners(usize::MAX);
+    let partners = machine.select(now + secs(60)).next_partners(usize::MAX);
     partners.iter().map(NodeId::to_string).collect()
 }
 
@@ -174,8 +174,8 @@ fn nodes_start_gossip_on_different_rings() {
         let mut machine = member_of(*i, N, now);
         partners_of(&mut machine, now);
         let later = now + secs(60);
-        let next = machine.next_partners(1, later);
-        let chosen = machine.gossip_targets(1, later, |_| true);
+        let next = machine.select(later).next_partners(1);
+        let chosen = machine.select(later).gossip(1, |_| true);
         machine.members.at(chosen[0]).node.id == next[0]
     };
     let same = (0..N).filter(starts_with_first_ring).count();
@@ -186,7 +186,7 @@ fn nodes_start_gossip_on_different_rings() {
 fn small_clusters_have_no_mesh() {
     for (n, expected) in [(2, 1), (16, 15)] {
         let mut net = settled(n, 3);
-        assert!(!net.hosts[0].machine.has_mesh());
+        assert!(!net.hosts[0].machine.select(net.now).has_mesh());
         net.run(secs(2 * n as u64));
         let pinged = receivers(&net, &[MessageKind::Ping]);
         assert!(pinged.iter().all(|receivers| receivers.len() == expected), "{pinged:?}");
@@ -198,7 +198,7 @@ fn without_connections_all_members_are_probed_in_turn() {
     const N: usize = 40;
     let mut one = SingleNode::with_members(quiet(), N - 1);
     one.healthy = true;
-    assert!(!one.machine.has_mesh());
+    assert!(!one.machine.select(one.now).has_mesh());
     let probed: BTreeSet<String> = (1..N).map(|_| one.next_ping().to_name().to_owned()).collect();
     assert_eq!(probed.len(), N - 1);
 }
@@ -211,7 +211,7 @@ fn relays_have_a_connection_to_the_member() {
     let mut machine = member_of(0, N, now);
     partners_of(&mut machine, now);
     for member in 1..N {
-        let relays = machine.relays_to(&id(member), 3, now + secs(60));
+        let relays = machine.select(now + secs(60)).relays(&id(member), 3);
         let relays: Vec<String> =
             relays.iter().map(|at| machine.members.at(*at).node.id.to_string()).collect();
         assert_eq!(relays.len(), 3);
@@ -232,8 +232,8 @@ fn a_dead_partner_is_replaced() {
     let crashed = before.first().unwrap().clone();
     let died_at = now + secs(61);
     machine.testing_dead(&Dead { incarnation: 1, node: &crashed, from: "n0" }, died_at);
-    machine.next_partners(usize::MAX, died_at);
-    let after = machine.next_partners(usize::MAX, died_at + secs(3));
+    machine.select(died_at).next_partners(usize::MAX);
+    let after = machine.select(died_at + secs(3)).next_partners(usize::MAX);
     let after: BTreeSet<String> = after.iter().map(NodeId::to_string).collect();
     assert!(!after.contains(&crashed));
     assert!(after.len() >= before.len());

@@ -73,14 +73,14 @@ fn a_tenth_of_the_probes_goes_to_other_zones() {
 #[test]
 fn all_members_are_probed_alike_after_a_failed_probe_into_another_zone() {
     let mut net = Net::zoned(30, ZONES, quiet(), 4);
-    let chance = |net: &Net| net.hosts[0].machine.crossing_probe_chance(net.now);
-    assert!(chance(&net) < 0.1);
-    net.call(0, |machine, now| machine.note_failed_probe(&id(3), now));
-    assert!(chance(&net) < 0.1, "n3 is in the same zone");
-    net.call(0, |machine, now| machine.note_failed_probe(&id(1), now));
-    assert_eq!(chance(&net), 1.0);
+    let chance = |net: &mut Net| net.hosts[0].machine.select(net.now).crossing_probe_chance();
+    assert!(chance(&mut net) < 0.1);
+    net.call(0, |machine, now| machine.select(now).note_failed_probe(&id(3)));
+    assert!(chance(&mut net) < 0.1, "n3 is in the same zone");
+    net.call(0, |machine, now| machine.select(now).note_failed_probe(&id(1)));
+    assert_eq!(chance(&mut net), 1.0);
     net.run(secs(10));
-    assert!(chance(&net) < 0.1);
+    assert!(chance(&mut net) < 0.1);
 }
 
 #[test]
@@ -88,7 +88,7 @@ fn relays_are_near_the_probed_member_or_in_different_zones() {
     let mut net = Net::zoned(30, ZONES, quiet(), 5);
     let mut zones = |target: usize| {
         let machine = &mut net.hosts[0].machine;
-        let relays = machine.relays_by_zone(&id(target), 3);
+        let relays = machine.select(net.now).relays(&id(target), 3);
         let mut zones: Vec<String> = relays
             .iter()
             .map(|at| machine.members.at(*at).node.zone().unwrap().to_owned())

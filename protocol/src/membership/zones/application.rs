@@ -37,7 +37,8 @@ impl Membership {
         }
         let is_author = !self.zones.received.0.contains(&self.members.hash(payload));
         let limit = scale::update_limit(self.config.retransmit_mult, self.members.len());
-        for to in self.receivers_across_zones(is_author, limit, self.clock) {
+        for position in self.select(self.clock).broadcast_across_zones(is_author, limit) {
+            let to = self.peer_at(position);
             self.send_later(Outgoing::User { to, payload: payload.clone() });
         }
     }

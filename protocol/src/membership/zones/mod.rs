@@ -1,7 +1,7 @@
 //! Zones: most traffic stays in the own zone, since traffic between zones costs money or time.
 //!
 //! A node announces the name of its zone. If nearly all members do, gossip goes to members of the own zone. Beside it,
-//! an occasional packet goes to a random member of another zone, so that each zone receives about [`COPIES`] copies of
+//! an occasional packet goes to a random member of another zone, so that each zone receives about 8 copies of
 //! an update from all other zones together. No member has a special role.
 //!
 //! - A node that is the author of an update sends it to two members of each other zone at once.
@@ -9,12 +9,12 @@
 //!   other zone. A refutation that is late costs a live member.
 //! - Packets to other zones are written before the others, and do not count towards the retransmit limit. Otherwise
 //!   they would often be empty.
-//! - [`CROSSING_PROBES`] of the probes go to other zones. After a failed one, all members are probed equally often for a
+//! - A tenth of the probes go to other zones. After a failed one, all members are probed equally often for a
 //!   while.
 //! - Relays come from the zone of the probed member. If it is another zone than the own one, one relay comes from there,
 //!   one from a third zone, which may reach both, and the others from the own zone. If a zone is cut off, they show that
 //!   this node is not the cause.
-//! - [`CROSSING_EXCHANGES`] of the periodic state exchanges go to other zones.
+//! - A tenth of the periodic state exchanges go to other zones.
 //!
 //! Without a zone, or while too many members name none, all members are treated alike. Members without a zone count as
 //! members of every zone.
@@ -24,32 +24,16 @@ pub(crate) mod table;
 
 use std::time::Instant;
 
-use rand::RngExt;
-use rand::seq::SliceRandom;
-
 pub(crate) use self::application::ReceivedMessages;
 use self::table::ZoneId;
+use super::Membership;
 use super::members::Record;
 use super::outgoing::Outgoing;
-use super::{Membership, scale};
-use crate::node::{NodeId, NodeState, Peer};
+use crate::node::{NodeId, Peer};
 use crate::observe::Finding;
 
-/// The number of copies of an update that a zone receives from all other zones together. With three copies and 5 % loss,
-/// some updates reach a zone only by a state exchange.
-const COPIES: f64 = 8.0;
-/// The number of packets with which a zone gets an update at once. One of them may be lost.
-const COPIES_AT_ONCE: usize = 2;
-/// The maximum number of zones that get an update at once. In clusters of many small zones, the others get it from there.
-const MAX_ZONES_AT_ONCE: usize = 16;
 /// If more than this part of the members names no zone, all members are treated alike. Gossip by zones would be slower.
 const MAX_WITHOUT_ZONE: f64 = 0.05;
-const CROSSING_PROBES: f64 = 0.1;
-const CROSSING_EXCHANGES: f64 = 0.1;
-/// The number of probe intervals after a failed probe into another zone in which all members are probed equally often.
-const ALARM_INTERVALS: u32 = 10;
-/// The members of smaller zones are probed by all members equally often, since few members of their zone can do it.
-const MIN_PROBING_MEMBERS: usize = 3;
 /// The number of probe intervals between two pings that also carry this node's announcement.
 const ANNOUNCEMENT_INTERVALS: u32 = 5;
 
@@ -58,8 +42,6 @@ const ANNOUNCEMENT_INTERVALS: u32 = 5;
 pub(crate) struct ZoneState {
     /// Whether an update is queued whose author is this node, and which the other zones do not have yet.
     has_own_update: bool,
-    /// All members are probed equally often until this time.
-    alarm_until: Option<Instant>,
     /// When the last ping or ack with this node's announcement was sent.
     announced_at: Option<Instant>,
     pub(super) received: ReceivedMessages,
@@ -117,17 +99,6 @@ impl Membership {
         record.is_some_and(|record| !record.is_near(own))
     }
 
-    /// Returns the other zones with a live member, but at most `most` random ones.
-    fn other_zones(&mut self, own: ZoneId, most: usize) -> Vec<ZoneId> {
-        let mut others: Vec<ZoneId> =
-            self.members.zones().with_live().filter(|zone| *zone != own).collect();
-        if others.len() > most {
-            others.shuffle(&mut self.rng);
-            others.truncate(most);
-        }
-        others
-    }
-
     // ---- gossip -------------------------------------------------------------------------------
 
     /// Records that an update is queued. `is_own` means that this node is its author.
@@ -144,70 +115,20 @@ impl Membership {
 
     /// Sends gossip to other zones, beside that number of packets to the own zone.
     pub(crate) fn gossip_across_zones(&mut self, packets: usize, eager: bool, now: Instant) {
-        let Some(own) = self.active_zone().filter(|_| packets > 0) else { return };
+        if packets == 0 || self.active_zone().is_none() {
+            return;
+        }
         let is_urgent = self
             .updates
             .has_fresh(u32::MAX, |update| update.is_urgent && !(eager && update.waits_for_tick));
-        if std::mem::take(&mut self.zones.has_own_update) || is_urgent {
-            for zone in self.other_zones(own, MAX_ZONES_AT_ONCE) {
-                (0..COPIES_AT_ONCE).for_each(|_| self.gossip_to_zone(zone, eager, now));
-            }
-            return;
-        }
-        let others = self.other_zones(own, usize::MAX);
-        let limit = scale::update_limit(self.config.retransmit_mult, self.members.len());
-        // The members of this zone send an update so often to each other.
-        let transmissions = self.members.zones().live(own) as f64 * f64::from(limit);
-        let chance = packets as f64 * COPIES / others.len() as f64 / transmissions;
-        for zone in others {
-            if self.rng.random::<f64>() < chance {
-                self.gossip_to_zone(zone, eager, now);
-            }
-        }
-    }
-
-    fn gossip_to_zone(&mut self, zone: ZoneId, eager: bool, now: Instant) {
-        if let Some(to) = self.member_in(zone, now) {
+        let chosen = match std::mem::take(&mut self.zones.has_own_update) || is_urgent {
+            true => self.select(now).in_each_zone(),
+            false => self.select(now).gossip_across_zones(packets),
+        };
+        for position in chosen {
+            let to = self.peer_at(position);
             self.send_later(Outgoing::Gossip { to, eager });
         }
-    }
-
-    /// Returns an alive member of a zone: a partner if there is one, and a random member otherwise.
-    fn member_in(&mut self, zone: ZoneId, now: Instant) -> Option<Peer> {
-        let is_there =
-            |record: &Record| record.state() == NodeState::Alive && record.zone() == zone;
-        let partner = match self.has_mesh() {
-            true => self.partner_that(is_there, now),
-            false => None,
-        };
-        let chosen =
-            partner.or_else(|| self.members.random(1, &mut self.rng, is_there).first().copied());
-        chosen.map(|at| self.peer_at(at))
-    }
-
-    /// Chooses receivers of user broadcasts in other zones.
-    ///
-    /// If this node is the author, each zone gets `times` copies. Otherwise all members together send each zone about
-    /// [`COPIES`], if each of them calls this that many `times`.
-    pub(crate) fn receivers_across_zones(
-        &mut self,
-        is_author: bool,
-        times: u32,
-        now: Instant,
-    ) -> Vec<Peer> {
-        let Some(own) = self.active_zone() else { return Vec::new() };
-        let most = if is_author { MAX_ZONES_AT_ONCE } else { usize::MAX };
-        let mut receivers = Vec::new();
-        for zone in self.other_zones(own, most) {
-            let senders = self.members.live() - self.members.zones().live(zone);
-            let chance = COPIES / senders as f64 / f64::from(times.max(1));
-            let copies = match is_author {
-                true => COPIES_AT_ONCE,
-                false => usize::from(self.rng.random::<f64>() < chance),
-            };
-            receivers.extend((0..copies).filter_map(|_| self.member_in(zone, now)));
-        }
-        receivers
     }
 
     // ---- announcements ------------------------------------------------------------------------
@@ -229,64 +150,6 @@ impl Membership {
         is_needed
     }
 
-    // ---- probes -------------------------------------------------------------------------------
-
-    /// Returns the probability with which a member of another zone is probed when it is its turn.
-    pub(crate) fn crossing_probe_chance(&self, now: Instant) -> f64 {
-        let Some(own) = self.active_zone() else { return 1.0 };
-        if self.zones.alarm_until.is_some_and(|until| now < until) {
-            return 1.0;
-        }
-        let near = self.members.zones().live(own) as f64 - 1.0;
-        let far = self.members.live() as f64 - 1.0 - near;
-        CROSSING_PROBES / (1.0 - CROSSING_PROBES) * near / far.max(1.0)
-    }
-
-    /// Returns whether a member may be left out when it is its turn to be probed.
-    pub(crate) fn may_skip_probe(&self, own: ZoneId, record: &Record) -> bool {
-        !record.is_near(own) && self.members.zones().live(record.zone()) >= MIN_PROBING_MEMBERS
-    }
-
-    /// Records a failed probe. If it went to another zone, all members are probed equally often for a while.
-    pub(crate) fn note_failed_probe(&mut self, member: &NodeId, now: Instant) {
-        let own = self.own_record().zone();
-        let is_far = |record: &Record| !record.is_near(own);
-        if self.members.get(member.as_str()).is_some_and(is_far) {
-            self.zones.alarm_until = Some(now + self.config.probe_interval * ALARM_INTERVALS);
-        }
-    }
-
-    /// Returns the positions of up to `k` random relays to a member, the best ones first.
-    pub(crate) fn relays_by_zone(&mut self, target: &NodeId, k: usize) -> Vec<usize> {
-        let id = self.id.clone();
-        let is_relay = |record: &Record| {
-            record.state() == NodeState::Alive && record.id != id && record.id != *target
-        };
-        let Some(own) = self.active_zone() else {
-            return self.members.random(k, &mut self.rng, is_relay);
-        };
-        let theirs = self.members.get(target.as_str()).map_or(ZoneId::NONE, Record::zone);
-        // For each kind of relay, the maximum number of them, and the zones from which they come.
-        let beside_target = if theirs == own { k } else { 1 };
-        let kinds: [(usize, &dyn Fn(ZoneId) -> bool); 4] = [
-            (beside_target, &|zone| zone == theirs),
-            (1, &|zone| zone != theirs && zone != own),
-            (k, &|zone| zone == own),
-            (k, &|_| true),
-        ];
-        let mut chosen: Vec<usize> = Vec::with_capacity(k);
-        let mut names: Vec<NodeId> = Vec::with_capacity(k);
-        for (most, fits) in kinds {
-            let wanted = most.min(k - chosen.len());
-            let found = self.members.random(wanted, &mut self.rng, |record| {
-                is_relay(record) && fits(record.zone()) && !names.contains(&record.id)
-            });
-            names.extend(found.iter().map(|at| self.members.at(*at).id.clone()));
-            chosen.extend(found);
-        }
-        chosen
-    }
-
     // ---- state exchanges ----------------------------------------------------------------------
 
     /// Returns whether the first member is in this node's zone, and the second one is not.
@@ -296,11 +159,5 @@ impl Membership {
             self.members.get(name.as_str()).is_some_and(|record| record.is_near(own))
         };
         is_near(one) && !is_near(other)
-    }
-
-    /// Returns the zone in which the next periodic state exchange stays. `None` stands for all members.
-    pub(crate) fn exchange_zone(&mut self) -> Option<ZoneId> {
-        let own = self.active_zone()?;
-        (self.rng.random::<f64>() >= CROSSING_EXCHANGES).then_some(own)
     }
 }

@@ -1,0 +1,84 @@
+//! Receivers of updates and user broadcasts in the own zone.
+
+use std::time::Instant;
+
+use super::super::digest::ViewDigest;
+use super::super::members::Record;
+use super::ring::nearest;
+use super::{Selector, is_in};
+use crate::node::{NodeId, NodeState};
+use crate::wire::WireFormat;
+
+/// The number of members after this one, in the order of names, that are in each round of broadcasts.
+pub(crate) const SUCCESSORS: usize = 2;
+
+/// The next two live members in the order of names.
+#[derive(Debug)]
+pub(super) struct Successors {
+    view: ViewDigest,
+    found_at: Instant,
+    names: Vec<NodeId>,
+}
+
+impl Selector<'_> {
+    /// Chooses up to `count` members for gossip that `wanted` accepts. Successive calls reach different members.
+    pub(crate) fn gossip(&mut self, count: usize, wanted: impl Fn(&Record) -> bool) -> Vec<usize> {
+        let Self { id, zone, .. } = *self;
+        // A member that is wrongly listed as dead must receive its death, in whatever zone it is.
+        let is_near = |record: &Record| is_in(zone, record) || record.state() == NodeState::Dead;
+        let wanted = |record: &Record| record.id != *id && is_near(record) && wanted(record);
+        match self.has_mesh() {
+            true => self.gossip_partners(count, wanted),
+            false => self.members.next_in_ring(count, wanted),
+        }
+    }
+
+    /// Returns all other live members, in random order.
+    pub(crate) fn everyone(&mut self) -> Vec<usize> {
+        self.members.random(usize::MAX, self.rng, |record| {
+            record.state().is_live() && record.id != *self.id
+        })
+    }
+
+    /// Chooses the receivers of a round of broadcasts that members forward.
+    pub(crate) fn broadcast(&mut self) -> Vec<usize> {
+        let Self { id, zone, config, .. } = *self;
+        let reads = |record: &Record| config.wire_format == WireFormat::Native || record.native;
+        let successors = match self.has_mesh() {
+            true => self.next_partners(SUCCESSORS),
+            false => self.successors(),
+        };
+        let mut chosen = self.positions(&successors);
+        chosen.retain(|at| reads(self.members.at(*at)));
+        let is_other = |record: &Record| {
+            let is_new = record.id != *id && !successors.contains(&record.id);
+            record.state().is_live() && is_new && reads(record) && is_in(zone, record)
+        };
+        chosen.extend(match self.has_mesh() {
+            true => self.gossip_partners(config.gossip_nodes, is_other),
+            false => self.members.random(config.gossip_nodes, self.rng, is_other),
+        });
+        chosen
+    }
+
+    /// Returns the next two live members in the order of names. After the last name, the order continues with the
+    /// first.
+    ///
+    /// The search reads the whole member table. While members change, it runs at most once per gossip interval.
+    fn successors(&mut self) -> Vec<NodeId> {
+        let view = self.members.view();
+        if let Some(known) = &self.topology.successors {
+            let is_recent = self.now < known.found_at + self.config.gossip_interval;
+            if known.view == view || is_recent && known.names.iter().all(|name| self.is_live(name))
+            {
+                return known.names.clone();
+            }
+        }
+        let others = self.live_beside(self.id, self.zone).map(|record| &record.id);
+        let distances = others.map(|id| ((id.as_str() < self.id.as_str(), id.as_str()), id));
+        let names = nearest(distances, SUCCESSORS);
+        self.topology.successors =
+            Some(Successors { view, found_at: self.now, names: names.clone() });
+        names
+    }
+}

@@ -1,0 +1,281 @@
+//! The mesh: the few peers with which a node exchanges most packets, if each peer costs a connection.
+//!
+//! A datagram to a new peer costs nothing, but a QUIC or TLS connection costs a handshake and memory at both ends. So
+//! over such a transport, gossip, probes and view requests go to *partners*.
+//!
+//! The partners are neighbours on rings. Each ring has all live members, in the order of a hash of their names. Partners
+//! on the first ring are the next three members and the three before this node. On each further ring, they are the next
+//! member and the one before.
+//!
+//! - Nodes with the same member table agree on the partners. So both ends use a connection, and it stays open.
+//! - Each ring connects all members. So no group of members can be cut off from the others.
+//! - A relay can be chosen that has a connection to the member to probe.
+//!
+//! If most traffic stays in the own zone (see `zones`), the rings have the members of this zone only. One further partner
+//! is in each other zone.
+//!
+//! While members join, the tables differ. So a node also treats members as partners that have recently sent packets to
+//! it. From time to time, a packet goes to a random other member. If no other member has the same view for a while, the
+//! node probes all members in turn. This finds dead members whose death the node has missed.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::{Duration, Instant};
+
+use rand::RngExt;
+use rand::seq::IndexedRandom;
+
+use super::super::digest::{self, ViewDigest};
+use super::super::members::Record;
+use super::super::zones::table::ZoneId;
+use super::Selector;
+use super::probes::Reap;
+use super::ring::{distance_from, nearest};
+use crate::node::NodeId;
+
+/// For each ring, its hash key and the number of partners in each direction.
+const RINGS: [((u64, u64), usize); 3] =
+    [(digest::RING_KEY, 3), (key(*b"ring2"), 1), (key(*b"ring3"), 1)];
+/// Up to this number of live members, all of them are partners.
+const SMALL_CLUSTER: usize = 16;
+/// How long the members must be the same before the partners are computed. A join burst changes them with each new
+/// member.
+const SETTLING: Duration = Duration::from_secs(2);
+/// The longest time between two computations while members change all the time.
+const MAX_SETTLING: Duration = Duration::from_secs(30);
+/// How long a member that has sent a packet counts as a partner.
+const CONTACT_FOR: Duration = Duration::from_secs(20);
+const MAX_CONTACTS: usize = 8;
+/// The maximum number of other zones in which a node has a partner.
+const MAX_OTHER_ZONES: usize = 8;
+/// The minimum time between two rounds of gossip that also reach a random other member.
+const RANDOM_EVERY: Duration = Duration::from_secs(10);
+/// One in this many probes goes to any member instead of a partner.
+const RANDOM_PROBES: u32 = 128;
+/// After this number of probe intervals without a confirmed view, a node probes all members in turn. Its partners may
+/// be alive while other members in its table are not.
+const UNCONFIRMED_PROBES: u32 = 10;
+/// While members join, this many times as many intervals must pass.
+const UNCONFIRMED_WHILE_CHANGING: u32 = 6;
+
+const fn key(name: [u8; 5]) -> (u64, u64) {
+    let [a, b, c, d, e] = name;
+    (digest::RING_KEY.0, u64::from_le_bytes([b' ', a, b, c, d, e, 0, 0]))
+}
+
+/// The partners of this node.
+#[derive(Debug)]
+pub(super) struct Mesh {
+    /// Whether each peer costs a connection. Otherwise there are no partners.
+    is_needed: bool,
+    /// The neighbours on the rings. Those after this node on the first ring come first.
+    partners: Vec<NodeId>,
+    /// The members from which the partners were computed, and the time.
+    computed: Option<(ViewDigest, Instant)>,
+    /// When partners were needed for the first time.
+    began: Option<Instant>,
+    /// The members at the last check, and when they changed.
+    seen: Option<(ViewDigest, Instant)>,
+    /// Members that have sent packets, and the time of the last one.
+    contacts: VecDeque<(NodeId, Instant)>,
+    /// The place of the next receiver of gossip, and of the next probe, among the partners.
+    gossip_turn: usize,
+    probe_turn: usize,
+    probes: u32,
+    random_at: Option<Instant>,
+}
+
+impl Mesh {
+    pub(super) fn new(is_needed: bool) -> Self {
+        Self {
+            is_needed,
+            partners: Vec::new(),
+            computed: None,
+            began: None,
+            seen: None,
+            contacts: VecDeque::new(),
+            gossip_turn: 0,
+            probe_turn: 0,
+            probes: 0,
+            random_at: None,
+        }
+    }
+
+    /// Lets the partners be computed again, although the members are the same. Their zones may have changed.
+    pub(super) fn compute_again(&mut self) {
+        if let Some((view, _)) = &mut self.computed {
+            *view = ViewDigest::default();
+        }
+    }
+
+    /// Records a packet of a member. The members with the newest packets are kept.
+    pub(super) fn note_contact(&mut self, name: &NodeId, now: Instant) {
+        if !self.is_needed || self.partners.contains(name) {
+            return;
+        }
+        match self.contacts.iter().position(|(known, _)| known == name) {
+            Some(at) => drop(self.contacts.remove(at)),
+            None if self.contacts.len() >= MAX_CONTACTS => drop(self.contacts.pop_front()),
+            None => {}
+        }
+        self.contacts.push_back((name.clone(), now));
+    }
+}
+
+impl Selector<'_> {
+    /// Returns whether most packets go to partners.
+    pub(in super::super) fn has_mesh(&self) -> bool {
+        self.topology.mesh.is_needed && self.members.live() > SMALL_CLUSTER
+    }
+
+    /// Chooses up to `k` partners for gossip that `wanted` accepts, and from time to time another member.
+    pub(super) fn gossip_partners(
+        &mut self,
+        k: usize,
+        wanted: impl Fn(&Record) -> bool,
+    ) -> Vec<usize> {
+        let mut near = self.partner_positions();
+        near.retain(|at| wanted(self.members.at(*at)));
+        // In a join burst, members are reached by delta syncs, and each further connection delays the joins.
+        let is_random_due = self.topology.mesh.computed.is_some()
+            && self.topology.mesh.random_at.is_none_or(|at| at <= self.now);
+        let from_mesh = k.min(near.len());
+        let start = self.topology.mesh.gossip_turn % near.len().max(1);
+        let mut chosen: Vec<usize> =
+            near.iter().cycle().skip(start).take(from_mesh).copied().collect();
+        self.topology.mesh.gossip_turn = start + from_mesh;
+        if is_random_due || chosen.is_empty() {
+            self.topology.mesh.random_at = Some(self.now + RANDOM_EVERY);
+            let others = self.members.random(1, self.rng, |record| wanted(record));
+            chosen.extend(others.into_iter().filter(|at| !near.contains(at)));
+        }
+        chosen
+    }
+
+    /// Returns the position of a random partner that `wanted` accepts.
+    pub(super) fn partner_that(&mut self, wanted: impl Fn(&Record) -> bool) -> Option<usize> {
+        let mut partners = self.partner_positions();
+        partners.retain(|at| wanted(self.members.at(*at)));
+        partners.choose(self.rng).copied()
+    }
+
+    /// Returns the next partner to probe. Returns `None` if any member may be probed.
+    pub(super) fn next_partner_to_probe(&mut self, reap: Reap<'_>) -> Option<usize> {
+        if !self.has_mesh() {
+            return None;
+        }
+        self.compute_partners();
+        if self.may_have_missed_deaths() {
+            return None;
+        }
+        self.topology.mesh.probes = self.topology.mesh.probes.wrapping_add(1);
+        if self.topology.mesh.probes % RANDOM_PROBES == 0 {
+            return None;
+        }
+        if self.topology.mesh.probe_turn >= self.topology.mesh.partners.len() {
+            self.topology.mesh.probe_turn = 0;
+            reap(self.members);
+        }
+        let left = self.topology.mesh.partners.len() - self.topology.mesh.probe_turn;
+        for _ in 0..left {
+            let name = &self.topology.mesh.partners[self.topology.mesh.probe_turn];
+            self.topology.mesh.probe_turn += 1;
+            let position = self.members.position(name.as_str());
+            if position.is_some_and(|at| self.members.at(at).state().is_live()) {
+                return position;
+            }
+        }
+        None
+    }
+
+    /// Returns whether no other member has had the same view for a while.
+    ///
+    /// While members join, views differ in any case. Further connections would then delay the joins.
+    fn may_have_missed_deaths(&self) -> bool {
+        let within = self.config.probe_interval * UNCONFIRMED_PROBES;
+        let has_changed = self.topology.mesh.seen.is_some_and(|(_, at)| at + within > self.now);
+        let factor = if has_changed { UNCONFIRMED_WHILE_CHANGING } else { 1 };
+        let has_lasted = self.unconfirmed_since.is_some_and(|at| at + within * factor <= self.now);
+        self.topology.mesh.computed.is_some() && (has_lasted || !self.uses_delta_sync)
+    }
+
+    /// Returns the next live members after this node on the first ring.
+    pub(in super::super) fn next_partners(&mut self, k: usize) -> Vec<NodeId> {
+        self.compute_partners();
+        let is_live = |name: &&NodeId| self.is_live(name);
+        self.topology.mesh.partners.iter().filter(is_live).take(k).cloned().collect()
+    }
+
+    /// Returns the positions of the partners, and of members that have recently sent packets.
+    pub(super) fn partner_positions(&mut self) -> Vec<usize> {
+        self.compute_partners();
+        let is_recent = |at: Instant| self.now.saturating_duration_since(at) <= CONTACT_FOR;
+        self.topology.mesh.contacts.retain(|(_, at)| is_recent(*at));
+        let contacts = self.topology.mesh.contacts.iter().map(|(name, _)| name);
+        self.positions(self.topology.mesh.partners.iter().chain(contacts))
+    }
+
+    /// Computes the partners again if members have changed.
+    ///
+    /// A node that has just joined first gets one partner on each ring. The others follow when the members have settled.
+    fn compute_partners(&mut self) {
+        let view = self.members.view();
+        if self.topology.mesh.computed.is_some_and(|(computed, _)| computed == view) {
+            return;
+        }
+        let (_, changed_at) = match self.topology.mesh.seen {
+            Some(seen) if seen.0 == view => seen,
+            _ => *self.topology.mesh.seen.insert((view, self.now)),
+        };
+        let waited = |since: Instant| self.now.saturating_duration_since(since);
+        let began = *self.topology.mesh.began.get_or_insert(self.now);
+        let last = self.topology.mesh.computed.map_or(began, |(_, at)| at);
+        // An overloaded host may have missed the changes of the last seconds.
+        let is_quiet = waited(changed_at) >= SETTLING && !self.is_overloaded;
+        let is_settled = is_quiet || waited(last) >= MAX_SETTLING;
+        let live = self.topology.mesh.partners.iter().filter(|name| self.is_live(name)).count();
+        if is_settled {
+            self.topology.mesh.computed = Some((view, self.now));
+            self.topology.mesh.partners = self.neighbours(self.id, usize::MAX);
+            self.topology.mesh.partners.extend(self.neighbours_in_other_zones());
+            // If all nodes started with the first ring, an update would need twice the time to reach half of them.
+            let places = 0..self.topology.mesh.partners.len().max(1);
+            self.topology.mesh.gossip_turn = self.rng.random_range(places);
+        } else if live < RINGS.len() {
+            self.topology.mesh.partners = self.neighbours(self.id, 1);
+        }
+        let partners = &self.topology.mesh.partners;
+        self.topology.mesh.contacts.retain(|(name, _)| !partners.contains(name));
+    }
+
+    /// Returns the neighbours of a member on all rings, but at most `most` on each.
+    pub(super) fn neighbours(&self, member: &NodeId, most: usize) -> Vec<NodeId> {
+        let zone = self.zone.map(|_| self.zone_of(member));
+        let mut found = Vec::new();
+        for (key, count) in RINGS {
+            let distance = distance_from(member, key);
+            let others = self.live_beside(member, zone);
+            let others: Vec<_> = others.map(|record| (distance(&record.id), &record.id)).collect();
+            let after = nearest(others.iter().copied(), count);
+            let before = nearest(others.iter().map(|(to, name)| (to.wrapping_neg(), *name)), count);
+            for name in after.into_iter().chain(before).take(most) {
+                if !found.contains(&name) {
+                    found.push(name);
+                }
+            }
+        }
+        found
+    }
+
+    /// Returns the next member after this node on the first ring in each other zone.
+    fn neighbours_in_other_zones(&self) -> Vec<NodeId> {
+        let Some(own) = self.zone else { return Vec::new() };
+        let distance = distance_from(self.id, digest::RING_KEY);
+        let mut by_zone: BTreeMap<ZoneId, (u64, &NodeId)> = BTreeMap::new();
+        for record in self.live_beside(self.id, None).filter(|record| !record.is_near(own)) {
+            let found = (distance(&record.id), &record.id);
+            let known = by_zone.entry(record.zone()).or_insert(found);
+            *known = found.min(*known);
+        }
+        by_zone.into_values().take(MAX_OTHER_ZONES).map(|(_, name)| name.clone()).collect()
+    }
+}

@@ -1,0 +1,135 @@
+//! Peer selection: which members get probes, gossip, broadcasts and streams.
+//!
+//! [`Topology`] owns the state of the selection. [`Selector`] applies the rules of the mesh and of the zones together,
+//! so no other module depends on which of them is active. A selection returns positions in the member table, or names.
+//!
+//! | module | selection |
+//! |---|---|
+//! | `gossip` | receivers of updates and user broadcasts in the own zone |
+//! | `zones` | receivers in other zones |
+//! | `probes`, `relays` | targets of probes, and their relays |
+//! | `streams` | peers for push/pulls and crash detection |
+//! | `mesh` | the partners, if each peer costs a connection |
+//! | `ring` | the search for neighbours in an order that all nodes share |
+
+mod gossip;
+mod mesh;
+mod probes;
+mod relays;
+mod ring;
+mod streams;
+mod zones;
+
+use std::time::Instant;
+
+use rand::rngs::StdRng;
+
+pub(crate) use self::gossip::SUCCESSORS;
+use self::gossip::Successors;
+use self::mesh::Mesh;
+use super::Membership;
+use super::members::{Members, Record};
+use super::zones::table::ZoneId;
+use crate::config::Config;
+use crate::node::{NodeId, NodeState, Peer};
+
+/// The state of the peer selection.
+#[derive(Debug)]
+pub(crate) struct Topology {
+    mesh: Mesh,
+    successors: Option<Successors>,
+    /// Members of all zones are probed equally often until this time.
+    alarm_until: Option<Instant>,
+}
+
+impl Topology {
+    pub(crate) fn new(needs_connections: bool) -> Self {
+        Self { mesh: Mesh::new(needs_connections), successors: None, alarm_until: None }
+    }
+
+    /// Records a packet of a member.
+    pub(crate) fn note_contact(&mut self, name: &NodeId, now: Instant) {
+        self.mesh.note_contact(name, now);
+    }
+
+    /// Records that zones or capabilities of members have changed, which the view digest does not show.
+    pub(crate) fn extensions_changed(&mut self) {
+        self.mesh.compute_again();
+    }
+}
+
+/// Selects peers at one moment.
+pub(crate) struct Selector<'a> {
+    topology: &'a mut Topology,
+    members: &'a mut Members,
+    rng: &'a mut StdRng,
+    config: &'a Config,
+    id: &'a NodeId,
+    /// This node's zone if most traffic stays in it.
+    zone: Option<ZoneId>,
+    is_overloaded: bool,
+    /// Whether members can confirm this node's view.
+    uses_delta_sync: bool,
+    /// Since when no member has confirmed this node's view.
+    unconfirmed_since: Option<Instant>,
+    now: Instant,
+}
+
+impl Selector<'_> {
+    /// Returns up to `count` random other members that are alive, and that `wanted` accepts.
+    pub(crate) fn any_alive(
+        &mut self,
+        count: usize,
+        wanted: impl Fn(&Record) -> bool,
+    ) -> Vec<usize> {
+        self.members.random(count, self.rng, |record| {
+            record.state() == NodeState::Alive && record.id != *self.id && wanted(record)
+        })
+    }
+
+    /// Returns the live members other than `member`, in one zone or in all.
+    fn live_beside(&self, member: &NodeId, zone: Option<ZoneId>) -> impl Iterator<Item = &Record> {
+        self.members.iter().filter(move |record| {
+            record.state().is_live() && record.id != *member && is_in(zone, record)
+        })
+    }
+
+    fn is_live(&self, name: &NodeId) -> bool {
+        self.members.get(name.as_str()).is_some_and(|record| record.state().is_live())
+    }
+
+    fn positions<'n>(&self, names: impl IntoIterator<Item = &'n NodeId>) -> Vec<usize> {
+        names.into_iter().filter_map(|name| self.members.position(name.as_str())).collect()
+    }
+
+    fn zone_of(&self, name: &NodeId) -> ZoneId {
+        self.members.get(name.as_str()).map_or(ZoneId::NONE, Record::zone)
+    }
+}
+
+/// Returns whether a member counts as one of this zone. `None` stands for all zones.
+fn is_in(zone: Option<ZoneId>, record: &Record) -> bool {
+    zone.is_none_or(|zone| record.is_near(zone))
+}
+
+impl Membership {
+    pub(crate) fn select(&mut self, now: Instant) -> Selector<'_> {
+        Selector {
+            zone: self.active_zone(),
+            is_overloaded: self.load.is_high(now),
+            uses_delta_sync: self.uses_delta_sync(),
+            unconfirmed_since: self.sync.differs_since(),
+            topology: &mut self.topology,
+            members: &mut self.members,
+            rng: &mut self.rng,
+            config: &self.config,
+            id: &self.id,
+            now,
+        }
+    }
+
+    pub(crate) fn peer_at(&self, position: usize) -> Peer {
+        let node = &self.members.at(position).node;
+        Peer::named(node.addr, node.id.clone())
+    }
+}

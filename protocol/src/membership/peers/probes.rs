@@ -1,0 +1,83 @@
+//! The targets of probes.
+
+use rand::RngExt;
+
+use super::super::members::{Members, Record};
+use super::super::zones::table::ZoneId;
+use super::Selector;
+use crate::node::NodeId;
+
+/// The share of the probes that goes to other zones.
+const CROSSING_PROBES: f64 = 0.1;
+/// The number of probe intervals after a failed probe into another zone in which all members are probed equally often.
+const ALARM_INTERVALS: u32 = 10;
+/// The members of smaller zones are probed by all members equally often, since few members of their zone can do it.
+const MIN_PROBING_MEMBERS: usize = 3;
+
+/// Reaps members at the end of a round of probes. This changes positions, so the selection decides on the moment.
+pub(crate) type Reap<'a> = &'a mut dyn FnMut(&mut Members);
+
+impl Selector<'_> {
+    /// Returns the next member of the round robin. Returns `None` if no other member is live.
+    pub(crate) fn next_probe(&mut self, reap: Reap<'_>) -> Option<usize> {
+        self.next_partner_to_probe(reap).or_else(|| self.next_in_table(reap))
+    }
+
+    /// Moves on to the next live member of the ring, and returns its position.
+    ///
+    /// At the end of the ring, this reaps dead members, shuffles the ring, and starts again. So even in a cluster of
+    /// two, a probe starts at every tick. Returns `None` if no other member is live.
+    fn next_in_table(&mut self, reap: Reap<'_>) -> Option<usize> {
+        let mut has_restarted = false;
+        let own_zone = self.zone_of(self.id);
+        let crossing = self.crossing_probe_chance();
+        loop {
+            let at = self.members.probe_index;
+            if at >= self.members.len() {
+                if has_restarted {
+                    return None;
+                }
+                has_restarted = true;
+                reap(self.members);
+                self.members.shuffle(self.rng);
+                self.members.probe_index = 0;
+                continue;
+            }
+            self.members.probe_index += 1;
+            let record = self.members.at(at);
+            if !record.state().is_live() || record.id == *self.id {
+                continue;
+            }
+            let may_skip = crossing < 1.0 && self.may_skip_probe(own_zone, record);
+            if !may_skip || self.rng.random::<f64>() < crossing {
+                return Some(at);
+            }
+        }
+    }
+
+    /// Returns the probability with which a member of another zone is probed when it is its turn.
+    pub(crate) fn crossing_probe_chance(&self) -> f64 {
+        let Some(own) = self.zone else { return 1.0 };
+        if self.topology.alarm_until.is_some_and(|until| self.now < until) {
+            return 1.0;
+        }
+        let near = self.members.zones().live(own) as f64 - 1.0;
+        let far = self.members.live() as f64 - 1.0 - near;
+        CROSSING_PROBES / (1.0 - CROSSING_PROBES) * near / far.max(1.0)
+    }
+
+    /// Returns whether a member may be left out when it is its turn to be probed.
+    fn may_skip_probe(&self, own: ZoneId, record: &Record) -> bool {
+        !record.is_near(own) && self.members.zones().live(record.zone()) >= MIN_PROBING_MEMBERS
+    }
+
+    /// Records a failed probe. If it went to another zone, all members are probed equally often for a while.
+    pub(crate) fn note_failed_probe(&mut self, member: &NodeId) {
+        let own = self.zone_of(self.id);
+        let is_far = |record: &Record| !record.is_near(own);
+        if self.members.get(member.as_str()).is_some_and(is_far) {
+            self.topology.alarm_until =
+                Some(self.now + self.config.probe_interval * ALARM_INTERVALS);
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! The relays of an indirect probe.
+
+use rand::seq::SliceRandom;
+
+use super::super::members::Record;
+use super::super::zones::table::ZoneId;
+use super::Selector;
+use crate::node::{NodeId, NodeState};
+
+impl Selector<'_> {
+    /// Returns up to `count` relays to a member, the best ones first.
+    pub(crate) fn relays(&mut self, target: &NodeId, count: usize) -> Vec<usize> {
+        match self.has_mesh() {
+            true => self.relays_to(target, count),
+            false => self.relays_by_zone(target, count),
+        }
+    }
+
+    /// Returns the positions of up to `k` relays to a member.
+    ///
+    /// The best ones are partners of both nodes, since both connections exist. Otherwise, one relay is a partner of the
+    /// member, which may be reachable over its own connections only. The others are partners of this node.
+    fn relays_to(&mut self, member: &NodeId, k: usize) -> Vec<usize> {
+        let own = self.id.clone();
+        let is_relay = |record: &Record| {
+            let id = &record.id;
+            record.state() == NodeState::Alive && *id != own && id != member
+        };
+        let theirs = self.neighbours(member, usize::MAX);
+        let theirs = theirs.iter().filter_map(|name| self.members.position(name.as_str()));
+        let mut theirs: Vec<usize> = theirs.filter(|at| is_relay(self.members.at(*at))).collect();
+        let mut near = self.partner_positions();
+        near.retain(|at| is_relay(self.members.at(*at)));
+        near.shuffle(self.rng);
+        theirs.shuffle(self.rng);
+        let (mut chosen, near): (Vec<usize>, Vec<usize>) =
+            near.into_iter().partition(|at| theirs.contains(at));
+        if chosen.is_empty() {
+            chosen.extend(theirs.first());
+        }
+        chosen.extend(near);
+        chosen.truncate(k);
+        chosen
+    }
+
+    /// Returns the positions of up to `k` random relays to a member, the best ones first.
+    fn relays_by_zone(&mut self, target: &NodeId, k: usize) -> Vec<usize> {
+        let id = self.id.clone();
+        let is_relay = |record: &Record| {
+            record.state() == NodeState::Alive && record.id != id && record.id != *target
+        };
+        let Some(own) = self.zone else {
+            return self.members.random(k, self.rng, is_relay);
+        };
+        let theirs = self.members.get(target.as_str()).map_or(ZoneId::NONE, Record::zone);
+        // For each kind of relay, the maximum number of them, and the zones from which they come.
+        let beside_target = if theirs == own { k } else { 1 };
+        let kinds: [(usize, &dyn Fn(ZoneId) -> bool); 4] = [
+            (beside_target, &|zone| zone == theirs),
+            (1, &|zone| zone != theirs && zone != own),
+            (k, &|zone| zone == own),
+            (k, &|_| true),
+        ];
+        let mut chosen: Vec<usize> = Vec::with_capacity(k);
+        let mut names: Vec<NodeId> = Vec::with_capacity(k);
+        for (most, fits) in kinds {
+            let wanted = most.min(k - chosen.len());
+            let found = self.members.random(wanted, self.rng, |record| {
+                is_relay(record) && fits(record.zone()) && !names.contains(&record.id)
+            });
+            names.extend(found.iter().map(|at| self.members.at(*at).id.clone()));
+            chosen.extend(found);
+        }
+        chosen
+    }
+}

@@ -1,0 +1,48 @@
+//! Peers for periodic state exchanges, and for crash detection.
+
+use rand::RngExt;
+
+use super::super::digest::RING_KEY;
+use super::super::members::Record;
+use super::ring::{distance_from, nearest};
+use super::{Selector, is_in};
+use crate::extensions::Capability;
+use crate::node::NodeId;
+
+/// The share of the periodic state exchanges that may go to other zones.
+const CROSSING_EXCHANGES: f64 = 0.1;
+/// The number of members that a node watches.
+const WATCHED: usize = 3;
+
+impl Selector<'_> {
+    /// Chooses the peer of a periodic state exchange.
+    pub(crate) fn push_pull(&mut self) -> Option<usize> {
+        let zone = self.zone.filter(|_| self.rng.random::<f64>() >= CROSSING_EXCHANGES);
+        self.any_alive(1, |record| is_in(zone, record)).pop()
+    }
+
+    /// Returns the members to which this node keeps idle streams.
+    pub(crate) fn watched(&self) -> Vec<NodeId> {
+        // Idle streams stay in the own zone, unless the zone has too few members.
+        let zone = self.zone.filter(|zone| self.members.zones().live(*zone) > WATCHED);
+        let distance = distance_from(self.id, RING_KEY);
+        let others = self.live_beside(self.id, zone).filter(|record| shows_crashes(record));
+        nearest(others.map(|record| (distance(&record.id), &record.id)), WATCHED)
+    }
+
+    /// Chooses up to `count` witnesses for the crash of a member, without those that have already reported.
+    pub(crate) fn witnesses(
+        &mut self,
+        member: &NodeId,
+        reported: &[NodeId],
+        count: usize,
+    ) -> Vec<usize> {
+        self.any_alive(count, |record| {
+            record.id != *member && !reported.contains(&record.id) && shows_crashes(record)
+        })
+    }
+}
+
+fn shows_crashes(record: &Record) -> bool {
+    record.node.supports(Capability::ShowsCrashes)
+}
