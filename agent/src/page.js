@@ -237,7 +237,7 @@ function counted(stats) {
     setText($("count-" + state), String(stats.members[state] || 0));
   }
   setText($("score"), String(stats.health.score));
-  $("score").className = stats.health.score > 0 ? "suspect" : "alive";
+  $("score").className = stats.health.healthy ? "alive" : "suspect";
   setLines($("health"), stats.health.text);
   setText($("dropped"), short(stats.drops_total));
   const drops = Object.entries(stats.drops).map(([reason, count]) => reason.replaceAll("_", " ") + " " + count);

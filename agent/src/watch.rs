@@ -79,6 +79,8 @@ struct StatsView {
 
 #[derive(Serialize)]
 struct HealthView {
+    /// Whether the score is 0, and the node has a stable contact with its members.
+    healthy: bool,
     /// 0 is healthy.
     score: u32,
     max_score: u32,
@@ -150,6 +152,7 @@ impl<T: AgentTransport> PageData<T> {
         Ok(StatsView {
             at_seconds: self.started.elapsed().as_secs_f64(),
             health: HealthView {
+                healthy: health.is_healthy(),
                 score: health.score,
                 max_score: health.max_score,
                 findings: health.findings.iter().map(ToString::to_string).collect(),

@@ -147,6 +147,8 @@ enum PartFlag {
     Leave,
     /// All nodes that are gone return
     Restart,
+    /// A third of the nodes is cut off for 15 s. Needs root and the programs of `--loss`
+    Partition,
 }
 
 impl PartFlag {
@@ -158,6 +160,7 @@ impl PartFlag {
             Self::Kill => Some(Part::Kill),
             Self::Leave => Some(Part::Leave),
             Self::Restart => Some(Part::Restart),
+            Self::Partition => Some(Part::Partition),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Joins the members in [`Config::seeds`](crate::Config::seeds) whenever the node is alone.
+//! Joins the seeds whenever the node is alone, and checks them periodically while it has members.
 //!
 //! The node may start before the other members, or before the host names of the seeds resolve. So it retries:
 //!
@@ -6,21 +6,27 @@
 //!   [`Config::seed_retry_interval`](crate::Config::seed_retry_interval).
 //! - The first attempt is always made. Later attempts are made only while the node has no other members, and has not
 //!   left.
-//! - The task ends with the node, and does not keep the node alive.
+//! - The tasks end with the node, and do not keep the node alive.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use memberlist_protocol::{NodeState, Shown};
-use memberlist_transport::Transport;
+use memberlist_protocol::{NodeState, Peer, SeedSchedule, Shown};
+use memberlist_transport::{Transport, lock};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use tokio::runtime::Handle;
+use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tracing::{Instrument, error_span};
 
-use crate::error::{Closed, JoinError, SeedResult};
+use crate::command::Command;
+use crate::error::{Closed, JoinError, SeedError, SeedResult};
 use crate::handle::{Inner, Memberlist};
+use crate::join::parse_seed;
 use crate::log_macros::{debug, info, warn};
+use crate::resolve::Resolver;
+use crate::seeds::Seeds;
 
 /// The pause after the first attempt. Each further pause is twice as long.
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
@@ -29,8 +35,80 @@ const HANDLE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The number of handles that this task has during an attempt.
 const OWN_HANDLES: usize = 2;
 
+/// The tasks for the current seeds.
+pub(crate) struct SeedTasks {
+    tasks: JoinSet<()>,
+    /// Varies the delays, so that nodes that start together do not retry together.
+    rng: StdRng,
+    runtime: Handle,
+}
+
+impl SeedTasks {
+    pub(crate) fn new(random: u64) -> Self {
+        Self {
+            tasks: JoinSet::new(),
+            rng: StdRng::seed_from_u64(random),
+            runtime: Handle::current(),
+        }
+    }
+}
+
+/// Resolves the seeds from time to time. The state machine decides which addresses to contact.
+async fn check_periodically<T: Transport>(
+    node: Weak<Inner<T>>,
+    seeds: Vec<String>,
+    mut schedule: SeedSchedule,
+) {
+    loop {
+        sleep(schedule.next_delay()).await;
+        let Some(inner) = node.upgrade().filter(|inner| !inner.commands.is_closed()) else {
+            return;
+        };
+        let resolver = Arc::clone(&inner.resolver);
+        let commands = inner.commands.downgrade();
+        let port = inner.config.default_port;
+        // This drops the reference, so that a slow lookup does not keep the node alive.
+        let members = Memberlist::of(inner).member_count();
+        if members <= 1 || !schedule.takes_turn(members) {
+            continue;
+        }
+        let mut peers = Vec::new();
+        for resolved in
+            futures_util::future::join_all(seeds.iter().map(|seed| resolve(&resolver, seed, port)))
+                .await
+        {
+            match resolved {
+                Ok(resolved) => peers.extend(resolved),
+                Err(error) => debug!(error = %Shown(&error), "could not check a seed"),
+            }
+        }
+        let Some(commands) = commands.upgrade() else { return };
+        if commands.send(Command::CheckSeeds(peers).into()).await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Returns the addresses of a seed. Of a service, only the preferred targets that resolve count.
+async fn resolve(
+    resolver: &Resolver,
+    seed: &str,
+    default_port: u16,
+) -> Result<Vec<Peer>, SeedError> {
+    let (address, name) = parse_seed(seed, default_port)?;
+    let failed = |message| SeedError::Resolve { host: address.host().to_owned(), message };
+    let mut addrs = Ok(Vec::new());
+    for group in resolver.targets(&address).await.map_err(failed)? {
+        addrs = resolver.addresses(&group).await;
+        if addrs.is_ok() {
+            break;
+        }
+    }
+    Ok(addrs.map_err(failed)?.into_iter().map(|addr| Peer { addr, name: name.clone() }).collect())
+}
+
 /// Joins the seeds whenever the node is alone.
-pub(crate) async fn join_while_alone<T: Transport>(
+async fn join_while_alone<T: Transport>(
     node: Weak<Inner<T>>,
     seeds: Vec<String>,
     longest: Duration,
@@ -109,6 +187,22 @@ async fn attempt<T: Transport>(node: &Memberlist<T>, seeds: &[String], long: boo
 }
 
 impl<T: Transport> Memberlist<T> {
+    /// Replaces the list of [`Config::seeds`](crate::Config::seeds).
+    ///
+    /// The node joins the new seeds at once, unless it has left. [`seed_results`](Self::seed_results) waits for this
+    /// attempt. An empty list ends all retries and checks.
+    ///
+    /// # Errors
+    /// Fails if a seed is not written as `[name/]host[:port]`. The former seeds then stay.
+    pub fn set_seeds<Form>(&self, seeds: impl Seeds<Form>) -> Result<(), SeedError> {
+        let seeds = seeds.into_texts();
+        for seed in &seeds {
+            parse_seed(seed, self.inner.config.default_port)?;
+        }
+        self.inner.use_seeds(seeds);
+        Ok(())
+    }
+
     /// Returns the results of the latest attempt to join [`Config::seeds`](crate::Config::seeds).
     ///
     /// The node makes the first attempt when it starts. This method waits until that attempt has ended. Without seeds,
@@ -118,9 +212,6 @@ impl<T: Transport> Memberlist<T> {
     /// Fails after shutdown.
     pub async fn seed_results(&self) -> Result<Vec<SeedResult>, Closed> {
         self.check_open()?;
-        if self.inner.config.seeds.is_empty() {
-            return Ok(Vec::new());
-        }
         let mut results = self.inner.seed_results.subscribe();
         tokio::select! {
             latest = results.wait_for(Option::is_some) => match latest {
@@ -133,14 +224,24 @@ impl<T: Transport> Memberlist<T> {
 }
 
 impl<T: Transport> Inner<T> {
-    /// Starts the task that joins the seeds, if there are any. `random` varies the pauses, so that nodes that start
-    /// together do not retry together.
-    pub(crate) fn start_joining_seeds(self: &Arc<Self>, random: u64) {
-        let (seeds, longest) = (self.config.seeds.clone(), self.config.seed_retry_interval);
-        if !seeds.is_empty() {
-            let rng = StdRng::seed_from_u64(random);
-            let task = join_while_alone(Arc::downgrade(self), seeds, longest, rng);
-            tokio::spawn(task.instrument(error_span!("memberlist", own = %self.shared.id)));
+    /// Starts the tasks for these seeds, and stops those for the former ones.
+    pub(crate) fn use_seeds(self: &Arc<Self>, seeds: Vec<String>) {
+        let mut running = lock(&self.seed_tasks);
+        let SeedTasks { tasks, rng, runtime } = &mut *running;
+        *tasks = JoinSet::new();
+        self.seed_results.send_replace(seeds.is_empty().then(Vec::new));
+        if seeds.is_empty() {
+            return;
         }
+        let span = error_span!("memberlist", own = %self.shared.id);
+        if !self.config.seed_check_interval.is_zero() {
+            let schedule = SeedSchedule::new(self.config.seed_check_interval, rng.random());
+            let task = check_periodically(Arc::downgrade(self), seeds.clone(), schedule);
+            tasks.spawn_on(task.instrument(span.clone()), runtime);
+        }
+        let rng = StdRng::seed_from_u64(rng.random());
+        let task =
+            join_while_alone(Arc::downgrade(self), seeds, self.config.seed_retry_interval, rng);
+        tasks.spawn_on(task.instrument(span), runtime);
     }
 }

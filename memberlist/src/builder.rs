@@ -109,14 +109,13 @@ impl Builder {
         let Self { config, delegate, observed, messages } = self;
         let Checked { id, assured_packet_bytes, layers } = check(&config, &transport)?;
         let meta = delegate.node_meta(config.protocol.max_meta_bytes);
-        let now = tokio::time::Instant::now().into_std();
         let mut machine = Membership::new(
             config.protocol.clone(),
             id.clone(),
             transport.advertise_addr(),
             meta.unwrap_or_else(|| config.meta.clone()),
             random_number()?,
-            now,
+            crate::clock::now(),
             Box::new(Decisions::new(Arc::clone(&delegate), &transport)),
         )?;
         machine.set_assured_packet_bytes(assured_packet_bytes);
@@ -179,10 +178,11 @@ impl Builder {
             context,
             join_permits,
             broadcast_turn: Default::default(),
-            resolver,
+            resolver: Arc::new(resolver),
             seed_results: watch::Sender::new(None),
+            seed_tasks: crate::bootstrap::SeedTasks::new(random_number()?).into(),
         });
-        inner.start_joining_seeds(random_number()?);
+        inner.use_seeds(inner.config.seeds.clone());
         Ok(Memberlist::of(inner))
     }
 }

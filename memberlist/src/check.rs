@@ -47,6 +47,12 @@ fn limit_faults(config: &Config) -> Vec<ConfigFault> {
             (1..=86_400).contains(&config.seed_retry_interval.as_secs()),
             "must be between 1 s and 1 day",
         ),
+        (
+            "seed_check_interval",
+            config.seed_check_interval.is_zero()
+                || (1..=86_400).contains(&config.seed_check_interval.as_secs()),
+            "must be 0, or between 1 s and 1 day",
+        ),
         ("join_concurrency", config.join_concurrency >= 1, "must be at least 1"),
         ("max_inbound_streams", config.max_inbound_streams >= 1, "must be at least 1"),
         ("message_capacity", config.message_capacity >= 1, "must be at least 1"),

@@ -45,6 +45,8 @@ pub(crate) enum Command {
         cancelled: Cancelled,
         reply: oneshot::Sender<Result<Answered, ExchangeError>>,
     },
+    /// The resolved seeds of a periodic check.
+    CheckSeeds(Vec<Peer>),
     Leave {
         reply: oneshot::Sender<()>,
     },

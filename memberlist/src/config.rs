@@ -36,12 +36,18 @@ pub struct Config {
     ///
     /// The node joins them at its start, and again whenever it has no other members. The entries have the same form as
     /// for [`join`](crate::Memberlist::join). Host names are resolved again at each attempt. Without seeds, the node
-    /// joins a cluster only when `join` is called.
+    /// joins a cluster only when `join` is called. See also [`seed_check_interval`](Self::seed_check_interval) and
+    /// [`set_seeds`](crate::Memberlist::set_seeds).
     pub seeds: Vec<String>,
     /// The longest pause between two attempts to join the seeds. Default: 30 s. At least 1 s, at most 1 day.
     ///
     /// The first pause is 1 s. Each further pause is twice as long as the one before.
     pub seed_retry_interval: Duration,
+    /// The longest time between two checks of the seeds while the node has members. Default: 15 s. Zero disables them.
+    ///
+    /// A check joins seeds that are no members, which heals a split cluster. About four members of a cluster of any size
+    /// make one in each interval. The first checks after a start come sooner. At least 1 s, at most 1 day.
+    pub seed_check_interval: Duration,
     /// The settings for resolving the host names of seeds.
     #[cfg(feature = "dns")]
     pub dns: crate::dns::settings::Dns,
@@ -274,6 +280,7 @@ impl Config {
             protocol,
             seeds: Vec::new(),
             seed_retry_interval: Duration::from_secs(30),
+            seed_check_interval: memberlist_protocol::SeedSchedule::DEFAULT_INTERVAL,
             #[cfg(feature = "dns")]
             dns: Default::default(),
             default_port: 7946,

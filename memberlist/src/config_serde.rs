@@ -20,6 +20,7 @@ use crate::resolve::host_fault;
 human_fields!(Config {
     seeds: plain,
     seed_retry_interval: words,
+    seed_check_interval: words,
     default_port: plain,
     join_concurrency: plain,
     max_inbound_streams: plain,

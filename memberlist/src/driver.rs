@@ -322,6 +322,7 @@ impl<T: Transport> Driver<T> {
                 self.waiting.joins.insert(id, reply);
                 self.watch_join(id, cancelled);
             }
+            Command::CheckSeeds(seeds) => self.machine.check_seeds(seeds, now),
             Command::Leave { reply } => self.leave(reply, now),
             Command::UpdateMeta { meta, reply } => {
                 let _ = reply.send(self.update_meta(meta, now));

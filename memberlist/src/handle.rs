@@ -83,9 +83,10 @@ pub(crate) struct Inner<T: Transport> {
     /// The caller whose broadcast is next holds this lock. So a broadcast cannot overtake an earlier one that waits for
     /// room.
     pub(crate) broadcast_turn: Mutex<()>,
-    pub(crate) resolver: Resolver,
+    pub(crate) resolver: Arc<Resolver>,
     /// The results of the latest attempt at [`Config::seeds`].
     pub(crate) seed_results: watch::Sender<Option<Vec<SeedResult>>>,
+    pub(crate) seed_tasks: std::sync::Mutex<crate::bootstrap::SeedTasks>,
 }
 
 impl<T: Transport> Inner<T> {

@@ -107,8 +107,7 @@ impl<T: Transport> Memberlist<T> {
     }
 
     async fn read_seed(&self, seed: &str) -> Result<Seed, SeedError> {
-        let address = JoinAddress::parse(seed, self.inner.config.default_port)?;
-        let name = address.name().map(NodeId::new).transpose()?;
+        let (address, name) = parse_seed(seed, self.inner.config.default_port)?;
         let host = address.host().to_owned();
         match self.inner.resolver.targets(&address).await {
             Ok(groups) => Ok(Seed { name, host, groups }),
@@ -183,6 +182,15 @@ impl<T: Transport> Memberlist<T> {
         let attempt = Attempt { addr, result: answer.map(|answered| answered.records), is_own };
         Ok(Contact { attempt, was_known })
     }
+}
+
+pub(crate) fn parse_seed(
+    seed: &str,
+    default_port: u16,
+) -> Result<(JoinAddress, Option<NodeId>), SeedError> {
+    let address = JoinAddress::parse(seed, default_port)?;
+    let name = address.name().map(NodeId::new).transpose()?;
+    Ok((address, name))
 }
 
 /// Returns whether another node answered.

@@ -33,7 +33,7 @@ pub struct Config {
     /// name a zone. So a tenth of the traffic or less goes to other zones. Up to 32 bytes. Go has no such setting.
     pub zone: String,
 
-    /// The time between two probes by this node. Each probe checks one member, and the members take turns (SWIM §4.3).
+    /// The time between two probes by this node. Each probe checks one member. See [`ring_probes`](Self::ring_probes).
     ///
     /// LAN 1 s, WAN 2 s, local 1 s. A lower value finds failures sooner and costs more packets. Zero switches off
     /// failure detection *and* the removal of dead members. Suspicions from other members then run as if the value
@@ -59,6 +59,18 @@ pub struct Config {
     /// Default on. The stream distinguishes a dead member from lost packets. Go has the opposite setting,
     /// `DisableTcpPings`.
     pub stream_ping: bool,
+    /// Whether each member is probed in every interval, by its predecessor on a ring that all nodes share.
+    ///
+    /// Default on. With LAN settings, a lost host is then suspect at all members within 2 s. The round robin over all
+    /// members continues at every fifth interval, so an idle node sends 20 % more packets. The setting has no effect
+    /// unless `wire_format` is native, since Go nodes do not probe their successors.
+    pub ring_probes: bool,
+    /// How long a node that gets no answer from any member waits before it suspects members or declares them dead.
+    ///
+    /// LAN and WAN 120 s, local 15 s. A shorter network outage costs no member. The last survivor of a cluster reports
+    /// the loss of the others later by this time. Zero disables the wait. Clusters of up to three live members never
+    /// wait. Go has no such setting.
+    pub isolation_timeout: Duration,
 
     /// Whether crashes are found through closed streams, which takes about half a second.
     ///
@@ -69,8 +81,8 @@ pub struct Config {
     pub crash_detection: bool,
     /// How long a member whose process seems to have ended has time to answer, before it is declared dead.
     ///
-    /// Default 400 ms, from 20 ms to 10 s. A process that restarts at the same address within this time causes no
-    /// event. With a lower value, a crash is known sooner.
+    /// Default 400 ms, from 20 ms to 10 s. It should exceed two round trips. A process that restarts
+    /// at the same address within this time causes no event. With a lower value, a crash is known sooner.
     pub crash_window: Duration,
 
     /// The factor of the minimum suspicion timeout: `suspicion_mult × log10(N) × probe_interval`.
@@ -82,6 +94,12 @@ pub struct Config {
     ///
     /// Default 6. At 1, confirmations have no effect. Go: `SuspicionMaxTimeoutMult`.
     pub suspicion_max_timeout_mult: u32,
+    /// Whether this node pings a member itself before it lists the member as dead.
+    ///
+    /// Default on. The pings run at the end of the suspicion. Leave messages and proven crashes need none. If the
+    /// setting is off, a node accepts each reported death, as in Go. One side of a healed partition then kills members
+    /// of the other side.
+    pub verify_deaths: bool,
     /// The highest health score plus one. A degraded node probes up to this many times less often (Lifeguard §IV-A).
     ///
     /// Default 8. At 1, the health score has no effect. Go: `AwarenessMaxMultiplier`.
@@ -106,7 +124,7 @@ pub struct Config {
     /// Default 10 ms. Zero leaves all updates to gossip ticks, as in Go. A value below the round trip
     /// gains nothing, and a value above `gossip_interval` makes eager rounds useless. Transmissions in eager rounds
     /// count towards the limit of `retransmit_mult`. But their packets are smaller, so under constant change they cost
-    /// up to 20 % more bytes. Suspicions always wait for the tick.
+    /// up to 20 % more bytes. Suspicions wait for the tick, unless all relays have sent a nack.
     pub eager_gossip_spacing: Duration,
     /// How long a dead member still gets updates. So a member that was wrongly declared dead can receive its death, and
     /// refute.
@@ -273,10 +291,13 @@ impl Config {
             probe_timeout_round_trips: 0,
             indirect_probes: 3,
             stream_ping: true,
+            ring_probes: true,
+            isolation_timeout: Duration::from_secs(120),
             crash_detection: true,
             crash_window: Duration::from_millis(400),
             suspicion_mult: 4,
             suspicion_max_timeout_mult: 6,
+            verify_deaths: true,
             awareness_max_multiplier: 8,
             lifeguard: Lifeguard::ON,
             gossip_interval: Duration::from_millis(200),
@@ -329,6 +350,7 @@ impl Config {
         Self {
             probe_timeout: Duration::from_millis(200),
             indirect_probes: 1,
+            isolation_timeout: Duration::from_secs(15),
             suspicion_mult: 3,
             gossip_interval: Duration::from_millis(100),
             gossip_to_the_dead_time: Duration::from_secs(15),

@@ -63,9 +63,9 @@ pub use membership::{
     AddressFault, Application, CrashEvidence, Death, Encoded, Event, Explanation, FailedProbe,
     Finding, Gauges, Health, HealthCause, HealthChange, Invalidates, MAX_INCARNATION,
     MAX_INCARNATION_JUMP, Member, Membership, OperationId, Pending, Priority, ProbeOutcome,
-    ProbeRecord, QueueGauge, Relation, RelayOutcome, SYNC_TOPIC, Shown, Stall, StreamEnd,
-    StreamOutcome, StreamRecord, StreamRequest, StreamRequestKind, StreamResponse, SuspicionStatus,
-    SuspicionSummary, Tombstone, Transmit, WATCH_TOPIC,
+    ProbeRecord, QueueGauge, Relation, RelayOutcome, SYNC_TOPIC, SeedSchedule, Shown, Stall,
+    StreamEnd, StreamOutcome, StreamRecord, StreamRequest, StreamRequestKind, StreamResponse,
+    SuspicionStatus, SuspicionSummary, Tombstone, Transmit, WATCH_TOPIC,
 };
 pub use message::MessageKind;
 pub use node::{

@@ -91,7 +91,11 @@ messages! {
     /// Reports that a relay got no answer to its ping (Lifeguard §IV-A).
     Nack(Nack) = 4, "nack", Nack;
     /// Raises or confirms a suspicion.
-    Suspect(Suspect<'a>) = 5, "suspect", Gossip;
+    Suspect(Suspect<'a>) = 5, "suspect", Gossip
+        or
+        /// Raises a suspicion after a probe in which all relays sent a nack. Readers return it only if
+        /// [requested](crate::wire::PacketMessages::with_extensions).
+        WitnessedSuspect(Suspect<'a>);
     /// Announces a node with its address and incarnation.
     Alive(Alive<'a>) = 6, "alive", Gossip
         or
@@ -99,7 +103,11 @@ messages! {
         /// [requested](crate::wire::PacketMessages::with_extensions).
         ExtendedAlive(ExtendedAlive<'a>);
     /// Declares a node dead. It is a leave message if it comes from the node itself.
-    Dead(Dead<'a>) = 7, "dead", Gossip;
+    Dead(Dead<'a>) = 7, "dead", Gossip
+        or
+        /// Declares a node dead whose process is proven to have exited. Readers return it only if
+        /// [requested](crate::wire::PacketMessages::with_extensions).
+        ProvenDead(Dead<'a>);
     /// Bytes of the application, for the receiver alone.
     User(&'a [u8]) = 8, "user", User;
     /// Bytes of the application, for all members.

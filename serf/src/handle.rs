@@ -419,6 +419,7 @@ fn check_len(len: usize, limit: usize) -> Result<(), SendError> {
 
 /// Carries out the actions of the pool until the member is dropped.
 async fn drive<T: Transport>(member: Weak<Inner<T>>, shared: Arc<Shared>, mut last: Snapshot) {
+    let mut has_snapshot_seeds = !last.alive.is_empty();
     let mut upkeep_at = tokio::time::Instant::now() + UPKEEP;
     loop {
         let is_due = timeout_at(upkeep_at, shared.work.notified()).await.is_err();
@@ -431,6 +432,13 @@ async fn drive<T: Transport>(member: Weak<Inner<T>>, shared: Arc<Shared>, mut la
             upkeep_at = tokio::time::Instant::now() + UPKEEP;
             shared.with(|pool| pool.reap(now()));
             serf.write_snapshot(&mut last).await;
+            if has_snapshot_seeds && serf.inner.node.member_count() > 1 {
+                has_snapshot_seeds = false;
+                // Seed checks would otherwise contact the addresses of the last run for ever.
+                if let Err(error) = serf.inner.node.set_seeds(&serf.inner.config.memberlist.seeds) {
+                    warn!(%error, "could not replace the seeds of the snapshot");
+                }
+            }
         }
     }
 }

@@ -232,6 +232,21 @@ impl Network {
         self.blocked.contains(&(from, to))
     }
 
+    /// Returns from when on this direction delivers every packet within `max_delay`. Returns `None` if it does not.
+    pub(crate) fn reliable_from(
+        &self,
+        from: ProcessId,
+        to: ProcessId,
+        max_delay: Duration,
+        now: Time,
+    ) -> Option<Time> {
+        let packets = self.model(from, to).packets;
+        let is_reliable = packets.loss == 0.0
+            && packets.delay.longest() <= max_delay
+            && !self.is_blocked(from, to);
+        is_reliable.then(|| self.free_at(from, to, now))
+    }
+
     fn model(&self, from: ProcessId, to: ProcessId) -> LinkModel {
         let crosses = |of: &[usize]| of.get(from as usize) != of.get(to as usize);
         let usual = match &self.zones {

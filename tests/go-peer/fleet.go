@@ -42,6 +42,8 @@ type fleetCommand struct {
 	InFlight  int `json:"in_flight"`
 	LimitMs   int `json:"limit_ms"`
 	Bytes     int
+	Boundary  int
+	QuietMs   int `json:"quiet_ms"`
 }
 
 type fleetAnswer struct {
@@ -52,6 +54,8 @@ type fleetAnswer struct {
 	FirstMs     []*float64 `json:"first_ms"`
 	LastMs      []*float64 `json:"last_ms"`
 	FalseDeaths int        `json:"false_deaths"`
+	Ports       []int      `json:"ports,omitempty"`
+	Victims     int        `json:"victims"`
 }
 
 // The interval between checks whether a command is complete. The other fleets have the same.
@@ -144,6 +148,10 @@ func (f *fleet) execute(command fleetCommand) (fleetAnswer, error) {
 		return f.join(numbers, command.InFlight, time.Now(), deadline)
 	case "broadcast":
 		return f.broadcast(command.Bytes, deadline)
+	case "split":
+		return f.split(command.Boundary), nil
+	case "heal":
+		return f.heal(time.Duration(command.QuietMs)*time.Millisecond, deadline), nil
 	case "kill":
 		return f.kill(numbers, deadline)
 	case "leave":
@@ -210,6 +218,37 @@ func (f *fleet) join(numbers []int, inFlight int, began, deadline time.Time) (fl
 	}
 	missing := f.awaitViews(deadline)
 	return fleetAnswer{TookMs: took(began, missing), Failed: failed, Missing: missing}, nil
+}
+
+func (f *fleet) split(boundary int) (answer fleetAnswer) {
+	firstSide := map[string]bool{}
+	for number, slot := range f.slots {
+		if number < boundary {
+			firstSide[fleetName(number)] = true
+		}
+		answer.Ports = append(answer.Ports, slot.port)
+	}
+	f.observations.split(firstSide)
+	return answer
+}
+
+// heal waits until the views are complete, and no node dies for the quiet time.
+func (f *fleet) heal(quiet time.Duration, deadline time.Time) (answer fleetAnswer) {
+	began := time.Now()
+	for time.Now().Before(deadline) {
+		before, _ := f.observations.deathCounts()
+		answer.Missing = f.awaitViews(deadline)
+		complete, deaths := took(began, answer.Missing), before
+		for end := time.Now().Add(quiet); deaths == before && time.Now().Before(end); {
+			time.Sleep(fleetLookEvery)
+			deaths, answer.Victims = f.observations.deathCounts()
+		}
+		if deaths == before {
+			answer.TookMs = complete
+			break
+		}
+	}
+	return answer
 }
 
 func (f *fleet) running() []*memberlist.Memberlist {

@@ -14,6 +14,11 @@ type observations struct {
 	gone        map[string]bool
 	deaths      map[string]map[int]time.Time
 	falseDeaths int
+	// The nodes on the first side of a partition, which have the lowest numbers.
+	firstSide map[string]bool
+	// Running nodes that their own side has declared dead.
+	victims   map[string]bool
+	allDeaths int
 	// The length of the expected broadcast, and the time at which each node received it.
 	awaited  int
 	receipts map[int]time.Time
@@ -23,8 +28,14 @@ func (n *observations) died(observer int, name string) {
 	now := time.Now()
 	n.lock.Lock()
 	defer n.lock.Unlock()
+	n.allDeaths++
 	if !n.gone[name] {
-		n.falseDeaths++
+		if n.firstSide[name] == (observer < len(n.firstSide)) {
+			n.falseDeaths++
+			if n.victims != nil {
+				n.victims[name] = true
+			}
+		}
 		return
 	}
 	if n.deaths[name] == nil {
@@ -33,6 +44,18 @@ func (n *observations) died(observer int, name string) {
 	if _, known := n.deaths[name][observer]; !known {
 		n.deaths[name][observer] = now
 	}
+}
+
+func (n *observations) split(firstSide map[string]bool) {
+	n.lock.Lock()
+	defer n.lock.Unlock()
+	n.firstSide, n.victims = firstSide, map[string]bool{}
+}
+
+func (n *observations) deathCounts() (all, victims int) {
+	n.lock.Lock()
+	defer n.lock.Unlock()
+	return n.allDeaths, len(n.victims)
 }
 
 func (n *observations) received(observer int, length int) {

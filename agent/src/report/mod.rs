@@ -275,6 +275,9 @@ pub(crate) struct Diagnosis {
     /// 0 is healthy.
     #[serde(skip_serializing_if = "Option::is_none")]
     score: Option<u32>,
+    /// Whether the score is 0, and the node has a stable contact with its members.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    healthy: Option<bool>,
     /// The conclusions alone.
     findings: Vec<String>,
     /// The lines of the whole explanation, with the conclusions.
@@ -323,7 +326,7 @@ impl Report {
     }
 
     pub(crate) fn health(name: &str, health: &Health) -> Self {
-        Self::Health(Diagnosis::new(name, Some(health.score), &health.findings, health))
+        Self::Health(Diagnosis::new(name, Some(health), &health.findings, health))
     }
 
     pub(crate) fn settings(settings: &memberlist::protocol::Config) -> Self {
@@ -347,11 +350,12 @@ impl Report {
 }
 
 impl Diagnosis {
-    fn new(name: &str, score: Option<u32>, findings: &[Finding], text: &impl Display) -> Self {
+    fn new(name: &str, health: Option<&Health>, findings: &[Finding], text: &impl Display) -> Self {
         let text = text.to_string();
         Self {
             name: name.to_owned(),
-            score,
+            score: health.map(|health| health.score),
+            healthy: health.map(Health::is_healthy),
             findings: findings.iter().map(ToString::to_string).collect(),
             text: text.lines().map(str::to_owned).collect(),
         }

@@ -78,6 +78,14 @@ impl<I: Implementation> Fleet<I> {
             Command::Restart { in_flight, limit_ms } => {
                 self.restart(in_flight, limit(limit_ms)).await
             }
+            Command::Split { boundary } => {
+                self.observations.split((0..boundary.min(self.slots.len())).map(name).collect());
+                let ports = self.slots.iter().map(|slot| slot.addr.port()).collect();
+                Ok(Answer { ports, ..Answer::default() })
+            }
+            Command::Heal { quiet_ms, limit_ms } => {
+                Ok(self.heal(limit(quiet_ms), limit(limit_ms)).await)
+            }
         };
         let answer = done.unwrap_or_else(Answer::failed);
         Answer { false_deaths: self.observations.false_deaths(), ..answer }
@@ -209,6 +217,26 @@ impl<I: Implementation> Fleet<I> {
             self.slots[*number].node = Some(node);
         }
         self.join(gone, None, in_flight, limit).await
+    }
+
+    async fn heal(&self, quiet: Duration, limit: Duration) -> Answer {
+        let began = Instant::now();
+        let deadline = tokio::time::Instant::now() + limit;
+        loop {
+            let deaths = self.observations.all_deaths();
+            let missing = self.await_views(deadline).await;
+            let took_ms = took(began, missing).filter(|_| began.elapsed() < limit);
+            let has_new_death = || self.observations.all_deaths() != deaths;
+            wait_until(quiet, has_new_death).await;
+            if took_ms.is_none() || !has_new_death() {
+                return Answer {
+                    took_ms,
+                    missing,
+                    victims: self.observations.victims(),
+                    ..Answer::default()
+                };
+            }
+        }
     }
 
     fn running(&self, numbers: &[usize]) -> Vec<Arc<I::Node>> {

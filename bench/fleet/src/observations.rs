@@ -15,6 +15,11 @@ struct State {
     /// For each of these nodes, the times at which other nodes first declared it dead, by their numbers.
     deaths: HashMap<String, HashMap<usize, Instant>>,
     false_deaths: usize,
+    /// The names of the nodes on the first side of a partition. They have the lowest numbers.
+    first_side: HashSet<String>,
+    /// Running nodes that their own side has declared dead.
+    victims: HashSet<String>,
+    all_deaths: usize,
     /// The length of the expected broadcast.
     awaited: usize,
     /// The time at which each node received it.
@@ -29,12 +34,29 @@ impl Observations {
     pub(crate) fn died(&self, observer: usize, name: &str) {
         let now = Instant::now();
         let mut state = self.state();
+        state.all_deaths += 1;
         if state.gone.contains(name) {
             let deaths = state.deaths.entry(name.to_owned()).or_default();
             deaths.entry(observer).or_insert(now);
-        } else {
+        } else if state.first_side.contains(name) == (observer < state.first_side.len()) {
             state.false_deaths += 1;
+            state.victims.insert(name.to_owned());
         }
+    }
+
+    /// Starts a partition between the first nodes and the others.
+    pub(crate) fn split(&self, first_side: HashSet<String>) {
+        let mut state = self.state();
+        state.first_side = first_side;
+        state.victims.clear();
+    }
+
+    pub(crate) fn victims(&self) -> usize {
+        self.state().victims.len()
+    }
+
+    pub(crate) fn all_deaths(&self) -> usize {
+        self.state().all_deaths
     }
 
     pub(crate) fn received(&self, observer: usize, bytes: usize) {
@@ -106,6 +128,19 @@ mod tests {
         observations.back("node-1");
         observations.died(3, "node-1");
         assert_eq!(observations.false_deaths(), 2);
+    }
+
+    #[test]
+    fn only_deaths_within_a_side_of_a_partition_have_victims() {
+        let observations = Observations::default();
+        observations.split(["node-0".into(), "node-1".into()].into());
+        observations.died(0, "node-2");
+        observations.died(2, "node-1");
+        assert_eq!(observations.victims(), 0);
+        observations.died(0, "node-1");
+        observations.died(3, "node-2");
+        observations.died(4, "node-2");
+        assert_eq!(observations.victims(), 2);
     }
 
     #[test]

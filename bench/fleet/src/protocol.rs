@@ -72,6 +72,18 @@ pub enum Command {
         /// The limit.
         limit_ms: u64,
     },
+    /// A partition is about to begin. From now on, deaths of nodes on the other side are expected.
+    Split {
+        /// The number of the first node on the second side.
+        boundary: usize,
+    },
+    /// The partition has ended. Complete when every node lists all nodes, and no further node dies for `quiet_ms`.
+    Heal {
+        /// The time without deaths. It does not count towards the result.
+        quiet_ms: u64,
+        /// The limit.
+        limit_ms: u64,
+    },
 }
 
 /// The answer to a command. Fields that do not belong to the command are empty.
@@ -96,6 +108,10 @@ pub struct Answer {
     pub last_ms: Vec<Option<f64>>,
     /// How often a running node was declared dead, since the start of the program.
     pub false_deaths: usize,
+    /// The ports of all nodes, before a partition.
+    pub ports: Vec<u16>,
+    /// The number of nodes that a node of their own side has declared dead since the partition began.
+    pub victims: usize,
 }
 
 impl Answer {

@@ -1,8 +1,9 @@
-//! Packet loss on the loopback device, in a network namespace that belongs to one program and ends with it.
+//! Packet loss and partitions on the loopback device, in a network namespace that belongs to one program and ends with it.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command as Process, Stdio};
+use std::time::Duration;
 
 /// Starts the program given as arguments, in a network whose loopback device is up.
 const IN_OWN_NETWORK: &str = r#"ip link set lo up && exec "$0" "$@""#;
@@ -21,15 +22,39 @@ pub fn in_own_network(path: &Path, more: &[String]) -> (PathBuf, Vec<String>) {
 /// # Errors
 /// Fails if the process has the network of the benchmark, or if `nft` fails.
 pub fn lose_packets(process: u32, percent: u8) -> Result<(), String> {
+    let rules = format!(
+        "table inet loss {{\nchain incoming {{\ntype filter hook input priority 0\n\
+         numgen random mod 100 < {percent} drop\n}}\n}}\n"
+    );
+    load_rules(process, &rules)
+}
+
+/// Drops the datagrams between two groups of ports in the network of a process, for this time.
+///
+/// The source port of a TCP connection does not show its node. So no new connection succeeds, within a side either.
+///
+/// # Errors
+/// Fails like [`lose_packets`].
+pub fn partition(process: u32, sides: [&[u16]; 2], length: Duration) -> Result<(), String> {
+    let [one, other] =
+        sides.map(|ports| ports.iter().map(u16::to_string).collect::<Vec<_>>().join(","));
+    let rules = format!(
+        "table inet partition {{\nchain incoming {{\ntype filter hook input priority 0\n\
+         udp sport {{ {one} }} udp dport {{ {other} }} drop\n\
+         udp sport {{ {other} }} udp dport {{ {one} }} drop\n\
+         tcp flags syn drop\n}}\n}}\n"
+    );
+    load_rules(process, &rules)?;
+    std::thread::sleep(length);
+    load_rules(process, "delete table inet partition\n")
+}
+
+fn load_rules(process: u32, rules: &str) -> Result<(), String> {
     let network = format!("/proc/{process}/ns/net");
     let id = |path: &str| std::fs::read_link(path).map_err(|error| format!("{path}: {error}"));
     if id(&network)? == id("/proc/self/ns/net")? {
         return Err("the program has no network of its own".into());
     }
-    let rules = format!(
-        "table inet loss {{\nchain incoming {{\ntype filter hook input priority 0\n\
-         numgen random mod 100 < {percent} drop\n}}\n}}\n"
-    );
     let say = |error: std::io::Error| format!("nsenter: {error}");
     let mut nft = Process::new("nsenter");
     nft.arg(format!("--net={network}")).args(["nft", "-f", "-"]).stdin(Stdio::piped());

@@ -20,7 +20,7 @@ use serde::Serialize;
 use self::limits::Limits;
 use self::programs::{Library, Programs};
 use self::report::{Case, Machine, Report};
-use self::scenario::Scenario;
+use self::scenario::{Part, Scenario};
 use self::worker::{Program, Traffic, Worker};
 
 /// The comparison that was requested.
@@ -139,7 +139,9 @@ impl Plan {
                         program.args.push("--ca".into());
                         program.args.extend(ca.clone());
                     }
-                    if self.scenario.loss_percent > 0 {
+                    if self.scenario.loss_percent > 0
+                        || self.scenario.parts.contains(&Part::Partition)
+                    {
                         let (path, args) = loss::in_own_network(&program.path, &program.args);
                         program = Program { path, args };
                     }

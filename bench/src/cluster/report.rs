@@ -106,6 +106,10 @@ const ROWS: &[Row] = &[
     row("killed: last detection", "s", 2, |run| killed(run, |kill| &kill.last_s)),
     row("10 % leave", "s", 2, |run| step(run, Part::Leave, run.leave)),
     row("all that are gone return", "s", 2, |run| step(run, Part::Restart, run.restart)),
+    row("partition: victims", "nodes", 0, |run| {
+        of_part(run, Part::Partition, run.victims.map(|victims| vec![Some(victims as f64)]))
+    }),
+    row("partition: views agree", "s", 2, |run| step(run, Part::Partition, run.partition)),
 ];
 
 const fn row(

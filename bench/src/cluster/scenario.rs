@@ -14,6 +14,10 @@ use super::worker::{Usage, Worker};
 
 /// The time after the limit in which a library may still complete its joins and leave messages.
 pub(super) const HANG_PATIENCE: Duration = Duration::from_secs(120);
+/// The length of the partition. Suspicions from its start expire shortly before its end.
+const PARTITION: Duration = Duration::from_secs(15);
+/// After the partition, views count as agreed if no node dies for this time.
+const QUIET_MS: u64 = 10_000;
 
 /// A part of the scenario. Parts that were not requested are skipped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum, Serialize)]
@@ -29,6 +33,8 @@ pub enum Part {
     Leave,
     /// Restarts all nodes that are gone.
     Restart,
+    /// Cuts a third of the nodes off for 15 s.
+    Partition,
 }
 
 impl Part {
@@ -89,6 +95,10 @@ pub struct Run {
     pub leave: Option<Step>,
     /// The restart.
     pub restart: Option<Step>,
+    /// The time from the end of the partition until the views agree.
+    pub partition: Option<Step>,
+    /// The number of nodes that their own side of the partition declared dead.
+    pub victims: Option<usize>,
 }
 
 /// The result of a part with one time.
@@ -125,9 +135,13 @@ pub struct Detection {
 }
 
 impl Scenario {
-    /// Returns the parts that a library supports. `bare` has only pings.
+    /// Returns the parts that a library supports. `bare` has only pings, and a partition by ports needs datagrams.
     pub(super) fn of(&self, library: Library) -> Self {
-        let parts = self.parts.iter().copied();
+        let parts = self
+            .parts
+            .iter()
+            .copied()
+            .filter(|part| (library, *part) != (Library::Tcp, Part::Partition));
         let parts = parts.filter(|part| library != Library::Bare || *part == Part::Idle).collect();
         Self { parts, ..self.clone() }
     }
@@ -162,16 +176,14 @@ impl Scenario {
         show_part: impl Fn(&str),
     ) -> Result<(), String> {
         let limit_ms = self.limit_s * 1000;
-        // The program itself observes the limit. This longer one is for a library that hangs.
-        let patience = Duration::from_secs(self.limit_s) + HANG_PATIENCE;
-        let ask = |worker: &mut Worker, command| worker.ask(&command, patience);
         let empty = worker.usage()?;
         show_part("create");
-        ask(worker, Command::Create { nodes, encrypted, first: 0 })?;
+        self.ask(worker, Command::Create { nodes, encrypted, first: 0 })?;
         let created = worker.usage()?;
         show_part("join");
         let in_flight = self.in_flight;
-        let answer = ask(worker, Command::Join { in_flight, limit_ms, seed: None, total: None })?;
+        let answer =
+            self.ask(worker, Command::Join { in_flight, limit_ms, seed: None, total: None })?;
         let joined = worker.usage()?;
         run.false_deaths = answer.false_deaths;
         run.join = Some(step(&answer));
@@ -185,7 +197,7 @@ impl Scenario {
             show_part("settle");
             std::thread::sleep(Duration::from_secs(self.settle_s));
         }
-        let (victims, leavers) = nodes_to_end(nodes, self.killed, run.seed);
+        let (_, leavers) = nodes_to_end(nodes, self.killed, run.seed);
         let mut are_gone = false;
         for part in &self.parts {
             show_part(&format!("{part:?}").to_lowercase());
@@ -196,42 +208,75 @@ impl Scenario {
                 continue;
             }
             are_gone |= part.ends_nodes();
-            let answer = match part {
-                Part::Idle => {
-                    run.idle = Some(self.idle(worker, &empty, nodes)?);
-                    run.not_reached.retain(|other| other != part);
-                    continue;
-                }
-                Part::Broadcast => {
-                    let command = Command::Broadcast { bytes: self.broadcast_bytes, limit_ms };
-                    let answer = ask(worker, command)?;
-                    run.broadcast = Some(step(&answer));
-                    answer
-                }
-                Part::Kill => {
-                    if self.loss_percent > 0 {
-                        worker.lose_packets(self.loss_percent)?;
-                    }
-                    let answer = ask(worker, Command::Kill { nodes: victims.clone(), limit_ms })?;
-                    run.kill = Some(detection(&answer));
-                    answer
-                }
-                Part::Leave => {
-                    let answer = ask(worker, Command::Leave { nodes: leavers.clone(), limit_ms })?;
-                    run.leave = Some(step(&answer));
-                    answer
-                }
-                Part::Restart => {
-                    let command = Command::Restart { in_flight: self.in_flight, limit_ms };
-                    let answer = ask(worker, command)?;
-                    run.restart = Some(step(&answer));
-                    answer
-                }
-            };
-            run.false_deaths = answer.false_deaths;
+            self.run_part(*part, worker, &empty, nodes, run)?;
             run.not_reached.retain(|other| other != part);
         }
         Ok(())
+    }
+
+    fn run_part(
+        &self,
+        part: Part,
+        worker: &mut Worker,
+        empty: &Usage,
+        nodes: usize,
+        run: &mut Run,
+    ) -> Result<(), String> {
+        let limit_ms = self.limit_s * 1000;
+        let (victims, leavers) = nodes_to_end(nodes, self.killed, run.seed);
+        let answer = match part {
+            Part::Idle => {
+                run.idle = Some(self.idle(worker, empty, nodes)?);
+                return Ok(());
+            }
+            Part::Broadcast => {
+                let command = Command::Broadcast { bytes: self.broadcast_bytes, limit_ms };
+                let answer = self.ask(worker, command)?;
+                run.broadcast = Some(step(&answer));
+                answer
+            }
+            Part::Kill => {
+                if self.loss_percent > 0 {
+                    worker.lose_packets(self.loss_percent)?;
+                }
+                let answer = self.ask(worker, Command::Kill { nodes: victims, limit_ms })?;
+                run.kill = Some(detection(&answer));
+                answer
+            }
+            Part::Leave => {
+                let answer = self.ask(worker, Command::Leave { nodes: leavers, limit_ms })?;
+                run.leave = Some(step(&answer));
+                answer
+            }
+            Part::Partition => {
+                let answer = self.partition(worker, nodes)?;
+                run.partition = Some(step(&answer));
+                run.victims = Some(answer.victims);
+                answer
+            }
+            Part::Restart => {
+                let command = Command::Restart { in_flight: self.in_flight, limit_ms };
+                let answer = self.ask(worker, command)?;
+                run.restart = Some(step(&answer));
+                answer
+            }
+        };
+        run.false_deaths = answer.false_deaths;
+        Ok(())
+    }
+
+    fn ask(&self, worker: &mut Worker, command: Command) -> Result<Answer, String> {
+        // The program itself observes the limit. This longer one is for a library that hangs.
+        worker.ask(&command, Duration::from_secs(self.limit_s) + HANG_PATIENCE)
+    }
+
+    fn partition(&self, worker: &mut Worker, nodes: usize) -> Result<Answer, String> {
+        let boundary = nodes * 2 / 3;
+        let ports = self.ask(worker, Command::Split { boundary })?.ports;
+        let sides =
+            ports.split_at_checked(boundary).ok_or("the program has not named its ports")?;
+        worker.partition(sides.into(), PARTITION)?;
+        self.ask(worker, Command::Heal { quiet_ms: QUIET_MS, limit_ms: self.limit_s * 1000 })
     }
 
     fn idle(&self, worker: &Worker, empty: &Usage, nodes: usize) -> Result<Idle, String> {

@@ -104,6 +104,14 @@ impl Worker {
         loss::lose_packets(self.child.id(), percent)
     }
 
+    /// Cuts the nodes with these ports off from each other for this time.
+    ///
+    /// # Errors
+    /// Fails like [`lose_packets`](Self::lose_packets).
+    pub fn partition(&self, sides: [&[u16]; 2], length: Duration) -> Result<(), String> {
+        loss::partition(self.child.id(), sides, length)
+    }
+
     /// Returns the resources that the process has used so far.
     ///
     /// # Errors

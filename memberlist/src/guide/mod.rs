@@ -15,6 +15,7 @@
 //! | [`security`] | What do labels, keys and certificates protect? |
 //! | [`rotation`] | How do I introduce and replace keys, labels and certificates at run time? |
 //! | [`operating`] | How do I run and watch nodes: settings from a file, seeds, metrics, alerts, logs? Why is a member dead? |
+//! | [`failures`] | What does my application see in a crash, a partition or an outage? How do I route safely? |
 //! | [`tuning`] | What does each setting do? What do I set on Kubernetes? |
 //! | [`zones`] | How do I save traffic between the zones of a cloud? |
 //! | [`dissemination`] | What do gossip, delta sync and broadcasts cost? How do I switch parts off? |
@@ -48,6 +49,9 @@ pub mod security {}
 
 #[doc = include_str!("rotation.md")]
 pub mod rotation {}
+
+#[doc = include_str!("failures.md")]
+pub mod failures {}
 
 #[doc = include_str!("tuning.md")]
 pub mod tuning {}

@@ -152,7 +152,7 @@ impl Membership {
                 return Err(in_use(node, addr));
             }
             // The address does not answer. A probe decides whether the owner is dead.
-            Tenancy::Vacant => self.probe_next = Some(node.id.clone()),
+            Tenancy::Vacant => self.prober.prefer(Some(node.id.clone())),
             Tenancy::Unchecked => self.check_owner(position, Some(node.clone()), now),
             Tenancy::Checking => {}
         }
@@ -223,7 +223,7 @@ impl Membership {
     pub(crate) fn owner_gone(&mut self, owner: &Peer) {
         let position = self.set_tenancy(owner, Tenancy::Vacant);
         if position.is_some_and(|position| self.members.at(position).state().is_live()) {
-            self.probe_next.clone_from(&owner.name);
+            self.prober.prefer(owner.name.clone());
         }
     }
 
@@ -248,7 +248,7 @@ impl Membership {
             return;
         }
         let (incarnation, own) = (record.incarnation(), self.id.clone());
-        self.dead(&Dead { incarnation, node: name.as_str(), from: own.as_str() }, now);
+        self.proven_dead(&Dead { incarnation, node: name.as_str(), from: own.as_str() }, None, now);
     }
 
     /// Schedules a probe of a member if a new member announces the same address. One process cannot have two names.
@@ -260,7 +260,7 @@ impl Membership {
             .find(|record| record.state().is_live() && former(&record.node.id))
             .map(|record| record.node.id.clone());
         if former.is_some() && self.is_one_of(3.0) {
-            self.probe_next = former;
+            self.prober.prefer(former);
         }
     }
 }

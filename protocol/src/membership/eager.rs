@@ -15,8 +15,8 @@
 //! Eager rounds and ticks share a counter, which keeps the first limit. A token bucket keeps the second one. No member
 //! can keep an update in circulation, since only a node whose table has changed forwards the update.
 //!
-//! Suspicions wait for the gossip tick at every node. A death waits for the tick of the node that declares it.
-//! Refutations do not wait, and overtake both. That matters in two cases:
+//! Suspicions wait for the gossip tick at every node, unless they are witnessed (see `probe`). A death waits for the tick
+//! of the node that declares it. Refutations do not wait, and overtake both. That matters in two cases:
 //!
 //! - A slow member that is awake for a moment receives the refutation together with the suspicion.
 //! - A suspecting member that was itself cut off may receive the refutation before it has sent its suspicion.

@@ -104,8 +104,8 @@ pub enum StreamResponse {
 /// A stream that was requested and has no result yet.
 #[derive(Debug)]
 pub(crate) struct Exchange {
-    peer: Peer,
-    purpose: Purpose,
+    pub(super) peer: Peer,
+    pub(super) purpose: Purpose,
     /// The earlier attempts of a join.
     retry: Option<Retry>,
 }

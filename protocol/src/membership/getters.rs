@@ -15,7 +15,7 @@ use crate::stats::Stats;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct Pending {
-    /// Armed timers: at most seven for periodic work, two for the running probe, one for each suspected member and
+    /// Armed timers: at most seven for periodic work, two for each running probe, one for each suspected member and
     /// deferred join, and two for each ping.
     pub timers: usize,
     /// Pings that wait for their ack, without the ping of the running probe.

@@ -13,7 +13,7 @@ use super::outgoing::{Outgoing, Riding};
 use super::timer::Timer;
 use super::user_queue::Queued;
 use super::{Event, Membership, OperationId, scale};
-use crate::message::{Dead, ExtendedAlive, Message, MessageKind, Suspect};
+use crate::message::{Dead, Message, MessageKind};
 use crate::node::{Node, NodeId, NodeState, Peer};
 use crate::stats::DropReason;
 use crate::wire::{Dialect, PacketWriter};
@@ -35,20 +35,11 @@ pub(crate) struct QueuedUpdate {
 impl QueuedUpdate {
     fn new(message: &Message<'_>, done: Option<OperationId>, now: Instant) -> Self {
         let is_urgent = match message {
-            Message::Suspect(_) => true,
+            Message::Suspect(_) | Message::WitnessedSuspect(_) | Message::ProvenDead(_) => true,
             Message::Dead(Dead { node, from, .. }) => node != from,
             _ => false,
         };
         Self { kind: message.kind(), done, queued_at: now, waits_for_tick: false, is_urgent }
-    }
-}
-
-/// Returns the name of the member that is the author of an update. It is empty for other messages.
-fn author<'a>(message: &Message<'a>) -> &'a str {
-    match message {
-        Message::Suspect(Suspect { from, .. }) | Message::Dead(Dead { from, .. }) => from,
-        Message::Alive(alive) | Message::ExtendedAlive(ExtendedAlive { alive, .. }) => alive.node,
-        _ => "",
     }
 }
 
@@ -157,19 +148,10 @@ impl Membership {
             _ => false,
         };
         let update = QueuedUpdate { waits_for_tick, ..QueuedUpdate::new(message, done, now) };
-        self.queue_message(about, message, update);
-    }
-
-    /// Queues an update that does not wait for a gossip tick.
-    pub(crate) fn queue_now(&mut self, about: NodeId, message: &Message<'_>, now: Instant) {
-        self.queue_message(about, message, QueuedUpdate::new(message, None, now));
-    }
-
-    fn queue_message(&mut self, about: NodeId, message: &Message<'_>, update: QueuedUpdate) {
         if self.leaving && about != self.id {
             return;
         }
-        self.note_update(self.is_self(author(message)));
+        self.note_update(about == self.id);
         let encoded = self.encode(message);
         self.queue_encoded(about, encoded, update);
     }

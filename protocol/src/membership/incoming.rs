@@ -6,7 +6,7 @@ use std::time::Instant;
 use bytes::Bytes;
 
 use super::{Event, MAX_WAITING_MESSAGES, Membership, relay, sources};
-use crate::message::{Alive, Dead, ExtendedAlive, Message, Suspect};
+use crate::message::{Alive, ExtendedAlive, Message};
 use crate::node::{NodeId, Peer};
 use crate::stats::{DropReason, PacketKind};
 use crate::wire::{Dialect, Packet, PacketError};
@@ -114,7 +114,8 @@ impl Membership {
             return;
         }
         let reported = match message {
-            Message::Suspect(Suspect { node, .. }) | Message::Dead(Dead { node, .. }) => *node,
+            Message::Suspect(suspect) | Message::WitnessedSuspect(suspect) => suspect.node,
+            Message::Dead(dead) | Message::ProvenDead(dead) => dead.node,
             _ => "",
         };
         if self.is_self(reported) {
@@ -130,10 +131,11 @@ impl Membership {
                 self.handle_ack(from, ack, now);
             }
             Message::Nack(nack) => self.handle_nack(from, *nack, now),
-            Message::Suspect(suspect) => {
+            Message::Suspect(suspect) | Message::WitnessedSuspect(suspect) => {
                 self.answer_old_suspicion(from, suspect, answers, now);
                 self.repeat_leave_message(suspect, now);
-                self.suspect(suspect, None, now);
+                let is_witnessed = matches!(message, Message::WitnessedSuspect(_));
+                self.suspect_with(suspect, None, is_witnessed, now);
             }
             Message::Alive(alive) | Message::ExtendedAlive(ExtendedAlive { alive, .. })
                 if self.claims_other_name(from, alive.node, alive.addr) =>
@@ -148,6 +150,7 @@ impl Membership {
                 self.note_old_leave_message(from, dead, answers);
                 self.dead(dead, now);
             }
+            Message::ProvenDead(dead) => self.proven_dead(dead, None, now),
             Message::User(payload) => self.deliver(from.addr, self.sender_at(from), payload),
             Message::Broadcast(broadcast) => self.handle_broadcast(from.addr, broadcast, now),
             Message::View(view) => self.handle_view(from, view, answers),

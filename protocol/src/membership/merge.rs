@@ -163,6 +163,14 @@ impl Membership {
             NodeState::Left if !self.lives_elsewhere(&record.node) => {
                 self.dead(&Dead { incarnation, node, from: node }, now);
             }
+            NodeState::Dead
+                if self.verifies_deaths()
+                    && !self.is_self(node)
+                    && !self.lives_elsewhere(&record.node) =>
+            {
+                let own = self.id.clone();
+                self.dead(&Dead { incarnation, node, from: own.as_str() }, now);
+            }
             NodeState::Left | NodeState::Dead | NodeState::Suspect => {
                 let own = self.id.clone();
                 self.suspect(&Suspect { incarnation, node, from: own.as_str() }, None, now);

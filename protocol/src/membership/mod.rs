@@ -7,6 +7,8 @@
 //! | `members`, `tombstones` | the member table, the probe ring, and what remains of reaped members |
 //! | `transition` | the rules for alive and dead messages |
 //! | `suspicion` | the rules and timeouts of suspicions |
+//! | `verify` | this node's own pings before a death |
+//! | `isolation` | no verdicts while no member answers |
 //! | `probe` | failure detection: direct pings, relays, streams |
 //! | `relay` | pings for other nodes, and answers to pings |
 //! | `awareness` | the health score |
@@ -37,6 +39,7 @@
 //! | `meet` | return to the cluster after a restart |
 //! | `reap` | removal of dead and left members |
 //! | `reconnect` | return of failed members |
+//! | `seeds` | periodic checks of seeds, which heal splits |
 //! | `reconfigure` | changes of settings at run time |
 //! | `application` | decisions of the application |
 //! | `getters` | the state that callers can read |
@@ -59,6 +62,7 @@ mod extension;
 mod getters;
 mod gossip;
 mod incoming;
+mod isolation;
 mod join;
 mod leave;
 mod load;
@@ -78,6 +82,7 @@ mod refute;
 mod relay;
 mod relocate;
 pub(crate) mod scale;
+mod seeds;
 mod sources;
 mod suspicion;
 mod sync;
@@ -88,6 +93,7 @@ mod transition;
 mod user_broadcast;
 mod user_queue;
 mod user_rounds;
+mod verify;
 mod view;
 mod zones;
 
@@ -115,6 +121,7 @@ pub use exchange::{
 };
 pub use getters::Pending;
 pub use outgoing::Transmit;
+pub use seeds::SeedSchedule;
 pub use tombstones::Tombstone;
 pub use user_queue::Priority;
 
@@ -129,7 +136,7 @@ use self::exchange::Exchange;
 use self::members::{Members, Record};
 use self::merge::Merge;
 use self::outgoing::Outgoing;
-use self::probe::Probe;
+use self::probe::Prober;
 use self::relay::PendingPing;
 use self::timer::{Timer, TimerKey, Timers};
 use self::user_queue::UserQueues;
@@ -219,11 +226,8 @@ pub struct Membership {
 
     probe_timer: Option<TimerKey>,
     push_pull_timer: Option<TimerKey>,
-    probe: Option<Probe>,
-    /// The member to probe next. Afterwards, probes continue in the order of the ring.
-    probe_next: Option<NodeId>,
-    /// Whether a probe was due while another one was running.
-    probe_overdue: bool,
+    prober: Prober,
+    isolation: isolation::Isolation,
     pending_pings: BTreeMap<u32, PendingPing>,
     relays: usize,
     next_sequence: u32,
@@ -343,9 +347,8 @@ impl Membership {
             timers: Timers::default(),
             probe_timer: None,
             push_pull_timer: None,
-            probe: None,
-            probe_next: None,
-            probe_overdue: false,
+            prober: Prober::default(),
+            isolation: isolation::Isolation::default(),
             pending_pings: BTreeMap::new(),
             relays: 0,
             updates,
@@ -410,8 +413,8 @@ impl Membership {
         while let Some(timer) = self.timers.pop_due(now) {
             match timer {
                 Timer::ProbeTick => self.probe_tick(now),
-                Timer::ProbeTimeout => self.probe_timeout(now),
-                Timer::ProbeDeadline => self.probe_deadline(now),
+                Timer::ProbeTimeout(sequence) => self.probe_timeout(sequence, now),
+                Timer::ProbeDeadline(sequence) => self.probe_deadline(sequence, now),
                 Timer::GossipTick => self.gossip_tick(now),
                 Timer::EagerRound => self.eager_round(now),
                 Timer::UserRound => self.user_round(now),

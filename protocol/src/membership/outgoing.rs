@@ -302,7 +302,8 @@ impl Membership {
                     let from = own.id.as_str();
                     self.write(writer, &Message::Suspect(Suspect { incarnation, node, from }));
                 }
-                self.repeat_zone(writer, *piggyback);
+                // The neighbours on the ring would get nearly all repetitions.
+                self.repeat_zone(writer, *piggyback && !self.prober.is_successor(node));
                 wrote
             }
             Outgoing::IndirectPing { sequence, target, nack, .. } => {
@@ -361,7 +362,7 @@ impl Membership {
             let leave = Dead { incarnation, node: own.as_str(), from: own.as_str() };
             self.write(writer, &Message::Dead(leave));
         }
-        self.repeat_zone(writer, piggyback);
+        self.repeat_zone(writer, piggyback && !self.probes_on_ring());
         wrote
     }
 

@@ -1,7 +1,7 @@
 //! Reaping: removal of dead and left members (Go `resetNodes`).
 //!
-//! When the probe ring wraps, members that have been dead or left for longer than `gossip_to_the_dead_time` are removed
-//! from the table. `tombstones` keeps a few facts about them.
+//! Members that have been dead or left for longer than `gossip_to_the_dead_time` are removed from the table. This happens
+//! in each round of ring probes, or when the round robin wraps. `tombstones` keeps a few facts about them.
 
 use std::time::Instant;
 

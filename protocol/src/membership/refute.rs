@@ -101,6 +101,9 @@ impl Membership {
         if claimed != NodeState::Left {
             self.change_health(1, HealthCause::Accused { of: claimed, by: by.clone() }, now);
         }
+        if matches!(claimed, NodeState::Suspect | NodeState::Dead) {
+            self.history.note_refutation(now);
+        }
         self.end_rest(now);
         self.queue_own_alive(None, now);
         let own = self.id.clone();
@@ -162,7 +165,8 @@ impl Membership {
         now: Instant,
     ) {
         let is_outdated = self.is_self(suspect.node) && suspect.incarnation < self.incarnation;
-        let is_answered = self.config.lifeguard.buddy_system && !self.leaving;
+        let is_answered =
+            self.config.lifeguard.buddy_system && !self.leaving || self.verifies_deaths();
         if !is_outdated || !is_answered {
             return;
         }

@@ -83,6 +83,12 @@ pub(crate) enum Purpose {
     Reconnect { member: NodeId },
     /// It lets a reaped member refute. The refutation comes with the ack.
     AskToRefute,
+    /// It checks a suspected member before its death. See `verify`.
+    Verify,
+    /// It checks whether any member answers this node. See `isolation`.
+    Contact,
+    /// It checks whether a former member is back at the address of a seed. See `seeds`.
+    Seed,
     /// It checks whether a member is alive whose stream was closed. The answer goes to the member that asked, with the
     /// incarnation. `left` is the number of repetitions.
     LifeSign { asker: Option<(Peer, u32)>, left: u32 },
@@ -230,7 +236,10 @@ impl Membership {
     ) -> u32 {
         let sequence = self.next_sequence();
         let expiry = self.timers.arm(expiry, Timer::PingExpiry(sequence));
-        let is_check = matches!(purpose, Purpose::Relay { .. } | Purpose::LifeSign { .. });
+        let is_check = matches!(
+            purpose,
+            Purpose::Relay { .. } | Purpose::LifeSign { .. } | Purpose::Contact | Purpose::Seed
+        );
         let pending = PendingPing { target: to.clone(), expiry, purpose };
         self.pending_pings.insert(sequence, pending);
         // Such a ping carries no updates. Otherwise one target could use up many transmissions of an update.
@@ -272,6 +281,7 @@ impl Membership {
             return;
         };
         self.timers.cancel(pending.expiry);
+        self.note_answer(now);
         self.accept_source(from.addr);
         if let Some(name) = &pending.target.name {
             self.learn_dialect(name.as_str(), from, ack.native);
@@ -291,6 +301,9 @@ impl Membership {
             }
             Purpose::Reconnect { member } => self.reconnect_answered(member, from),
             Purpose::AskToRefute => {}
+            Purpose::Verify => self.verification_answered(&pending.target),
+            Purpose::Contact => self.isolation.note_check_answered(now),
+            Purpose::Seed => self.join_seed(pending.target),
             Purpose::LifeSign { asker, .. } => self.life_sign_received(&pending.target, asker),
             Purpose::Owner { claim, .. } => self.owner_answered(&pending.target, claim),
         }
@@ -305,7 +318,7 @@ impl Membership {
                 self.end_refused_ping(nack.sequence, now);
                 self.replaced(&target, now);
             }
-            None => self.probe_nacked(from, nack.sequence),
+            None => self.probe_nacked(from, nack.sequence, now),
         }
     }
 
@@ -350,7 +363,12 @@ impl Membership {
             Purpose::Manual { id, .. } => {
                 self.events.push_back(Event::PingDone { id, rtt: None });
             }
-            Purpose::Reconnect { .. } | Purpose::AskToRefute | Purpose::LifeSign { .. } => {}
+            Purpose::Reconnect { .. }
+            | Purpose::AskToRefute
+            | Purpose::Verify
+            | Purpose::Contact
+            | Purpose::Seed
+            | Purpose::LifeSign { .. } => {}
             Purpose::Owner { claim, left } => {
                 self.owner_silent(pending.target, claim, left, now);
             }

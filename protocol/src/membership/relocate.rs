@@ -6,7 +6,7 @@
 //!
 //! Go nodes and nodes of older releases let a name move only after it has left. So they receive a leave message and the
 //! announcement directly, in one packet, for a few probe intervals. A member that has missed all of them still lists the
-//! former address in its state. It then receives the packet again.
+//! former address in its state. The packets are then sent again.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -74,6 +74,7 @@ impl Membership {
         let mut node = Node::clone(&self.own_record().node);
         let is_shown = self.shows_crashes();
         let former = &mut self.relocation.former;
+        former.retain(|former| *former != from);
         former.insert(0, from);
         former.retain(|former| *former != addr);
         former.truncate(MAX_FORMER_ADDRS);
@@ -120,6 +121,8 @@ impl Membership {
             let to = Peer::named(record.node.addr, member.clone());
             let dialect = self.dialect_for(&to);
             self.send_later(Outgoing::OwnAlive { to, dialect });
+            // After a move during an outage, many members have missed it.
+            self.relocation.announcements = self.relocation.announcements.max(1);
         }
     }
 

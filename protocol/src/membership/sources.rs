@@ -161,8 +161,8 @@ impl Membership {
         let about = match message {
             _ if !is_update(message) => return true,
             // Any sender may report this node as suspect or dead, because this node can refute.
-            Message::Suspect(suspect) => suspect.node,
-            Message::Dead(dead) => {
+            Message::Suspect(suspect) | Message::WitnessedSuspect(suspect) => suspect.node,
+            Message::Dead(dead) | Message::ProvenDead(dead) => {
                 answers.is_accepted |= dead.incarnation == GREETING && self.is_self(dead.node);
                 dead.node
             }

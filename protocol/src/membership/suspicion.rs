@@ -12,7 +12,7 @@
 //! timeout = max − (max − min) × ln(confirmations + 1) / ln(wanted + 1)
 //! ```
 //!
-//! A member whose timeout ends is declared dead. A member that refutes in time is alive at a higher incarnation.
+//! A member whose timeout ends is declared dead (see `verify`). A refutation makes it alive at a higher incarnation.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -21,8 +21,9 @@ use super::event::FailedProbe;
 use super::outgoing::Outgoing;
 use super::scale::{ln, log10};
 use super::timer::{Timer, TimerKey};
+use super::verify::Verification;
 use super::{Event, Membership};
-use crate::message::{Dead, Message, Suspect};
+use crate::message::{Message, Suspect};
 use crate::node::{NodeId, NodeState, Peer};
 use crate::stats::DropReason;
 
@@ -34,6 +35,9 @@ const LONGEST: Duration = Duration::from_secs(10 * 365 * 86_400);
 pub(crate) struct Suspicion {
     pub(crate) timer: TimerKey,
     pub(crate) began: Instant,
+    /// When the member is declared dead. The timer fires earlier, for the verification.
+    pub(crate) ends_at: Instant,
+    pub(crate) verification: Verification,
     /// The member that raised the suspicion, then those whose confirmation counted.
     pub(crate) suspecting: Vec<NodeId>,
     /// The number of confirmations that shorten the timeout to `min`.
@@ -75,6 +79,11 @@ impl SuspicionPlan {
 impl Suspicion {
     pub(crate) fn confirmations(&self) -> u32 {
         (self.suspecting.len() - 1) as u32
+    }
+
+    /// Returns whether confirmations are missing, and no probe of this node has failed yet.
+    pub(crate) fn needs_own_probe(&self) -> bool {
+        self.confirmations() < self.wanted && self.probe.is_none()
     }
 
     /// Counts a suspecting member. Returns the new timeout, from the beginning of the suspicion, if the member counts.
@@ -128,6 +137,17 @@ impl Membership {
         probe: Option<Arc<FailedProbe>>,
         now: Instant,
     ) {
+        self.suspect_with(suspect, probe, false, now);
+    }
+
+    /// Applies a suspicion. If all relays of its probe have sent a nack, it `is_witnessed` and waits for no gossip tick.
+    pub(crate) fn suspect_with(
+        &mut self,
+        suspect: &Suspect<'_>,
+        probe: Option<Arc<FailedProbe>>,
+        is_witnessed: bool,
+        now: Instant,
+    ) {
         let Some(position) = self.reported_member(suspect.node, suspect.incarnation, now) else {
             return;
         };
@@ -149,9 +169,13 @@ impl Membership {
         };
         let id = record.node.id.clone();
         self.stats.suspicions += 1;
-        self.queue_update(id, &Message::Suspect(*suspect), None, now);
+        let message = if is_witnessed { Message::WitnessedSuspect } else { Message::Suspect };
+        self.queue_update(id, &message(*suspect), None, now);
         self.begin_suspicion(position, suspect.incarnation, from, probe, now);
-        self.send_suspicion_to_member(position);
+        // About three of all nodes do this, so that the member can refute even if gossip does not reach it.
+        if self.config.lifeguard.buddy_system && self.is_one_of(3.0) {
+            self.send_suspicion_to_member(position);
+        }
     }
 
     /// Marks a member as suspect, and starts its time to refute.
@@ -165,12 +189,15 @@ impl Membership {
     ) {
         let id = self.members.at(position).node.id.clone();
         let plan = self.suspicion_plan();
-        let timer = self.timers.arm(now + plan.first_timeout(), Timer::Suspicion(id));
+        let unverified = plan.first_timeout().saturating_sub(self.verification_time(plan.min));
+        let timer = self.timers.arm(now + unverified, Timer::Suspicion(id));
         self.members.set_incarnation(position, incarnation);
         let record = self.members.at_mut(position);
         record.suspicion = Some(Box::new(Suspicion {
             timer,
             began: now,
+            ends_at: now + plan.first_timeout(),
+            verification: Verification::default(),
             suspecting: vec![from],
             wanted: plan.wanted,
             min: plan.min,
@@ -196,15 +223,8 @@ impl Membership {
         self.send_later(Outgoing::Suspicion { to, incarnation, from: own });
     }
 
-    /// Sends a suspicion to the suspected member at once.
-    ///
-    /// By a random choice, about three of all nodes that receive a suspicion do so. Then the suspected member can
-    /// refute even if gossip does not reach it. This extends the buddy system of Lifeguard.
-    fn send_suspicion_to_member(&mut self, position: usize) {
-        let is_enabled = self.config.lifeguard.buddy_system && !self.leaving;
-        if !is_enabled || !self.is_one_of(3.0) {
-            return;
-        }
+    /// Sends a suspicion to the suspected member at once. This extends the buddy system of Lifeguard.
+    pub(super) fn send_suspicion_to_member(&mut self, position: usize) {
         let record = self.members.at(position);
         let Some(suspicion) = &record.suspicion else { return };
         let to = Peer::named(record.node.addr, record.node.id.clone());
@@ -249,12 +269,7 @@ impl Membership {
         let Some(timeout) = suspicion.confirm(suspect.from) else {
             return;
         };
-        let (old, at) = (suspicion.timer, suspicion.began + timeout);
-        self.timers.cancel(old);
-        let timer = self.timers.arm(at, Timer::Suspicion(id.clone()));
-        if let Some(suspicion) = self.members.at_mut(position).suspicion.as_mut() {
-            suspicion.timer = timer;
-        }
+        self.shorten_suspicion(position, timeout, now);
         self.stats.suspicions_confirmed += 1;
         self.queue_update(id, &Message::Suspect(*suspect), None, now);
     }
@@ -266,6 +281,13 @@ impl Membership {
     pub(crate) fn repeat_suspicions(&mut self, now: Instant) {
         if self.members.suspects() == 0 {
             return;
+        }
+        for position in 0..self.members.len() {
+            let suspicion = self.members.at(position).suspicion.as_ref();
+            // Probes on the ring skip a member that they have already failed at.
+            if self.probes_on_ring() && suspicion.is_some_and(|s| s.probe.is_some()) {
+                self.send_suspicion_to_member(position);
+            }
         }
         let unconfirmed: Vec<(NodeId, u32)> = (self.members.iter())
             .filter(|record| {
@@ -283,20 +305,18 @@ impl Membership {
         }
     }
 
-    /// Declares a suspected member dead, because it did not refute in time.
+    /// Continues the verification of a member that has not refuted, or declares the member dead.
     pub(crate) fn suspicion_expired(&mut self, id: &NodeId, now: Instant) {
-        let Some(record) = self.members.get(id.as_str()) else {
+        let Some(position) = self.members.position(id.as_str()) else { return };
+        if self.continue_verification(position, now) {
             return;
-        };
-        let Some(suspicion) = record.suspicion.as_ref() else {
-            return;
-        };
+        }
+        let Some(suspicion) = &self.members.at(position).suspicion else { return };
         self.stats.suspicions_expired += 1;
         if suspicion.confirmations() < suspicion.wanted {
             self.stats.suspicions_degraded += 1;
         }
-        let (incarnation, own) = (record.incarnation(), self.id.clone());
-        self.dead(&Dead { incarnation, node: id.as_str(), from: own.as_str() }, now);
+        self.declare_dead(position, now);
     }
 
     pub(crate) fn clear_suspicion(&mut self, position: usize) -> Option<Box<Suspicion>> {
@@ -316,6 +336,8 @@ mod tests {
         Suspicion {
             timer: Timers::default().arm(began, Timer::ProbeTick),
             began,
+            ends_at: began,
+            verification: Verification::default(),
             suspecting: vec![NodeId::new("me").unwrap()],
             wanted,
             min: Duration::from_millis(500),

@@ -14,10 +14,10 @@ use crate::node::NodeId;
 pub(crate) enum Timer {
     /// Start the next probe.
     ProbeTick,
-    /// The direct ping of the running probe was not answered. Ask relays.
-    ProbeTimeout,
-    /// End the running probe.
-    ProbeDeadline,
+    /// The direct ping of the probe with this sequence number was not answered. Ask relays.
+    ProbeTimeout(u32),
+    /// End the probe with this sequence number.
+    ProbeDeadline(u32),
     /// Send queued updates.
     GossipTick,
     /// Send new updates.

@@ -18,6 +18,7 @@ use std::time::Instant;
 use super::application::share;
 use super::event::{CrashEvidence, Death, SuspicionSummary};
 use super::members::Record;
+use super::verify::is_replaced_run;
 use super::{Event, MAX_INCARNATION, MAX_INCARNATION_JUMP, Membership, OperationId, extension};
 use crate::message::{Alive, Dead, Message};
 use crate::node::{Node, NodeId, NodeState, Versions, canonical};
@@ -68,6 +69,7 @@ impl Membership {
                 if !self.take_admission(&node) && self.app.admit_alive(&node).is_err() {
                     return self.count_drop(DropReason::NotAdmitted);
                 }
+                self.end_replaced_run(alive, extensions, now);
                 self.accept_alive(node, alive, now);
             }
         }
@@ -100,7 +102,9 @@ impl Membership {
         if own && moved && alive.incarnation < known {
             return Ok(Verdict::Ignore);
         }
-        if moved && !self.may_move(record, alive, extensions, now)? {
+        // An earlier run at a former address may have had the current incarnation.
+        let is_former = own && self.was_at(alive.addr);
+        if moved && !is_former && !self.may_move(record, alive, extensions, now)? {
             return Ok(Verdict::Conflict);
         }
         match own {
@@ -112,6 +116,7 @@ impl Membership {
         };
         if own {
             let identical = alive.incarnation == known
+                && !moved
                 && record.node.meta == alive.meta
                 && record.node.versions == alive.versions
                 && extension::are_own(&record.node, extensions);
@@ -148,6 +153,7 @@ impl Membership {
         now: Instant,
     ) -> Result<bool, DropReason> {
         match record.state() {
+            NodeState::Suspect if is_replaced_run(record, alive) => Ok(true),
             NodeState::Alive | NodeState::Suspect => {
                 Ok(extension::has_moved(record, alive.incarnation, extensions))
             }
@@ -240,22 +246,43 @@ impl Membership {
 
     // ---- dead ---------------------------------------------------------------------------------
 
-    /// Applies a death or a leave message.
+    /// Applies a leave message, or a death by timeout that another member reports.
     pub(crate) fn dead(&mut self, dead: &Dead<'_>, now: Instant) {
-        let Some(position) = self.reported_member(dead.node, dead.incarnation, now) else {
-            return;
-        };
+        let Some(position) = self.dying_member(dead, now) else { return };
+        if dead.node == dead.from || !self.defer_death(position, dead, now) {
+            self.accept_dead(position, dead, None, now);
+        }
+    }
+
+    /// Applies the death of a member whose process has exited. It needs no verification, and waits for no gossip tick.
+    pub(crate) fn proven_dead(
+        &mut self,
+        dead: &Dead<'_>,
+        evidence: Option<CrashEvidence>,
+        now: Instant,
+    ) {
+        let Some(position) = self.dying_member(dead, now) else { return };
+        let id = self.members.at(position).id.clone();
+        if self.record_death(position, dead, evidence, now) {
+            self.queue_update(id, &Message::ProvenDead(*dead), None, now);
+        }
+    }
+
+    /// Returns the position of the live member to which a death applies. Refutes a death of this node.
+    fn dying_member(&mut self, dead: &Dead<'_>, now: Instant) -> Option<usize> {
+        let position = self.reported_member(dead.node, dead.incarnation, now)?;
         if self.members.at(position).state().is_gone() {
-            return;
+            return None;
         }
         if self.is_self(dead.node) && !self.leaving {
             let state = match self.is_self(dead.from) {
                 true => NodeState::Left,
                 false => NodeState::Dead,
             };
-            return self.refute(dead.incarnation, state, Some(dead.from), now);
+            self.refute(dead.incarnation, state, Some(dead.from), now);
+            return None;
         }
-        self.accept_dead(position, dead, None, now);
+        Some(position)
     }
 
     /// Marks a member as dead or left, and forwards the update.
@@ -269,20 +296,6 @@ impl Membership {
         let id = self.members.at(position).node.id.clone();
         if self.record_death(position, dead, None, now) {
             self.queue_update(id, &Message::Dead(*dead), done, now);
-        }
-    }
-
-    /// Marks a member as dead whose process has ended. The update is forwarded without waiting for a gossip tick.
-    pub(crate) fn accept_crash(
-        &mut self,
-        position: usize,
-        dead: &Dead<'_>,
-        evidence: CrashEvidence,
-        now: Instant,
-    ) {
-        let id = self.members.at(position).node.id.clone();
-        if self.record_death(position, dead, Some(evidence), now) {
-            self.queue_now(id, &Message::Dead(*dead), now);
         }
     }
 

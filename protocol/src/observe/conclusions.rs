@@ -22,7 +22,30 @@ const STALL_MATTERS: Duration = Duration::from_secs(60);
 /// The number of probes in a row without a direct answer that one lost packet cannot explain.
 const IN_A_ROW: usize = 2;
 
+/// This number of refutations within [`REFUTATIONS_MATTER`] is no single incident.
+const MANY_REFUTATIONS: usize = 3;
+const REFUTATIONS_MATTER: Duration = Duration::from_secs(300);
+
 impl Membership {
+    /// Returns the reasons why this node is no working member, whatever its health score is.
+    pub(crate) fn membership_findings(&self, now: Instant) -> impl Iterator<Item = Finding> {
+        let isolated = self.isolated_for_at_most(now).map(|left| Finding::Isolated { left });
+        let times = self.history.refutations_within(REFUTATIONS_MATTER, now);
+        let suspected = Finding::OftenSuspected { times, within: REFUTATIONS_MATTER };
+        [isolated, self.lost_all_members(), (times >= MANY_REFUTATIONS).then_some(suspected)]
+            .into_iter()
+            .flatten()
+    }
+
+    fn lost_all_members(&self) -> Option<Finding> {
+        if self.members.live() > 1 || self.has_left() {
+            return None;
+        }
+        let last = self.members.gone().max_by_key(|known| known.since)?;
+        let failed = self.members.gone().filter(|known| known.state == NodeState::Dead).count();
+        (last.state == NodeState::Dead).then_some(Finding::LostAllMembers { failed })
+    }
+
     /// Returns the faults of this node during the probe `at`, or its recent faults if `at` is `None`.
     pub(crate) fn own_findings(&self, at: Option<&ProbeRecord>, now: Instant) -> Vec<Finding> {
         let ago = |at: Instant| now.saturating_duration_since(at);

@@ -203,12 +203,32 @@ pub struct Health {
     pub findings: Vec<Finding>,
 }
 
+impl Health {
+    /// Returns whether the score is 0, and this node has a stable contact with its members.
+    ///
+    /// The score alone can be 0 at a node that has lost all members, or that the others keep declaring dead.
+    pub fn is_healthy(&self) -> bool {
+        use Finding::{Isolated, LostAllMembers, NothingArrives, OftenSuspected};
+        let is_severe = |finding: &Finding| {
+            matches!(
+                finding,
+                Isolated { .. }
+                    | LostAllMembers { .. }
+                    | NothingArrives { .. }
+                    | OftenSuspected { .. }
+            )
+        };
+        self.score == 0 && !self.findings.iter().any(is_severe)
+    }
+}
+
 impl fmt::Display for Health {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ago = |at: Instant| Span(self.asked_at.saturating_duration_since(at));
         write!(f, "The health score is {} of at most {}: ", self.score, self.max_score)?;
         match self.score {
-            0 => writeln!(f, "healthy.")?,
+            0 if self.is_healthy() => writeln!(f, "healthy.")?,
+            0 => writeln!(f, "not degraded, but this node has lost contact with members.")?,
             _ => writeln!(f, "degraded, with one probe every {}.", Span(self.probe_interval))?,
         }
         match self.last_packet {
@@ -269,6 +289,7 @@ impl Membership {
     pub fn health(&self, now: Instant) -> Health {
         let interval = self.config.probe_interval;
         let mut findings = self.own_findings(None, now);
+        findings.extend(self.membership_findings(now));
         findings.extend(self.own_address_fault());
         findings.extend(self.other_address_faults(now));
         findings.extend(self.zone_finding());
@@ -290,7 +311,7 @@ impl Membership {
             began: suspicion.began,
             suspected_by: suspicion.suspecting.clone(),
             confirmations_wanted: suspicion.wanted,
-            ends_at: suspicion.timer.at(),
+            ends_at: suspicion.ends_at,
         })
     }
 }

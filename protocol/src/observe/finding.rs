@@ -91,6 +91,23 @@ pub enum Finding {
     },
     /// No other member is in the zone of this node, although the cluster has other zones.
     AloneInZone(String),
+    /// No member answers this node, so it suspects none and declares none dead.
+    Isolated {
+        /// The rest of [`isolation_timeout`](crate::Config::isolation_timeout).
+        left: Duration,
+    },
+    /// This node is alone, and the last other members have failed instead of leaving.
+    LostAllMembers {
+        /// The number of failed members that are still stored.
+        failed: usize,
+    },
+    /// Other members keep suspecting this node, or declaring it dead.
+    OftenSuspected {
+        /// The number of refutations. At most 16 are counted.
+        times: usize,
+        /// The period of the count.
+        within: Duration,
+    },
 }
 
 impl fmt::Display for Finding {
@@ -197,6 +214,22 @@ impl fmt::Display for Finding {
                 f,
                 "no other member is in the zone {}, so all packets go to other zones: check the name",
                 Shown(zone)
+            ),
+            Self::Isolated { left } => write!(
+                f,
+                "no member answers this node, so its member list may be outdated. It starts to suspect members \
+                 in {} (`isolation_timeout`)",
+                Span(*left)
+            ),
+            Self::LostAllMembers { failed } => write!(
+                f,
+                "this node has lost all other members ({failed} failed): they are down, or this node is cut off"
+            ),
+            Self::OftenSuspected { times, within } => write!(
+                f,
+                "other members have reported this node as suspect or dead {times} times in {}: check its \
+                 network and its CPU time",
+                Span(*within)
             ),
         }
     }

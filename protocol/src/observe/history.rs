@@ -145,11 +145,14 @@ pub enum HealthCause {
         /// The member that reported that state, if the update names it.
         by: Option<NodeId>,
     },
+    /// A member answered after a time in which none did.
+    Reconnected,
 }
 
 impl fmt::Display for HealthCause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Reconnected => f.write_str("members answer again"),
             Self::Answered(node) => write!(f, "{} answered a probe", Shown(node.as_str())),
             Self::Unanswered { node, silent_relays } => {
                 write!(f, "{} did not answer a probe", Shown(node.as_str()))?;
@@ -195,6 +198,8 @@ pub(crate) struct History {
     streams: VecDeque<(NodeId, StreamRecord)>,
     health: VecDeque<HealthChange>,
     stalls: VecDeque<Stall>,
+    /// When this node last refuted suspicions or deaths.
+    refutations: VecDeque<Instant>,
     /// When the last readable packet arrived, from any sender.
     pub(crate) last_packet: Option<Instant>,
 }
@@ -219,6 +224,15 @@ impl History {
 
     pub(crate) fn note_health(&mut self, change: HealthChange) {
         push(&mut self.health, change, HEALTH_CHANGES);
+    }
+
+    pub(crate) fn note_refutation(&mut self, now: Instant) {
+        push(&mut self.refutations, now, HEALTH_CHANGES);
+    }
+
+    /// Returns the number of stored refutations within this time.
+    pub(crate) fn refutations_within(&self, time: Duration, now: Instant) -> usize {
+        self.refutations.iter().filter(|at| now.saturating_duration_since(**at) <= time).count()
     }
 
     /// Returns the probes of a member, newest first.

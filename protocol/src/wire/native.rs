@@ -63,6 +63,8 @@ const WANTS_NACK: u8 = 1;
 const WIDE_IPV4: u8 = 1;
 /// Bit 0 of the flags of a view: the receiver should answer with its own digest.
 const ASKS: u8 = 1;
+/// Bit 0 of the optional flags of a suspect or dead message: its author has more evidence than a timeout.
+const HAS_EVIDENCE: u8 = 1;
 /// Bit 0 of the flags of a push/pull: the sender joins.
 const JOIN: u8 = 1;
 
@@ -230,6 +232,11 @@ fn write_body(message: &Message<'_>, out: &mut impl Sink) {
         | Message::Dead(Dead { incarnation, node, from }) => {
             SuspectOrDeadBody { incarnation: *incarnation, node, from }.write(out);
         }
+        Message::WitnessedSuspect(Suspect { incarnation, node, from })
+        | Message::ProvenDead(Dead { incarnation, node, from }) => {
+            SuspectOrDeadBody { incarnation: *incarnation, node, from }.write(out);
+            HAS_EVIDENCE.write(out);
+        }
         Message::Alive(alive) => write_alive(alive, &[], out),
         Message::ExtendedAlive(ExtendedAlive { alive, extensions }) => {
             write_alive(alive, extensions, out);
@@ -367,6 +374,23 @@ fn decode_announcement(body: &[u8]) -> Result<Message<'_>, BodyError> {
     let fields = &mut Fields(body);
     let alive = read_alive(AliveBody::read(fields)?)?;
     Ok(Message::announcement(alive, ExtensionField::read(fields)?.0))
+}
+
+/// Reads the body of a suspect or dead message with its optional flags.
+fn decode_with_evidence(kind: MessageKind, body: &[u8]) -> Result<Message<'_>, BodyError> {
+    let fields = &mut Fields(body);
+    let SuspectOrDeadBody { incarnation, node, from } = SuspectOrDeadBody::read(fields)?;
+    let node = name(node)?;
+    let from = name(from)?;
+    let has_evidence = fields.0.first().is_some_and(|flags| flags & HAS_EVIDENCE != 0);
+    Ok(match (kind, has_evidence) {
+        (MessageKind::Suspect, false) => Message::Suspect(Suspect { incarnation, node, from }),
+        (MessageKind::Suspect, true) => {
+            Message::WitnessedSuspect(Suspect { incarnation, node, from })
+        }
+        (_, false) => Message::Dead(Dead { incarnation, node, from }),
+        (_, true) => Message::ProvenDead(Dead { incarnation, node, from }),
+    })
 }
 
 /// Reads one record and the bytes of its extensions. `None` if its state is unknown.

@@ -204,7 +204,7 @@ pub struct Packet<'a> {
 #[derive(Debug)]
 enum Content<'a> {
     Native(PacketMessages<'a>),
-    Hashicorp { packet: &'a [u8], unpacked: &'a hashicorp::Unpacked },
+    Hashicorp { packet: &'a [u8], unpacked: &'a hashicorp::Unpacked, has_extensions: bool },
 }
 
 impl PacketReader {
@@ -235,7 +235,7 @@ impl PacketReader {
                 hashicorp::unpack(packet, &mut self.unpacked)?;
                 let unpacked = &self.unpacked;
                 let content_bytes = unpacked.content_bytes();
-                let content = Content::Hashicorp { packet, unpacked };
+                let content = Content::Hashicorp { packet, unpacked, has_extensions: false };
                 Ok(Packet { dialect, content_bytes, content })
             }
         }
@@ -254,12 +254,14 @@ impl Packet<'_> {
     }
 
     /// Lets the packet return an announcement with extensions as [`Message::ExtendedAlive`]. Otherwise it is a
-    /// [`Message::Alive`].
+    /// [`Message::Alive`]. The same holds for [`Message::WitnessedSuspect`] and [`Message::ProvenDead`].
     #[must_use]
     pub fn with_extensions(self) -> Self {
         let content = match self.content {
             Content::Native(messages) => Content::Native(messages.with_extensions()),
-            content => content,
+            Content::Hashicorp { packet, unpacked, .. } => {
+                Content::Hashicorp { packet, unpacked, has_extensions: true }
+            }
         };
         Self { content, ..self }
     }
@@ -270,7 +272,14 @@ impl Packet<'_> {
     pub fn for_each(self, mut take: impl FnMut(Result<Message<'_>, PacketError>)) {
         match self.content {
             Content::Native(messages) => messages.for_each(take),
-            Content::Hashicorp { packet, unpacked } => unpacked.for_each(packet, &mut take),
+            Content::Hashicorp { packet, unpacked, has_extensions } => {
+                unpacked.for_each(packet, |message| match message {
+                    Ok(Message::ProvenDead(dead)) if !has_extensions => {
+                        take(Ok(Message::Dead(dead)))
+                    }
+                    message => take(message),
+                });
+            }
         }
     }
 }

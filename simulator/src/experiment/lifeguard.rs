@@ -37,7 +37,7 @@ pub enum Variant {
     LhaSuspicion,
     /// The buddy system only.
     Buddy,
-    /// All parts.
+    /// All parts, and this library's additions to the failure detector: its default settings.
     Lifeguard,
 }
 
@@ -91,7 +91,10 @@ impl Tuning {
 
     /// Returns the settings of a member.
     pub fn config(self, variant: Variant) -> Config {
-        let mut config = Config::lan();
+        let mut config = match variant {
+            Variant::Lifeguard => Config::lan(),
+            _ => super::as_published(Config::lan()),
+        };
         config.suspicion_mult = self.alpha;
         config.suspicion_max_timeout_mult = self.beta;
         config.lifeguard = variant.parts();

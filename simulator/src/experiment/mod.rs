@@ -3,6 +3,7 @@
 pub mod convergence;
 pub mod dissemination;
 pub mod lifeguard;
+pub mod outages;
 pub mod scale;
 pub mod swim;
 pub mod zones;
@@ -12,7 +13,7 @@ use std::time::Duration;
 use memberlist_protocol::Config;
 
 use crate::network::{Delay, LinkModel, PacketModel, StreamModel};
-use crate::parallel::Stop;
+use crate::parallel::{Stop, map};
 
 /// The parameters of a run of an experiment.
 pub struct Effort<'a> {
@@ -36,16 +37,44 @@ pub fn lan_link(loss: f64) -> LinkModel {
     }
 }
 
-/// Returns the same settings without eager gossip, view digests, delta sync and crash detection. Updates then spread by
-/// gossip ticks, members exchange whole states, and probes find all failures, as in Go.
+/// Returns the same settings without eager gossip, view digests, delta sync, crash detection and ring probes. Updates then
+/// spread by gossip ticks, members exchange whole states, and probes find all failures, as in Go.
 pub fn ticks_only(mut config: Config) -> Config {
     config.eager_gossip_spacing = Duration::ZERO;
     config.delta_sync = false;
     config.crash_detection = false;
+    config.ring_probes = false;
+    config
+}
+
+/// Returns the same settings with the failure detector of the papers: no ring probes, verification or isolation.
+pub fn as_published(mut config: Config) -> Config {
+    config.ring_probes = false;
+    config.verify_deaths = false;
+    config.isolation_timeout = Duration::ZERO;
     config
 }
 
 /// Derives the seed of one run.
 fn run_seed(seed: u64, run: usize) -> u64 {
     (seed ^ 0x9e37_79b9_7f4a_7c15).wrapping_add((run as u64).wrapping_mul(0xd134_2543_de82_ef95))
+}
+
+/// Runs all jobs. The result of a stopped job is `None`.
+fn run_all<J: Sync, R: Send>(
+    jobs: &[J],
+    effort: &mut Effort<'_>,
+    run: impl Fn(&J, &Stop) -> R + Sync,
+) -> Vec<Option<R>> {
+    let (total, mut done) = (jobs.len(), 0);
+    let (stop, progress) = (effort.stop.clone(), &mut effort.progress);
+    let finish = |job: &J| {
+        let result = run(job, &stop);
+        (!stop.is_requested()).then_some(result)
+    };
+    let results = map(effort.jobs, jobs, &stop, finish, |_| {
+        done += 1;
+        progress(done, total);
+    });
+    results.into_iter().map(Option::flatten).collect()
 }

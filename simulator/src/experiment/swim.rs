@@ -87,7 +87,7 @@ pub struct Results {
 
 /// Returns settings for SWIM without Lifeguard, with this library's probe and gossip settings for a LAN.
 fn swim() -> Config {
-    let mut config = Config::lan();
+    let mut config = super::as_published(Config::lan());
     config.lifeguard = Lifeguard::OFF;
     // The paper measures how soon probes find a failure.
     config.crash_detection = false;

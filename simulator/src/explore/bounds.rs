@@ -85,6 +85,14 @@ pub fn spread(config: &Config, members: usize, names: usize, delay: Duration) ->
     Some((config.gossip_interval + delay).mul_f64(generations))
 }
 
+/// Returns the longest time for which a member verifies a reported death.
+pub fn verification(config: &Config, n: usize) -> Duration {
+    match config.verify_deaths {
+        true => suspicion_timeout(config.suspicion_mult, n, config.probe_interval) / 2,
+        false => Duration::ZERO,
+    }
+}
+
 /// The maximum number of hops of a broadcast.
 const BROADCAST_HOPS: u32 = 32;
 

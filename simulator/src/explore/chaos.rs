@@ -42,6 +42,8 @@ pub(crate) struct Chaos<'a> {
     rng: StdRng,
     next_steps: Vec<(Time, NextStep)>,
     broadcasts: u64,
+    /// The end of the last outage, of the network or of a zone.
+    pub(crate) outage_until: Time,
 }
 
 impl<'a> Chaos<'a> {
@@ -51,6 +53,7 @@ impl<'a> Chaos<'a> {
             rng: StdRng::seed_from_u64(scenario.seed ^ 0xc4a0_5000),
             next_steps: Vec::new(),
             broadcasts: 0,
+            outage_until: Time::ZERO,
         }
     }
 
@@ -73,6 +76,7 @@ impl<'a> Chaos<'a> {
         self.next_steps = rest;
         for (_, next_step) in due {
             self.apply(next_step, world);
+            world.observe_network();
         }
     }
 
@@ -164,6 +168,11 @@ impl<'a> Chaos<'a> {
             Fault::OneWay => self.cut(world, false, self.scenario.config.probe_interval),
             Fault::Partition => self.cut(world, true, self.scenario.config.probe_interval),
             Fault::LongPartition => self.cut(world, true, long_partition(&self.scenario.config)),
+            Fault::Outage => self.outage(world, None),
+            Fault::LostZone => {
+                let zone = self.scenario.placement.choose(&mut self.rng).copied();
+                self.outage(world, zone);
+            }
             Fault::Crash => self.crash(world, false),
             Fault::Move => self.crash(world, true),
             Fault::Relocate => {
@@ -285,6 +294,27 @@ impl<'a> Chaos<'a> {
         world.note(&description);
         links.iter().for_each(|&(from, to)| world.network.block(from, to));
         let length = at_least + self.random_time();
+        self.schedule(world, length, NextStep::Unblock { links, description });
+    }
+
+    /// Blocks the links between one zone and the others, or all links, for 2 to 300 s. Each doubling of the length is
+    /// equally likely.
+    fn outage(&mut self, world: &mut World<Checkers>, zone: Option<usize>) {
+        if world.now() < self.outage_until {
+            return;
+        }
+        let ids = 0..world.processes().len() as ProcessId;
+        let is_inside = |id: ProcessId| Some(self.scenario.zone_number(id)) == zone;
+        let pairs = ids.clone().flat_map(|from| ids.clone().map(move |to| (from, to)));
+        let links: Vec<_> = pairs
+            .filter(|&(from, to)| zone.is_none() || is_inside(from) != is_inside(to))
+            .collect();
+        let description =
+            zone.map_or("outage".to_owned(), |zone| format!("zone-{zone} is cut off"));
+        world.note(&description);
+        links.iter().for_each(|&(from, to)| world.network.block(from, to));
+        let length = Duration::from_secs_f64(2.0 * libm::pow(150.0, self.rng.random()));
+        self.outage_until = world.now() + length;
         self.schedule(world, length, NextStep::Unblock { links, description });
     }
 

@@ -5,6 +5,7 @@ pub mod bounds;
 mod chaos;
 pub mod check;
 mod islands;
+mod regression;
 mod rotation;
 mod run;
 mod scenario;

@@ -4,13 +4,15 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
-use super::bounds;
+use memberlist_protocol::membership::testing::push_pull_interval;
+
 use super::chaos::Chaos;
 use super::check::{Checkers, RecoveryPhase, Violation, disagreement};
 use super::islands::islands;
 use super::rotation::find_cut_off;
 use super::scenario::Scenario;
 use super::separation::find_merged_clusters;
+use super::{bounds, regression};
 use crate::network::ProcessId;
 use crate::parallel::Stop;
 use crate::process::Process;
@@ -80,10 +82,15 @@ fn attempt(scenario: &Scenario, keep_log: bool, stop: &Stop) -> Outcome {
     }
     let mut run = Run { scenario, stop, chaos: Chaos::new(scenario), world };
     run.start_cluster();
+    run.world.observe_network();
     run.disturb();
     let calm = run.calm();
     let removal = run.crash_in_the_calm();
     run.restart_in_the_calm();
+    if let Err(what) = regression::check(scenario, calm.0, removal.0) {
+        let at = run.world.now();
+        run.world.watch.report(Violation { check: "regression", at, what });
+    }
     if !run.is_over() {
         let found = find_merged_clusters(scenario, stop);
         let found = found.or_else(|| find_cut_off(scenario.seed, stop));
@@ -147,13 +154,16 @@ impl Run<'_> {
             self.advance_to(until);
             self.join_isolated();
             self.chaos.start_fault(&mut self.world);
+            self.world.observe_network();
         }
+        self.advance_to(self.chaos.outage_until);
     }
 
     /// Ends all faults, and checks that all views agree within the bound and do not change afterwards. Returns the time
     /// until they agreed, and the bound.
     fn calm(&mut self) -> (Duration, Duration) {
         self.chaos.end_all(&mut self.world);
+        self.world.observe_network();
         self.advance_to(self.world.last_arrival());
         let since = self.world.now();
         let bound = bounds::calm(&self.scenario.config, self.scenario.nodes);
@@ -260,7 +270,12 @@ impl Run<'_> {
         let life = self.world.process(id).life + 1;
         self.world.set_config(id, self.scenario.config_of(id, life));
         self.world.restart(id, false);
-        let bound = bounds::reunion(&self.scenario.config, members);
+        let config = &self.scenario.config;
+        let mut bound = bounds::reunion(config, members);
+        if config.crash_detection && !self.scenario.has_digests() {
+            // The process was declared dead. A member that misses the refutation gets it only by a push/pull.
+            bound += push_pull_interval(config.push_pull_interval, self.scenario.nodes) * 2;
+        }
         let until = self.world.now() + bound;
         while !self.is_over() {
             let Some(what) = missing_link(&self.world, id) else { return };

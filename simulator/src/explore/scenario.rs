@@ -56,11 +56,15 @@ pub enum Fault {
     UserState,
     /// The idle streams of a running process end, as when a proxy ends.
     CutStreams,
+    /// No process can reach any other one, for 2 to 300 s.
+    Outage,
+    /// One zone cannot reach the others, for 2 to 300 s.
+    LostZone,
 }
 
 impl Fault {
     /// All classes.
-    pub const ALL: [Self; 18] = [
+    pub const ALL: [Self; 20] = [
         Self::Loss,
         Self::Duplication,
         Self::Reordering,
@@ -79,6 +83,8 @@ impl Fault {
         Self::Relocate,
         Self::UserState,
         Self::CutStreams,
+        Self::Outage,
+        Self::LostZone,
     ];
 
     /// Returns the name of the class in tables.
@@ -102,15 +108,19 @@ impl Fault {
             Self::TightPackets => "tight packets",
             Self::UserState => "application state",
             Self::CutStreams => "cut streams",
+            Self::Outage => "outage",
+            Self::LostZone => "lost zone",
         }
     }
 }
 
 /// Fault classes with a random generator of their own. So the rest of a seed's scenario does not depend on them.
-const LATER_FAULTS: [(Fault, u64); 3] = [
+const LATER_FAULTS: [(Fault, u64); 5] = [
     (Fault::Relocate, 0x4e10_ca7e),
     (Fault::UserState, 0xa991_57a7),
     (Fault::CutStreams, 0xc075_73ea),
+    (Fault::Outage, 0x007a_6e00),
+    (Fault::LostZone, 0x1057_203e),
 ];
 
 /// The scenario of one run.
@@ -142,6 +152,8 @@ pub struct Scenario {
     pub connections: bool,
     /// Whether the processes name zones.
     pub zones: bool,
+    /// The zone of each process, whether it names the zone or not.
+    pub placement: Vec<usize>,
 }
 
 impl Scenario {
@@ -167,7 +179,10 @@ impl Scenario {
             }
         }
         let (preset, config) = settings(nodes, &mut rng);
-        let config = small_limits(seed, config);
+        let mut config = small_limits(seed, config);
+        // Features have their own generator, so all combinations occur with all faults.
+        let mut features = StdRng::seed_from_u64(seed ^ 0xfea7_03e5);
+        config.crash_detection = features.random();
         let tight = faults.contains(&Fault::TightPackets);
         let slow = config.probe_interval / 2;
         let mut chaos = slow * rng.random_range(60..360);
@@ -185,10 +200,15 @@ impl Scenario {
             chaos,
             actions: rng.random_range(8..48),
             config,
-            wire: WireFormat::Native,
+            wire: match features.random_range(0..5) {
+                0 => WireFormat::Hashicorp,
+                1 => WireFormat::Mixed,
+                _ => WireFormat::Native,
+            },
             ticks_only: false,
-            connections: false,
-            zones: false,
+            connections: features.random(),
+            zones: features.random(),
+            placement: placement(nodes, &mut features),
         }
     }
 
@@ -213,17 +233,24 @@ impl Scenario {
         Self { connections, ..self }
     }
 
-    /// Returns the same scenario with two to five zones of equal size. In some runs, a few processes name none.
+    /// Returns the same scenario with processes that name their zones. In some runs, a few processes name none.
     #[must_use]
     pub fn zoning(self, zones: bool) -> Self {
         Self { zones, ..self }
     }
 
+    pub(crate) fn zone_number(&self, id: ProcessId) -> usize {
+        self.placement[id as usize % self.placement.len()]
+    }
+
     /// Returns the name of a process's zone, or an empty text if it names none.
     fn zone_of(&self, id: ProcessId) -> String {
-        let zones = 2 + (self.seed / 2) as ProcessId % 4;
         let is_named = self.seed % 2 == 0 || id % 30 != 29;
-        if self.zones && is_named { format!("zone-{}", id % zones) } else { String::new() }
+        if self.zones && is_named {
+            format!("zone-{}", self.zone_number(id))
+        } else {
+            String::new()
+        }
     }
 
     /// Returns the network without faults.
@@ -252,6 +279,11 @@ impl Scenario {
         config
     }
 
+    /// Returns whether all processes compare digests of their views.
+    pub(crate) fn has_digests(&self) -> bool {
+        self.wire == WireFormat::Native && !self.ticks_only
+    }
+
     /// Returns whether a class of faults is on.
     pub fn has(&self, fault: Fault) -> bool {
         self.faults.contains(&fault)
@@ -261,8 +293,25 @@ impl Scenario {
 impl fmt::Display for Scenario {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let faults: Vec<&str> = self.faults.iter().map(|fault| fault.name()).collect();
-        write!(f, "{} nodes, {}, {}", self.nodes, self.preset, faults.join(", "))
+        write!(f, "{} nodes, {}, {:?} format, ", self.nodes, self.preset, self.wire)?;
+        let features = [
+            (self.connections, "connections"),
+            (self.zones, "zones"),
+            (self.config.crash_detection, "crash detection"),
+        ];
+        features
+            .iter()
+            .filter(|(is_on, _)| *is_on)
+            .try_for_each(|(_, name)| write!(f, "{name}, "))?;
+        f.write_str(&faults.join(", "))
     }
+}
+
+/// Distributes processes over 1 to 24 zones of uneven size. Half of the runs have at most four zones.
+fn placement(nodes: usize, rng: &mut StdRng) -> Vec<usize> {
+    let zones = if rng.random() { rng.random_range(1..=4) } else { rng.random_range(5..=24) };
+    let skew = rng.random_range(1.0..3.0);
+    (0..nodes).map(|_| (f64::from(zones) * libm::pow(rng.random(), skew)) as usize).collect()
 }
 
 fn settings(nodes: usize, rng: &mut StdRng) -> (&'static str, Config) {
@@ -370,6 +419,26 @@ mod tests {
             assert!(scenarios.iter().any(|scenario| scenario.preset == preset), "{preset}");
         }
         assert_eq!(scenarios[7], Scenario::new(7));
+    }
+
+    #[test]
+    fn scenarios_cover_all_combinations_of_features() {
+        let features = |it: Scenario| {
+            (
+                it.preset,
+                format!("{:?}", it.wire),
+                it.connections,
+                it.zones,
+                it.config.crash_detection,
+            )
+        };
+        let combinations: BTreeSet<_> = (0..5000).map(Scenario::new).map(features).collect();
+        assert_eq!(combinations.len(), 3 * 3 * 2 * 2 * 2);
+        let zones = |it: Scenario| BTreeSet::from_iter(it.placement).len();
+        assert_eq!(
+            (0..5000).map(Scenario::new).map(zones).collect::<BTreeSet<_>>(),
+            (1..=24).collect()
+        );
     }
 
     #[test]

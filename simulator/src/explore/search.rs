@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 
+use super::regression;
 use super::run::{Outcome, run_until_stopped};
 use super::scenario::{Fault, Scenario};
 use crate::experiment::Effort;
@@ -29,6 +30,10 @@ pub struct SeedOutcome {
     pub calm_seconds: f64,
     /// The used share of the removal bound, 0 to 1.
     pub removal_share: f64,
+    /// The used share of the regression bound for agreement. It is 0 if the scenario has no such bound.
+    pub calm_regression_share: f64,
+    /// The used share of the regression bound for removal.
+    pub removal_regression_share: f64,
     /// The number of inputs that the state machines received.
     pub steps: u64,
     /// The virtual seconds of the run.
@@ -50,6 +55,12 @@ impl From<Outcome> for SeedOutcome {
             calm_share: share(outcome.calm),
             calm_seconds: outcome.calm.0.as_secs_f64(),
             removal_share: share(outcome.removal),
+            calm_regression_share: regression::agreement(&outcome.scenario)
+                .map_or(0.0, |bound| share((outcome.calm.0, bound))),
+            removal_regression_share: share((
+                outcome.removal.0,
+                regression::removal(&outcome.scenario),
+            )),
             steps: outcome.steps,
             virtual_seconds: outcome.took.as_secs_f64(),
             false_deaths: outcome.false_deaths,
@@ -163,6 +174,8 @@ fn by_fault(search: &Search) -> Table {
             "calm s max",
             "calm % of bound max",
             "removal % of bound max",
+            "calm % of regression bound max",
+            "removal % of regression bound max",
             "false deaths",
         ],
     );
@@ -183,6 +196,8 @@ fn by_fault(search: &Search) -> Table {
             Cell::number(calm.map(|summary| summary.max), 1),
             most(|outcome| outcome.calm_share),
             most(|outcome| outcome.removal_share),
+            most(|outcome| outcome.calm_regression_share),
+            most(|outcome| outcome.removal_regression_share),
             of.iter().map(|outcome| outcome.false_deaths).sum::<u64>().into(),
         ]);
     }

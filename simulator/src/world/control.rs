@@ -200,6 +200,13 @@ impl<W: Watch> World<W> {
         operation
     }
 
+    /// Makes a process check whether another one, its seed, is in the same cluster.
+    pub fn check_seed(&mut self, id: ProcessId, seed: ProcessId) {
+        let peer = Peer::from(self.processes[seed as usize].addr);
+        let now = self.instant();
+        self.with_machine(id, |machine| machine.check_seeds(vec![peer], now));
+    }
+
     /// Makes a process leave the cluster.
     pub fn leave(&mut self, id: ProcessId) {
         let now = self.instant();

@@ -16,6 +16,7 @@ mod scenarios;
 mod seeds;
 mod settings;
 mod short_programs;
+mod splits;
 mod stress;
 mod tidy;
 mod vectors;

@@ -200,6 +200,7 @@ async fn a_first_node_joins_when_the_name_of_the_cluster_gets_an_address() {
     let first = node_using("first", &server, |config| {
         config.seeds = vec![format!("cluster.example:{port}")];
         config.seed_retry_interval = Duration::from_secs(1);
+        config.seed_check_interval = Duration::ZERO;
     })
     .await;
     until("the first queries", || server.queries().0 >= 2).await;
@@ -208,7 +209,7 @@ async fn a_first_node_joins_when_the_name_of_the_cluster_gets_an_address() {
     let second = Builder::new(quick("second")).start(transport).await.unwrap();
     server.set_ips("cluster.example", [ip]);
     agree(&[&first, &second]).await;
-    // A node with other members sends no more queries.
+    // Without seed checks, a node with other members sends no more queries.
     tokio::time::sleep(Duration::from_secs(2)).await;
     let queries = server.queries();
     tokio::time::sleep(Duration::from_secs(3)).await;

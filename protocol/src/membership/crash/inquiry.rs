@@ -187,17 +187,18 @@ impl Membership {
 
     fn declare_crashed(&mut self, name: &NodeId, now: Instant) {
         let Some(inquiry) = self.crash.inquiries.remove(name) else { return };
-        let position = self.members.position(name.as_str()).filter(|&position| {
-            let record = self.members.at(position);
+        let is_current = self.members.get(name.as_str()).is_some_and(|record| {
             record.state().is_live() && record.incarnation() == inquiry.incarnation
         });
-        let Some(position) = position else { return self.stats.crash_inquiries_ended += 1 };
+        if !is_current {
+            return self.stats.crash_inquiries_ended += 1;
+        }
         self.stats.crashes_declared += 1;
         let own = self.id.clone();
         let dead =
             Dead { incarnation: inquiry.incarnation, node: name.as_str(), from: own.as_str() };
         let evidence = CrashEvidence { refused: inquiry.refused, window: self.config.crash_window };
-        self.accept_crash(position, &dead, evidence, now);
+        self.proven_dead(&dead, Some(evidence), now);
         self.watch_for_return(name.clone(), now);
     }
 }

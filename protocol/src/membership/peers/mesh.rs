@@ -11,8 +11,8 @@
 //! - Each ring connects all members. So no group of members can be cut off from the others.
 //! - A relay can be chosen that has a connection to the member to probe.
 //!
-//! If most traffic stays in the own zone (see `zones`), the rings have the members of this zone only. One further partner
-//! is in each other zone.
+//! If most traffic stays in the own zone (see `zones`), the rings have the members of this zone only. Two further
+//! partners are in two other zones.
 //!
 //! While members join, the tables differ. So a node also treats members as partners that have recently sent packets to
 //! it. From time to time, a packet goes to a random other member. If no other member has the same view for a while, the
@@ -46,7 +46,11 @@ const MAX_SETTLING: Duration = Duration::from_secs(30);
 const CONTACT_FOR: Duration = Duration::from_secs(20);
 const MAX_CONTACTS: usize = 8;
 /// The maximum number of other zones in which a node has a partner.
-const MAX_OTHER_ZONES: usize = 8;
+const MAX_OTHER_ZONES: usize = 2;
+/// The time without a packet after which a partner is probed. Transports close connections that are idle for 60 s.
+const MAX_IDLE: Duration = Duration::from_secs(45);
+/// The number of probes of partners after which members are reaped.
+const REAP_EVERY: u32 = 10;
 /// The minimum time between two rounds of gossip that also reach a random other member.
 const RANDOM_EVERY: Duration = Duration::from_secs(10);
 /// One in this many probes goes to any member instead of a partner.
@@ -77,9 +81,10 @@ pub(super) struct Mesh {
     seen: Option<(ViewDigest, Instant)>,
     /// Members that have sent packets, and the time of the last one.
     contacts: VecDeque<(NodeId, Instant)>,
-    /// The place of the next receiver of gossip, and of the next probe, among the partners.
+    /// The place of the next receiver of gossip among the partners.
     gossip_turn: usize,
-    probe_turn: usize,
+    /// When the round robin last probed each partner.
+    probed_at: BTreeMap<NodeId, Instant>,
     probes: u32,
     random_at: Option<Instant>,
 }
@@ -94,7 +99,7 @@ impl Mesh {
             seen: None,
             contacts: VecDeque::new(),
             gossip_turn: 0,
-            probe_turn: 0,
+            probed_at: BTreeMap::new(),
             probes: 0,
             random_at: None,
         }
@@ -171,20 +176,39 @@ impl Selector<'_> {
         if self.topology.mesh.probes % RANDOM_PROBES == 0 {
             return None;
         }
-        if self.topology.mesh.probe_turn >= self.topology.mesh.partners.len() {
-            self.topology.mesh.probe_turn = 0;
+        if self.topology.mesh.probes % REAP_EVERY == 0 {
             reap(self.members);
         }
-        let left = self.topology.mesh.partners.len() - self.topology.mesh.probe_turn;
-        for _ in 0..left {
-            let name = &self.topology.mesh.partners[self.topology.mesh.probe_turn];
-            self.topology.mesh.probe_turn += 1;
-            let position = self.members.position(name.as_str());
-            if position.is_some_and(|at| self.members.at(at).state().is_live()) {
-                return position;
-            }
+        let (_, position) = self.least_used_partner()?;
+        self.topology.mesh.probed_at.insert(self.members.at(position).id.clone(), self.now);
+        Some(position)
+    }
+
+    /// Returns the live partner with the oldest packet or probe, and this time.
+    fn least_used_partner(&self) -> Option<(Option<Instant>, usize)> {
+        let mesh = &self.topology.mesh;
+        let used = |name: &NodeId| {
+            let position = self.members.position(name.as_str())?;
+            let record = self.members.at(position);
+            let used_at = record.received_at.max(mesh.probed_at.get(name).copied());
+            record.state().is_live().then_some((used_at, position))
+        };
+        mesh.partners.iter().filter_map(used).min()
+    }
+
+    /// Returns whether the connection to a partner is not open yet, or is about to close.
+    pub(super) fn has_idle_partner(&self) -> bool {
+        let is_idle = |at: Option<Instant>| at.is_none_or(|at| at + MAX_IDLE <= self.now);
+        self.has_mesh() && self.least_used_partner().is_some_and(|(at, _)| is_idle(at))
+    }
+
+    /// Returns `false` while the first partners are computed. In a join burst, each new successor would cost a connection.
+    pub(crate) fn is_settled(&mut self) -> bool {
+        if !self.has_mesh() {
+            return true;
         }
-        None
+        self.compute_partners();
+        self.topology.mesh.computed.is_some()
     }
 
     /// Returns whether no other member has had the same view for a while.
@@ -245,6 +269,7 @@ impl Selector<'_> {
         }
         let partners = &self.topology.mesh.partners;
         self.topology.mesh.contacts.retain(|(name, _)| !partners.contains(name));
+        self.topology.mesh.probed_at.retain(|name, _| partners.contains(name));
     }
 
     /// Returns the neighbours of a member on all rings, but at most `most` on each.
@@ -266,7 +291,7 @@ impl Selector<'_> {
         found
     }
 
-    /// Returns the next member after this node on the first ring in each other zone.
+    /// Returns the next member after this node on the first ring, for each of the nearest other zones.
     fn neighbours_in_other_zones(&self) -> Vec<NodeId> {
         let Some(own) = self.zone else { return Vec::new() };
         let distance = distance_from(self.id, digest::RING_KEY);
@@ -276,6 +301,6 @@ impl Selector<'_> {
             let known = by_zone.entry(record.zone()).or_insert(found);
             *known = found.min(*known);
         }
-        by_zone.into_values().take(MAX_OTHER_ZONES).map(|(_, name)| name.clone()).collect()
+        nearest(by_zone.into_values(), MAX_OTHER_ZONES)
     }
 }

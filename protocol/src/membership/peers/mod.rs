@@ -27,6 +27,7 @@ use rand::rngs::StdRng;
 pub(crate) use self::gossip::SUCCESSORS;
 use self::gossip::Successors;
 use self::mesh::Mesh;
+use self::ring::CachedRing;
 use super::Membership;
 use super::members::{Members, Record};
 use super::zones::table::ZoneId;
@@ -38,13 +39,22 @@ use crate::node::{NodeId, NodeState, Peer};
 pub(crate) struct Topology {
     mesh: Mesh,
     successors: Option<Successors>,
+    ring: Option<CachedRing>,
+    /// Several members count as failing at once until this time.
+    mass_failure_until: Option<Instant>,
     /// Members of all zones are probed equally often until this time.
     alarm_until: Option<Instant>,
 }
 
 impl Topology {
     pub(crate) fn new(needs_connections: bool) -> Self {
-        Self { mesh: Mesh::new(needs_connections), successors: None, alarm_until: None }
+        Self {
+            mesh: Mesh::new(needs_connections),
+            successors: None,
+            ring: None,
+            mass_failure_until: None,
+            alarm_until: None,
+        }
     }
 
     /// Records a packet of a member.
@@ -55,6 +65,12 @@ impl Topology {
     /// Records that zones or capabilities of members have changed, which the view digest does not show.
     pub(crate) fn extensions_changed(&mut self) {
         self.mesh.compute_again();
+        self.ring = None;
+    }
+
+    /// Returns whether several members have recently failed at once.
+    pub(crate) fn has_mass_failure(&self, now: Instant) -> bool {
+        self.mass_failure_until.is_some_and(|until| now < until)
     }
 }
 
@@ -85,6 +101,14 @@ impl Selector<'_> {
         self.members.random(count, self.rng, |record| {
             record.state() == NodeState::Alive && record.id != *self.id && wanted(record)
         })
+    }
+
+    /// Returns the live member whose packet arrived last, apart from these.
+    pub(crate) fn last_sender(&self, except: &[NodeId]) -> Option<usize> {
+        let others = self.live_beside(self.id, None).filter(|record| !except.contains(&record.id));
+        let last =
+            others.max_by_key(|record| (record.state() == NodeState::Alive, record.received_at))?;
+        self.members.position(last.id.as_str())
     }
 
     /// Returns the live members other than `member`, in one zone or in all.

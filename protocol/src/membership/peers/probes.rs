@@ -5,9 +5,11 @@ use rand::RngExt;
 use super::super::members::{Members, Record};
 use super::super::zones::table::ZoneId;
 use super::Selector;
-use crate::node::NodeId;
+use crate::node::{NodeId, NodeState};
 
-/// The share of the probes that goes to other zones.
+/// The number of suspicions that count as a mass failure, if each has lasted for a probe interval.
+const MASS_FAILURE: usize = 2;
+/// The share of the round robin that goes to other zones.
 const CROSSING_PROBES: f64 = 0.1;
 /// The number of probe intervals after a failed probe into another zone in which all members are probed equally often.
 const ALARM_INTERVALS: u32 = 10;
@@ -18,6 +20,63 @@ const MIN_PROBING_MEMBERS: usize = 3;
 pub(crate) type Reap<'a> = &'a mut dyn FnMut(&mut Members);
 
 impl Selector<'_> {
+    /// Adds the next `width` alive members on the ring to `targets`, and up to `confirmations` suspects. Returns the
+    /// first alive member.
+    ///
+    /// A suspect is probed by as many of its predecessors as its suspicion needs confirmations, and by one more.
+    pub(crate) fn ring_probes(
+        &mut self,
+        width: usize,
+        mut confirmations: usize,
+        targets: &mut Vec<usize>,
+    ) -> Option<usize> {
+        self.detect_mass_failure();
+        let reach = width.max(self.config.suspicion_mult as usize);
+        let is_by_zone = !self.topology.has_mass_failure(self.now);
+        let ring = self.probe_ring(reach + self.members.suspects(), is_by_zone);
+        let mut successor = None;
+        let mut alive = 0;
+        for position in ring.iter().filter_map(|name| self.members.position(name.as_str())) {
+            match &self.members.at(position).suspicion {
+                _ if alive == reach => break,
+                None => {
+                    successor.get_or_insert(position);
+                    targets.extend((alive < width).then_some(position));
+                    alive += 1;
+                }
+                Some(suspicion) if confirmations > 0 && suspicion.needs_own_probe() => {
+                    targets.push(position);
+                    confirmations -= 1;
+                }
+                Some(_) => {}
+            }
+        }
+        successor
+    }
+
+    fn detect_mass_failure(&mut self) {
+        if self.members.suspects() < MASS_FAILURE || self.is_overloaded {
+            return;
+        }
+        let interval = self.config.probe_interval;
+        let is_lasting = |record: &&Record| {
+            record.state() == NodeState::Suspect && record.since + interval <= self.now
+        };
+        if self.members.iter().filter(is_lasting).count() >= MASS_FAILURE {
+            self.topology.mass_failure_until = Some(self.now + interval * ALARM_INTERVALS);
+        }
+    }
+
+    /// Returns whether the round robin must continue before its turn.
+    ///
+    /// The ring covers all members only while the views agree, and it keeps no connections to other partners open.
+    pub(crate) fn needs_round_robin(&self) -> bool {
+        let differs =
+            self.unconfirmed_since.is_some_and(|at| at + self.config.probe_interval <= self.now);
+        let all_are_suspect = self.members.suspects() + 1 >= self.members.live();
+        differs || all_are_suspect || self.has_idle_partner()
+    }
+
     /// Returns the next member of the round robin. Returns `None` if no other member is live.
     pub(crate) fn next_probe(&mut self, reap: Reap<'_>) -> Option<usize> {
         self.next_partner_to_probe(reap).or_else(|| self.next_in_table(reap))

@@ -39,8 +39,24 @@ impl Selector<'_> {
             chosen.extend(theirs.first());
         }
         chosen.extend(near);
+        if let Some(third) = self.relay_in_third_zone(member) {
+            chosen.retain(|at| *at != third);
+            // The first relay keeps its place if there is room for both.
+            chosen.insert(usize::from(k > 1).min(chosen.len()), third);
+        }
         chosen.truncate(k);
         chosen
+    }
+
+    /// Returns a relay to a member of another zone that may reach both zones if their link is cut.
+    fn relay_in_third_zone(&mut self, target: &NodeId) -> Option<usize> {
+        let ends = [self.zone_of(self.id), self.zone_of(target)];
+        if ends[0] == ends[1] {
+            return None;
+        }
+        self.one_member(|record| {
+            record.state() == NodeState::Alive && !ends.contains(&record.zone())
+        })
     }
 
     /// Returns the positions of up to `k` random relays to a member, the best ones first.

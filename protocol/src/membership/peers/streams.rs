@@ -4,6 +4,7 @@ use rand::RngExt;
 
 use super::super::digest::RING_KEY;
 use super::super::members::Record;
+use super::super::zones::table::ZoneId;
 use super::ring::{distance_from, nearest};
 use super::{Selector, is_in};
 use crate::extensions::Capability;
@@ -13,6 +14,8 @@ use crate::node::NodeId;
 const CROSSING_EXCHANGES: f64 = 0.1;
 /// The number of members that a node watches.
 const WATCHED: usize = 3;
+/// The maximum number of members of other zones that watch one member. This protects the members of small zones.
+const MAX_FAR_WATCHERS: usize = 32;
 
 impl Selector<'_> {
     /// Chooses the peer of a periodic state exchange.
@@ -23,11 +26,20 @@ impl Selector<'_> {
 
     /// Returns the members to which this node keeps idle streams.
     pub(crate) fn watched(&self) -> Vec<NodeId> {
-        // Idle streams stay in the own zone, unless the zone has too few members.
+        // Most idle streams stay in the own zone, unless the zone has too few members.
         let zone = self.zone.filter(|zone| self.members.zones().live(*zone) > WATCHED);
         let distance = distance_from(self.id, RING_KEY);
-        let others = self.live_beside(self.id, zone).filter(|record| shows_crashes(record));
-        nearest(others.map(|record| (distance(&record.id), &record.id)), WATCHED)
+        let next = |zone, count| {
+            let others = self.live_beside(self.id, zone).filter(|record| shows_crashes(record));
+            nearest(others.map(|record| (distance(&record.id), &record.id)), count)
+        };
+        let mut watched = next(zone, WATCHED);
+        // One stream leaves the zone, since all processes of a zone may exit together.
+        if let Some(own) = zone {
+            let is_far = |name: &NodeId| ![own, ZoneId::NONE].contains(&self.zone_of(name));
+            watched.extend(next(None, MAX_FAR_WATCHERS).into_iter().find(is_far));
+        }
+        watched
     }
 
     /// Chooses up to `count` witnesses for the crash of a member, without those that have already reported.

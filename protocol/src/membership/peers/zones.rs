@@ -3,10 +3,12 @@
 use rand::RngExt;
 use rand::seq::SliceRandom;
 
+use super::super::digest::RING_KEY;
 use super::super::members::Record;
 use super::super::scale;
 use super::super::zones::table::ZoneId;
 use super::Selector;
+use super::ring::distance_from;
 use crate::node::NodeState;
 
 /// The number of copies of an update that a zone receives from all other zones together. With three copies and 5 % loss,
@@ -31,7 +33,7 @@ impl Selector<'_> {
     /// Chooses receivers of forwarded updates, beside that number of packets to the own zone.
     pub(crate) fn gossip_across_zones(&mut self, packets: usize) -> Vec<usize> {
         let Some(own) = self.zone else { return Vec::new() };
-        let others = self.other_zones(own, usize::MAX);
+        let (others, _) = self.forwarding_zones(own);
         let limit = scale::update_limit(self.config.retransmit_mult, self.members.len());
         // The members of this zone send an update so often to each other.
         let transmissions = self.members.zones().live(own) as f64 * f64::from(limit);
@@ -45,9 +47,10 @@ impl Selector<'_> {
     pub(crate) fn broadcast_across_zones(&mut self, is_author: bool, times: u32) -> Vec<usize> {
         let Some(own) = self.zone.filter(|_| !is_author) else { return self.in_each_zone() };
         let mut receivers = Vec::new();
-        for zone in self.other_zones(own, usize::MAX) {
+        let (zones, weight) = self.forwarding_zones(own);
+        for zone in zones {
             let senders = self.members.live() - self.members.zones().live(zone);
-            let chance = COPIES / senders as f64 / f64::from(times.max(1));
+            let chance = weight * COPIES / senders as f64 / f64::from(times.max(1));
             receivers.extend(self.member_by_chance(zone, chance));
         }
         receivers
@@ -68,11 +71,67 @@ impl Selector<'_> {
         if self.rng.random::<f64>() < chance { self.member_in(zone) } else { None }
     }
 
-    /// Returns an alive member of a zone: a partner if there is one, and a random member otherwise.
+    /// Returns a member of a zone, if possible an alive one. Suspects may be healthy, so their zone is not skipped.
     fn member_in(&mut self, zone: ZoneId) -> Option<usize> {
-        let is_there =
-            |record: &Record| record.state() == NodeState::Alive && record.zone() == zone;
-        let partner = if self.has_mesh() { self.partner_that(is_there) } else { None };
-        partner.or_else(|| self.any_alive(1, is_there).pop())
+        [NodeState::Alive, NodeState::Suspect].into_iter().find_map(|state| {
+            self.one_member(|record| record.state() == state && record.zone() == zone)
+        })
+    }
+
+    /// Returns a random member that `wanted` accepts. With a mesh, it is a partner or else always the same member.
+    pub(super) fn one_member(&mut self, wanted: impl Fn(&Record) -> bool) -> Option<usize> {
+        if !self.has_mesh() {
+            return self.members.random(1, self.rng, wanted).pop();
+        }
+        self.partner_that(&wanted).or_else(|| {
+            let distance = distance_from(self.id, RING_KEY);
+            let others = self.live_beside(self.id, None).filter(|record| wanted(record));
+            self.members.position(others.min_by_key(|record| distance(&record.id))?.id.as_str())
+        })
+    }
+
+    /// Returns the zones to which this node forwards, and for how many zones each of them stands.
+    ///
+    /// With a mesh, these are the zones of the partners. Other members have partners in the remaining zones.
+    fn forwarding_zones(&mut self, own: ZoneId) -> (Vec<ZoneId>, f64) {
+        let all = self.other_zones(own, usize::MAX);
+        if !self.has_mesh() {
+            return (all, 1.0);
+        }
+        let partners = self.partner_positions();
+        let has_partner =
+            |zone: &ZoneId| partners.iter().any(|at| self.members.at(*at).zone() == *zone);
+        let zones: Vec<ZoneId> = all.iter().copied().filter(has_partner).collect();
+        match zones.len() {
+            0 => (all, 1.0),
+            count => (zones, all.len() as f64 / count as f64),
+        }
+    }
+
+    /// Returns those of the next members on the probe ring that are in another zone. These links reach every zone.
+    pub(super) fn successors_in_other_zones(&mut self, count: usize) -> Vec<usize> {
+        if self.members.zones().with_live().next().is_none() {
+            return Vec::new();
+        }
+        let own = self.zone_of(self.id);
+        let ring = self.probe_ring(count, true);
+        let mut next = self.positions(ring.iter().take(count));
+        next.retain(|at| self.members.at(*at).zone() != own);
+        next
+    }
+
+    /// Chooses receivers of suspicions, deaths and refutations. A zone receives in proportion to its size.
+    pub(crate) fn urgent_across_zones(&mut self) -> Vec<usize> {
+        let Some(own) = self.zone else { return Vec::new() };
+        let mut chosen = self.successors_in_other_zones(1);
+        let far_share = 1.0 - self.members.zones().live(own) as f64 / self.members.live() as f64;
+        if self.rng.random::<f64>() < 2.0 * far_share {
+            chosen.extend(
+                self.one_member(|record| {
+                    record.state() == NodeState::Alive && !record.is_near(own)
+                }),
+            );
+        }
+        chosen
     }
 }

@@ -97,7 +97,7 @@ fn a_silent_owner_loses_its_name_once_it_is_dead() {
     let pings = one.sent_first(MessageKind::Ping);
     assert!(pings.iter().filter(|ping| ping.to_name() == "n1").count() > 3);
     assert_eq!(rejection(join_of(&mut one, alive("n1", 9, 1))), Rejection::NameNotFree);
-    one.receive(2, &[dead("n1", 1, "n2")]);
+    one.receive(2, &[crashed("n1", 1, "n2")]);
     assert_eq!(join_of(&mut one, alive("n1", 9, 1)).unwrap(), 4);
     // The process receives its earlier death, and announces a higher incarnation.
     one.receive(9, &[Message::Alive(alive("n1", 9, 2))]);

@@ -53,7 +53,7 @@ fn a_packet_that_cannot_be_read_is_counted_and_changes_nothing() {
 #[test]
 fn an_invalid_message_does_not_affect_the_others() {
     let mut one = SingleNode::with_members(quiet(), 3);
-    let mut bytes = unprotected(&[dead("n1", 1, "n2")]);
+    let mut bytes = unprotected(&[crashed("n1", 1, "n2")]);
     bytes.extend_from_slice(&[200, 3, 1, 2, 3]);
     bytes.extend_from_slice(&[7, 2, 1, 250]);
     bytes.extend_from_slice(&unprotected(&[dead("n2", 1, "n2")])[3..]);
@@ -348,7 +348,7 @@ proptest! {
 
 #[test]
 fn answers_to_non_members_use_up_no_transmissions() {
-    let mut one = SingleNode::with_members(quiet(), 8);
+    let mut one = SingleNode::with_members(as_published(quiet()), 8);
     one.receive(1, &[dead("n2", 1, "n3")]);
     let before = one.queued();
     for sequence in 0..100 {

@@ -290,7 +290,7 @@ fn a_stall_explains_only_the_probes_that_it_overlaps() {
 #[test]
 fn a_live_member_at_the_address_of_a_dead_one_is_named() {
     let mut one = SingleNode::with_members(quiet(), 3);
-    one.receive(1, &[dead("n2", 1, "n1")]);
+    one.receive(1, &[crashed("n2", 1, "n1")]);
     let explanation = |one: &SingleNode| one.machine.explain("n2", one.now).unwrap().to_string();
     assert!(!explanation(&one).contains("Conclusions"), "{}", explanation(&one));
     one.receive(1, &[Message::Alive(alive("n9", 2, 1))]);

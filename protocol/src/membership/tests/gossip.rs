@@ -60,7 +60,7 @@ fn no_tick_runs_while_nothing_is_queued() {
 #[test]
 fn without_gossip_only_pings_and_acks_carry_updates() {
     for (interval, nodes) in [(Duration::ZERO, 3), (ms(200), 0)] {
-        let mut config = quiet();
+        let mut config = as_published(quiet());
         (config.gossip_interval, config.gossip_nodes) = (interval, nodes);
         let mut one = SingleNode::with_members(config, 3);
         one.healthy = true;
@@ -138,7 +138,7 @@ fn gossip_reaches_members_that_died_recently_but_not_those_that_left() {
     let mut config = quiet();
     config.probe_interval = Duration::ZERO;
     let mut one = SingleNode::with_members(config, 2);
-    one.receive(1, &[dead("n1", 1, "n9"), dead("n2", 1, "n2")]);
+    one.receive(1, &[crashed("n1", 1, "n9"), dead("n2", 1, "n2")]);
     one.machine.testing_clear();
     let reached = |one: &mut SingleNode| {
         one.machine.update_meta(Bytes::new(), one.now).unwrap();
@@ -670,7 +670,7 @@ fn gauges_report_the_size_and_age_of_queues() {
         Config { gossip_interval: secs(60), eager_gossip_spacing: Duration::ZERO, ..quiet() },
         4,
     );
-    one.receive(2, &[suspect("n1", 1, "n2"), dead("n3", 1, "n2")]);
+    one.receive(2, &[suspect("n1", 1, "n2"), crashed("n3", 1, "n2")]);
     one.machine.broadcast(b"x", Relation::Unique, Priority::Normal, one.now).unwrap();
     one.advance(ms(400));
     let gauges = one.machine.gauges(one.now);

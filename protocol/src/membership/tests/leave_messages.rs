@@ -167,7 +167,10 @@ fn a_rejoining_node_suspects_members_that_its_seed_does_not_list() {
 #[test]
 fn a_rejoining_node_adopts_the_state_of_its_seed() {
     let mut one = SingleNode::with_members(quiet(), 5);
-    one.receive(4, &[Message::Alive(alive("n1", 1, 6)), dead("n3", 1, "n4"), dead("n5", 1, "n4")]);
+    one.receive(
+        4,
+        &[Message::Alive(alive("n1", 1, 6)), crashed("n3", 1, "n4"), crashed("n5", 1, "n4")],
+    );
     one.machine.leave(one.now);
     one.events();
     let join = one.machine.join(peer(4));

@@ -97,10 +97,12 @@ fn partners_connect_all_members() {
 fn each_member_is_probed_by_its_partners_only() {
     const N: usize = 40;
     let mut net = settled(N, 1);
-    net.run(secs(20));
+    net.run(secs(60));
     let mut probed = BTreeSet::new();
-    for (i, receivers) in receivers(&net, &[MessageKind::Ping]).into_iter().enumerate() {
-        // At most one of 128 probes goes to another member.
+    for (i, receivers) in
+        receivers(&net, &[MessageKind::Ping, MessageKind::Ack]).into_iter().enumerate()
+    {
+        // One of two partners pings the other one. At most one of 128 probes goes to another member.
         assert!((6..=11).contains(&receivers.len()), "n{i}: {receivers:?}");
         probed.extend(receivers);
     }
@@ -187,7 +189,8 @@ fn small_clusters_have_no_mesh() {
     for (n, expected) in [(2, 1), (16, 15)] {
         let mut net = settled(n, 3);
         assert!(!net.hosts[0].machine.select(net.now).has_mesh());
-        net.run(secs(2 * n as u64));
+        // Each fifth round continues the round robin.
+        net.run(secs(5 * 2 * n as u64));
         let pinged = receivers(&net, &[MessageKind::Ping]);
         assert!(pinged.iter().all(|receivers| receivers.len() == expected), "{pinged:?}");
     }
@@ -196,7 +199,7 @@ fn small_clusters_have_no_mesh() {
 #[test]
 fn without_connections_all_members_are_probed_in_turn() {
     const N: usize = 40;
-    let mut one = SingleNode::with_members(quiet(), N - 1);
+    let mut one = SingleNode::with_members(as_published(quiet()), N - 1);
     one.healthy = true;
     assert!(!one.machine.select(one.now).has_mesh());
     let probed: BTreeSet<String> = (1..N).map(|_| one.next_ping().to_name().to_owned()).collect();
@@ -231,7 +234,7 @@ fn a_dead_partner_is_replaced() {
     let before = partners_of(&mut machine, now);
     let crashed = before.first().unwrap().clone();
     let died_at = now + secs(61);
-    machine.testing_dead(&Dead { incarnation: 1, node: &crashed, from: "n0" }, died_at);
+    machine.proven_dead(&Dead { incarnation: 1, node: &crashed, from: "n0" }, None, died_at);
     machine.select(died_at).next_partners(usize::MAX);
     let after = machine.select(died_at + secs(3)).next_partners(usize::MAX);
     let after: BTreeSet<String> = after.iter().map(NodeId::to_string).collect();
@@ -249,7 +252,7 @@ fn a_crashed_partner_is_detected_and_replaced() {
     assert!(net.until(secs(60), |net| net.agree_on(&others)).is_some());
     net.run(secs(5));
     net.log.clear();
-    net.run(secs(12));
+    net.run(secs(5 * 12));
     let pinged = receivers(&net, &[MessageKind::Ping]);
     assert!(pinged.iter().all(|receivers| !receivers.contains("n5")));
     assert!(others.iter().all(|i| pinged[*i].len() >= 6), "{pinged:?}");

@@ -16,6 +16,7 @@ mod leave_messages;
 mod load;
 mod mesh;
 mod net;
+mod outages;
 mod packet_size;
 mod probe;
 mod push_pull;
@@ -30,6 +31,7 @@ mod sync_attacks;
 mod transitions;
 mod user_rounds;
 mod user_state;
+mod verify;
 mod zones;
 
 use std::net::SocketAddr;
@@ -85,6 +87,11 @@ fn quiet() -> Config {
     config
 }
 
+/// Returns the same settings with the failure detector of SWIM and Lifeguard alone.
+fn as_published(config: Config) -> Config {
+    Config { ring_probes: false, verify_deaths: false, isolation_timeout: Duration::ZERO, ..config }
+}
+
 fn alive(node: &str, i: usize, incarnation: u32) -> Alive<'_> {
     Alive {
         incarnation,
@@ -102,6 +109,11 @@ fn suspect<'a>(node: &'a str, incarnation: u32, from: &'a str) -> Message<'a> {
 
 fn dead<'a>(node: &'a str, incarnation: u32, from: &'a str) -> Message<'a> {
     Message::Dead(Dead { incarnation, node, from })
+}
+
+/// Returns a death that needs no verification.
+fn crashed<'a>(node: &'a str, incarnation: u32, from: &'a str) -> Message<'a> {
+    Message::ProvenDead(Dead { incarnation, node, from })
 }
 
 fn ack<'a>(sequence: u32) -> Message<'a> {
@@ -287,7 +299,12 @@ impl SingleNode {
         let sent = take_packets(&mut self.machine, at, self.room);
         check_invariants(&self.machine);
         for packet in sent {
-            if let (Message::Ping(ping), true) = (packet.messages()[0], self.healthy) {
+            // A member that does not refute its suspicion does not answer the verification either.
+            let is_silent = packet.kinds()[0] == MessageKind::Ping
+                && (self.machine.pending_pings.get(&packet.sequence()))
+                    .is_some_and(|ping| matches!(ping.purpose, super::relay::Purpose::Verify));
+            if let (Message::Ping(ping), true) = (packet.messages()[0], self.healthy && !is_silent)
+            {
                 let answer = self::packet(&[ack(ping.sequence)]);
                 let from = Peer::from(packet.to.addr);
                 self.machine.handle_packet(&from, &answer, self.now).unwrap();

@@ -88,7 +88,7 @@ fn an_ack_ends_the_probe_and_gives_the_round_trip() {
 
 #[test]
 fn every_member_is_probed_once_a_round() {
-    let mut one = SingleNode::with_members(quiet(), 7);
+    let mut one = SingleNode::with_members(as_published(quiet()), 7);
     one.healthy = true;
     one.advance(secs(70));
     let pings = one.sent_first(MessageKind::Ping);
@@ -137,7 +137,7 @@ fn a_lone_node_sends_no_probe() {
     one.advance(secs(30));
     assert_eq!((one.sent().len(), one.machine.stats().probes), (0, 0));
     let mut one = SingleNode::with_members(quiet(), 2);
-    one.receive(1, &[dead("n1", 1, "n1"), dead("n2", 1, "n1")]);
+    one.receive(1, &[dead("n1", 1, "n1"), crashed("n2", 1, "n1")]);
     one.machine.testing_clear();
     one.advance(secs(10));
     assert_eq!(one.machine.stats().probes, 0);
@@ -174,7 +174,7 @@ fn relays_are_asked_when_the_direct_ping_is_not_answered() {
 
 #[test]
 fn suspect_and_dead_members_are_not_asked_to_relay() {
-    let mut config = quiet();
+    let mut config = as_published(quiet());
     config.indirect_probes = 9;
     let mut one = SingleNode::with_members(config, 5);
     one.receive(1, &[dead("n2", 1, "n2"), dead("n3", 1, "n1"), suspect("n4", 1, "n1")]);
@@ -506,7 +506,7 @@ fn a_failed_probe_reports_every_path_that_it_tried() {
     let nacker = index(&relayed[0]);
     one.receive(nacker, &[nack(ping.sequence())]);
     one.advance(ms(500));
-    one.receive(nacker, &[dead(&name(target), 1, &name(nacker))]);
+    one.receive(nacker, &[crashed(&name(target), 1, &name(nacker))]);
     let death = one.machine.member(&name(target)).unwrap().death.unwrap();
     assert_eq!((death.declared_by.as_str(), death.left), (name(nacker).as_str(), false));
     let probe = death.probe.as_ref().unwrap();

@@ -52,7 +52,7 @@ fn the_answer_is_the_state_before_the_merge() {
 #[test]
 fn a_state_holds_suspect_dead_and_left_members() {
     let mut one = SingleNode::with_members(quiet(), 3);
-    one.receive(1, &[suspect("n1", 1, "n2"), dead("n2", 1, "n1"), dead("n3", 1, "n3")]);
+    one.receive(1, &[suspect("n1", 1, "n2"), crashed("n2", 1, "n1"), dead("n3", 1, "n3")]);
     let mut states: Vec<_> = (one.machine.local_state().iter())
         .map(|record| (record.node.id.to_string(), record.state.to_string()))
         .collect();

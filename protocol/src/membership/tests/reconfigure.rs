@@ -23,7 +23,7 @@ fn change(one: &mut SingleNode, change: impl FnOnce(&mut Config)) -> Result<(), 
 
 #[test]
 fn intervals_change_at_once_and_can_be_switched_off_and_on() {
-    let mut one = SingleNode::with_members(quiet(), 5);
+    let mut one = SingleNode::with_members(as_published(quiet()), 5);
     one.healthy = true;
     assert_eq!(probes_in(&mut one, secs(10)), 10);
     change(&mut one, |config| config.probe_interval = secs(3600)).unwrap();

@@ -15,7 +15,7 @@ fn reconnecting() -> Config {
 fn with_tombstone(config: Config) -> SingleNode {
     let mut one = SingleNode::with_members(config, 3);
     one.healthy = true;
-    one.receive(1, &[dead("n1", 3, "n2")]);
+    one.receive(1, &[crashed("n1", 3, "n2")]);
     one.advance(secs(40));
     assert_eq!(one.state(1), None);
     assert!(one.machine.tombstone("n1").is_some());
@@ -34,7 +34,7 @@ fn questions(one: &mut SingleNode) -> Vec<Sent> {
 fn dead_members_and_members_that_left_are_reaped() {
     let mut one = SingleNode::with_members(quiet(), 4);
     one.healthy = true;
-    one.receive(1, &[dead("n1", 1, "n2"), dead("n2", 1, "n2"), suspect("n3", 1, "n4")]);
+    one.receive(1, &[crashed("n1", 1, "n2"), dead("n2", 1, "n2"), suspect("n3", 1, "n4")]);
     one.receive(3, &[Message::Alive(alive("n3", 3, 2))]);
     one.advance(secs(30));
     assert_eq!(one.machine.known_members(), 5);
@@ -63,7 +63,7 @@ fn the_number_of_tombstones_is_limited() {
         one.healthy = true;
         for i in 1..=5 {
             let node = name(i);
-            one.receive(6, &[dead(&node, 1, "n6")]);
+            one.receive(6, &[crashed(&node, 1, "n6")]);
             one.advance(secs(40));
         }
         let kept: Vec<_> = one.machine.tombstones().map(|t| t.node.id.to_string()).collect();
@@ -167,7 +167,7 @@ fn a_failed_member_is_pinged_until_the_reconnect_timeout() {
     let mut config = reconnecting();
     config.reconnect_timeout = secs(600);
     let mut one = SingleNode::with_members(config, 1);
-    one.receive(1, &[dead("n1", 1, "n9")]);
+    one.receive(1, &[crashed("n1", 1, "n9")]);
     one.machine.testing_clear();
     // There is one failed and one live member, so the chance is 1.
     one.advance(secs(590));
@@ -208,7 +208,7 @@ fn reconnecting_can_be_switched_off() {
     never.reconnect_timeout = Duration::ZERO;
     for config in [quiet(), never] {
         let mut one = SingleNode::with_members(config, 1);
-        one.receive(1, &[dead("n1", 1, "n9")]);
+        one.receive(1, &[crashed("n1", 1, "n9")]);
         one.machine.testing_clear();
         one.advance(secs(600));
         assert_eq!((one.sent().len(), one.machine.stats().reconnects), (0, 0));
@@ -218,7 +218,7 @@ fn reconnecting_can_be_switched_off() {
 #[test]
 fn a_failed_member_that_answers_gets_a_push_pull() {
     let mut one = SingleNode::with_members(reconnecting(), 1);
-    one.receive(1, &[dead("n1", 1, "n9")]);
+    one.receive(1, &[crashed("n1", 1, "n9")]);
     one.machine.testing_clear();
     one.sent();
     let question = loop {
@@ -277,7 +277,7 @@ fn a_tombstone_does_not_reject_updates_for_ever() {
 #[test]
 fn two_halves_merge_with_few_exchanges() {
     const HALF: usize = 40;
-    let mut net = Net::cluster(2 * HALF, reconnecting(), 3);
+    let mut net = Net::cluster(2 * HALF, Config { delta_sync: true, ..reconnecting() }, 3);
     net.run(secs(2));
     net.lose(|from, to, _| (from < HALF) != (to < HALF));
     let is_reaped =
@@ -303,7 +303,7 @@ fn a_reaped_member_is_pinged_in_both_formats() {
     config.gossip_interval = Duration::ZERO;
     config.reconnect_interval = secs(1);
     let mut one = SingleNode::with_members(config, 1);
-    one.machine.testing_dead(&Dead { incarnation: 1, node: "n1", from: "n0" }, one.now);
+    one.machine.proven_dead(&Dead { incarnation: 1, node: "n1", from: "n0" }, None, one.now);
     let (mut packet, mut asked) = (Vec::new(), Vec::new());
     for _ in 0..100 {
         one.now += secs(1);
@@ -322,7 +322,7 @@ fn a_reaped_member_is_pinged_in_both_formats() {
 #[test]
 fn a_dead_member_that_pings_receives_a_suspicion() {
     let mut one = SingleNode::with_members(quiet(), 3);
-    one.receive(2, &[dead("n1", 4, "n2")]);
+    one.receive(2, &[crashed("n1", 4, "n2")]);
     let suspicions = |one: &mut SingleNode| {
         let sent = one.sent_first(MessageKind::Suspect);
         let is_suspicion = |sent: &Sent| sent.messages().contains(&suspect("n1", 4, "n0"));

@@ -5,7 +5,7 @@ use crate::message::IndirectPing;
 
 #[test]
 fn a_relay_pings_and_passes_the_ack_on() {
-    let mut net = Net::cluster(3, quiet(), 3);
+    let mut net = Net::cluster(3, as_published(quiet()), 3);
     // Packets and streams between 0 and 1 are lost.
     net.lose(|from, to, _| from + to == 1);
     net.run(secs(20));

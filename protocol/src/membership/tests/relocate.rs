@@ -200,3 +200,11 @@ fn an_answer_from_another_port_of_the_host_names_the_mapping() {
     let fault = AddressFault::Port { addr: addr(1), from: 40_000 };
     assert_eq!(findings.first(), Some(&Finding::Address(fault)), "{findings:?}");
 }
+
+#[test]
+fn a_node_refutes_an_earlier_run_at_its_former_address() {
+    let mut one = SingleNode::with_members(quiet(), 2);
+    one.machine.set_advertise_addr(addr(9), one.now);
+    one.receive(1, &[Message::Alive(alive("n0", 0, 2))]);
+    assert_eq!((one.incarnation(0), one.machine.member("n0").unwrap().addr()), (3, addr(9)));
+}

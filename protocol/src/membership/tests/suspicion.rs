@@ -76,12 +76,12 @@ fn each_member_confirms_a_suspicion_once_and_its_first_member_never() {
 
 #[test]
 fn a_confirmation_shortens_the_timeout_from_its_start() {
-    let mut one = suspecting(dogpile(), 6);
+    let mut one = suspecting(as_published(dogpile()), 6);
     one.advance(ms(700));
     one.receive(2, &[suspect("n1", 1, "n3")]);
     assert_eq!(time_of_death(&mut one), ms(750));
     // If the shortened timeout has already passed, the member is dead at once.
-    let mut one = suspecting(dogpile(), 6);
+    let mut one = suspecting(as_published(dogpile()), 6);
     one.advance(ms(800));
     one.receive(2, &[suspect("n1", 1, "n3"), suspect("n1", 1, "n4")]);
     one.advance(Duration::ZERO);

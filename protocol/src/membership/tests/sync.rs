@@ -90,7 +90,7 @@ fn a_sync_turns_a_missed_death_into_a_suspicion() {
     let now = net.now;
     for i in 0..3 {
         net.call(i, |machine, _| {
-            machine.testing_dead(&Dead { incarnation: 1, node: "n4", from: "n0" }, now);
+            machine.proven_dead(&Dead { incarnation: 1, node: "n4", from: "n0" }, None, now);
             machine.testing_clear();
         });
     }

@@ -95,7 +95,7 @@ fn an_update_without_versions_keeps_the_known_ones() {
 fn at_the_same_incarnation_dead_beats_suspect_beats_alive() {
     let mut one = SingleNode::with_members(quiet(), 4);
     one.receive(2, &[suspect("n1", 1, "n2")]);
-    one.receive(2, &[dead("n1", 1, "n3")]);
+    one.receive(2, &[crashed("n1", 1, "n3")]);
     assert_eq!(one.state(1), Some(NodeState::Dead));
     one.receive(2, &[Message::Alive(alive("n1", 1, 1)), suspect("n1", 1, "n4")]);
     assert_eq!(one.state(1), Some(NodeState::Dead));
@@ -108,9 +108,9 @@ fn at_the_same_incarnation_dead_beats_suspect_beats_alive() {
 #[test]
 fn a_death_is_reported_once_and_keeps_its_kind() {
     let mut one = SingleNode::with_members(quiet(), 3);
-    one.receive(2, &[dead("n1", 1, "n2"), dead("n1", 1, "n1"), dead("n1", 2, "n3")]);
+    one.receive(2, &[crashed("n1", 1, "n2"), dead("n1", 1, "n1"), crashed("n1", 2, "n3")]);
     assert_eq!((one.state(1), one.incarnation(1)), (Some(NodeState::Dead), 1));
-    one.receive(2, &[dead("n2", 1, "n2"), dead("n2", 9, "n3"), suspect("n2", 9, "n3")]);
+    one.receive(2, &[dead("n2", 1, "n2"), crashed("n2", 9, "n3"), suspect("n2", 9, "n3")]);
     assert_eq!((one.state(2), one.incarnation(2)), (Some(NodeState::Left), 1));
     assert_eq!(one.event_names(), ["gone n1", "gone n2"]);
     assert_eq!(one.machine.live_members(), 2);
@@ -190,7 +190,7 @@ fn a_dead_nodes_name_can_be_taken_over_after_the_reclaim_time() {
     let mut config = quiet();
     config.dead_node_reclaim_time = secs(20);
     let mut one = SingleNode::with_members(config, 3);
-    one.receive(2, &[dead("n1", 1, "n2")]);
+    one.receive(2, &[crashed("n1", 1, "n2")]);
     one.now += secs(20);
     one.receive(2, &[Message::Alive(alive("n1", 9, 1))]);
     assert_eq!(one.state(1), Some(NodeState::Dead));
@@ -200,7 +200,7 @@ fn a_dead_nodes_name_can_be_taken_over_after_the_reclaim_time() {
     assert_eq!(one.machine.member("n1").unwrap().addr(), addr(9));
 
     let mut never = SingleNode::with_members(quiet(), 3);
-    never.receive(2, &[dead("n1", 1, "n2")]);
+    never.receive(2, &[crashed("n1", 1, "n2")]);
     never.now += secs(3600);
     never.receive(2, &[Message::Alive(alive("n1", 9, 1))]);
     assert_eq!(never.state(1), Some(NodeState::Dead));
@@ -268,7 +268,7 @@ fn the_table_has_a_limit() {
     let mut one = SingleNode::with_members(config, 3);
     one.receive(1, &[Message::Alive(alive("n4", 4, 1))]);
     assert_eq!((one.state(4), one.drops(DropReason::TooManyMembers)), (None, 1));
-    one.receive(1, &[Message::Alive(alive("n3", 3, 2)), dead("n2", 1, "n1")]);
+    one.receive(1, &[Message::Alive(alive("n3", 3, 2)), crashed("n2", 1, "n1")]);
     assert_eq!((one.incarnation(3), one.state(2)), (2, Some(NodeState::Dead)));
     // Dead members count until they are reaped.
     one.receive(1, &[Message::Alive(alive("n4", 4, 1))]);

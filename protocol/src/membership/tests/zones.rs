@@ -126,8 +126,7 @@ fn a_node_without_neighbours_treats_all_members_alike() {
 #[test]
 fn zones_pass_nodes_that_drop_them() {
     // Node 0 is of the release before the extension field, and all others join through it.
-    let config = Config { delta_sync: true, ..quiet() };
-    let mut net = Net::separate_with_zones(12, ZONES, config, 8);
+    let mut net = Net::separate_with_zones(12, ZONES, Config { delta_sync: true, ..quiet() }, 8);
     net.released = vec![0];
     net.restart(0);
     for i in 1..12 {
@@ -138,7 +137,8 @@ fn zones_pass_nodes_that_drop_them() {
         let live = host.machine.members().filter(|member| member.zone().is_some()).count();
         live == 11
     };
-    let took = net.until(secs(60), |net| net.hosts[1..].iter().all(zones));
+    // A round of the round robin takes 55 s.
+    let took = net.until(secs(120), |net| net.hosts[1..].iter().all(zones));
     assert!(took.is_some());
 }
 

@@ -2,14 +2,14 @@
 //!
 //! A node announces the name of its zone. If nearly all members do, gossip goes to members of the own zone. Beside it,
 //! an occasional packet goes to a random member of another zone, so that each zone receives about 8 copies of
-//! an update from all other zones together. No member has a special role.
+//! an update from all other zones together. `peers` chooses the receivers.
 //!
-//! - A node that is the author of an update sends it to two members of each other zone at once.
-//! - *Urgent* updates are suspicions, deaths and refutations. While one waits, each round of gossip also goes to each
-//!   other zone. A refutation that is late costs a live member.
+//! - A node sends an update about itself to two members of each other zone at once.
+//! - *Urgent* updates are suspicions, deaths and refutations. While one waits, each round of gossip also goes to
+//!   another zone. A refutation that is late costs a live member.
 //! - Packets to other zones are written before the others, and do not count towards the retransmit limit. Otherwise
 //!   they would often be empty.
-//! - A tenth of the probes go to other zones. After a failed one, all members are probed equally often for a
+//! - A tenth of the round robin goes to other zones. After a failed one, all members are probed equally often for a
 //!   while.
 //! - Relays come from the zone of the probed member. If it is another zone than the own one, one relay comes from there,
 //!   one from a third zone, which may reach both, and the others from the own zone. If a zone is cut off, they show that
@@ -40,7 +40,7 @@ const ANNOUNCEMENT_INTERVALS: u32 = 5;
 /// The state of the rules for zones.
 #[derive(Debug, Default)]
 pub(crate) struct ZoneState {
-    /// Whether an update is queued whose author is this node, and which the other zones do not have yet.
+    /// Whether an update is queued that is about this node, and which the other zones do not have yet.
     has_own_update: bool,
     /// When the last ping or ack with this node's announcement was sent.
     announced_at: Option<Instant>,
@@ -101,7 +101,7 @@ impl Membership {
 
     // ---- gossip -------------------------------------------------------------------------------
 
-    /// Records that an update is queued. `is_own` means that this node is its author.
+    /// Records that an update is queued. `is_own` means that it is about this node.
     pub(crate) fn note_update(&mut self, is_own: bool) {
         self.zones.has_own_update |= is_own && !self.config.zone.is_empty();
     }
@@ -121,8 +121,9 @@ impl Membership {
         let is_urgent = self
             .updates
             .has_fresh(u32::MAX, |update| update.is_urgent && !(eager && update.waits_for_tick));
-        let chosen = match std::mem::take(&mut self.zones.has_own_update) || is_urgent {
+        let chosen = match std::mem::take(&mut self.zones.has_own_update) {
             true => self.select(now).in_each_zone(),
+            false if is_urgent => self.select(now).urgent_across_zones(),
             false => self.select(now).gossip_across_zones(packets),
         };
         for position in chosen {

@@ -2,6 +2,7 @@
 
 use ecow::EcoString;
 
+use super::super::digest::{RING_KEY, hash};
 use crate::node::Node;
 
 /// The maximum number of zones. Members of further zones count as members without a zone.
@@ -19,6 +20,8 @@ impl ZoneId {
 #[derive(Debug)]
 struct Zone {
     name: EcoString,
+    /// The place of the zone on the probe ring.
+    place: u64,
     /// The number of records, dead and left members included.
     records: u32,
     live: u32,
@@ -38,13 +41,14 @@ impl Zones {
             Some(at) => at,
             None if self.0.len() == MAX_ZONES => return ZoneId::NONE,
             None => {
-                self.0.push(Zone { name: EcoString::new(), records: 0, live: 0 });
+                self.0.push(Zone { name: EcoString::new(), place: 0, records: 0, live: 0 });
                 self.0.len() - 1
             }
         };
         let zone = &mut self.0[at];
         if zone.records == 0 {
             zone.name = name.into();
+            zone.place = hash(RING_KEY, name, 0);
         }
         zone.records += 1;
         ZoneId(at as u8 + 1)
@@ -73,8 +77,16 @@ impl Zones {
 
     /// Returns the number of live members in a zone. It is 0 for [`ZoneId::NONE`].
     pub(crate) fn live(&self, zone: ZoneId) -> usize {
-        let at = zone.0.checked_sub(1).map(usize::from);
-        at.and_then(|at| self.0.get(at)).map_or(0, |zone| zone.live as usize)
+        self.get(zone).map_or(0, |zone| zone.live as usize)
+    }
+
+    /// Returns the place of a zone on the probe ring. Unlike its number, this is the same at all nodes.
+    pub(crate) fn place(&self, zone: ZoneId) -> u64 {
+        self.get(zone).map_or(0, |zone| zone.place)
+    }
+
+    fn get(&self, zone: ZoneId) -> Option<&Zone> {
+        self.0.get(usize::from(zone.0.checked_sub(1)?))
     }
 
     /// Returns the zones with a live member.

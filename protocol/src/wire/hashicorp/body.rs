@@ -279,6 +279,21 @@ body! {
 }
 
 body! {
+    /// The body of type 5, with a field that Go skips.
+    Death<'a> {
+        /// The reporting member.
+        from: Text<'a> = "From",
+        /// The reported incarnation.
+        incarnation: u32 = "Incarnation",
+        /// The reported member.
+        node: Text<'a> = "Node",
+        /// Whether the process is proven to have exited.
+        proven: bool = "Proven" omit,
+    }
+    declared: incarnation node from
+}
+
+body! {
     /// The body of type 4.
     Alive<'a> {
         /// The IP address, 4 or 16 bytes.

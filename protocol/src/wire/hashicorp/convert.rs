@@ -124,11 +124,18 @@ fn write_part(message: &Message<'_>, out: &mut Vec<u8>) {
         Message::Nack(Nack { sequence }) => {
             write(kind::NACK, &body::Nack { seq_no: *sequence }, out);
         }
-        Message::Suspect(Suspect { incarnation, node, from }) => {
-            write(kind::SUSPECT, &suspect_or_dead(*incarnation, node, from), out);
+        Message::Suspect(Suspect { incarnation, node, from })
+        | Message::WitnessedSuspect(Suspect { incarnation, node, from }) => {
+            let from = from.as_bytes().into();
+            let node = node.as_bytes().into();
+            write(kind::SUSPECT, &body::Accusation { from, incarnation: *incarnation, node }, out);
         }
-        Message::Dead(Dead { incarnation, node, from }) => {
-            write(kind::DEAD, &suspect_or_dead(*incarnation, node, from), out);
+        Message::Dead(Dead { incarnation, node, from })
+        | Message::ProvenDead(Dead { incarnation, node, from }) => {
+            let from = from.as_bytes().into();
+            let node = node.as_bytes().into();
+            let proven = matches!(message, Message::ProvenDead(_));
+            write(kind::DEAD, &body::Death { from, incarnation: *incarnation, node, proven }, out);
         }
         Message::Alive(alive) | Message::ExtendedAlive(ExtendedAlive { alive, .. }) => {
             let ip = IpBytes::new(alive.addr.ip(), alive.wide_ipv4);
@@ -161,11 +168,6 @@ fn ping_body<'a>(ping: &Ping<'a>, source: &'a Source<'_>) -> body::Ping<'a> {
         source_port: source.port(),
         native: native(ping.native),
     }
-}
-
-fn suspect_or_dead<'a>(incarnation: u32, node: &'a str, from: &'a str) -> body::Accusation<'a> {
-    let (from, node) = (from.as_bytes().into(), node.as_bytes().into());
-    body::Accusation { from, incarnation, node }
 }
 
 /// Appends one node of a push/pull.
@@ -217,24 +219,8 @@ pub(crate) fn decode_part<R>(
             |body: &body::Nack| Ok(Message::Nack(Nack { sequence: body.seq_no })),
             take,
         ),
-        kind::SUSPECT => with_body(
-            body,
-            MessageKind::Suspect,
-            |body| {
-                let (incarnation, node, from) = read_suspect_or_dead(body)?;
-                Ok(Message::Suspect(Suspect { incarnation, node, from }))
-            },
-            take,
-        ),
-        kind::DEAD => with_body(
-            body,
-            MessageKind::Dead,
-            |body| {
-                let (incarnation, node, from) = read_suspect_or_dead(body)?;
-                Ok(Message::Dead(Dead { incarnation, node, from }))
-            },
-            take,
-        ),
+        kind::SUSPECT => with_body(body, MessageKind::Suspect, |body| read_suspect(body), take),
+        kind::DEAD => with_body(body, MessageKind::Dead, |body| read_dead(body), take),
         kind::ALIVE => {
             with_body(body, MessageKind::Alive, |body| read_alive(body).map(Message::Alive), take)
         }
@@ -289,11 +275,15 @@ pub(super) fn read_ack<'b>(body: &'b body::Ack<'_>) -> Ack<'b> {
     Ack { sequence: body.seq_no, payload: bytes(&body.payload), native }
 }
 
-/// Reads the incarnation, the reported node, and the reporting member.
-fn read_suspect_or_dead<'b>(
-    body: &'b body::Accusation<'_>,
-) -> Result<(u32, &'b str, &'b str), BodyError> {
-    Ok((body.incarnation, name(&body.node)?, name(&body.from)?))
+fn read_suspect<'b>(body: &'b body::Accusation<'_>) -> Result<Message<'b>, BodyError> {
+    let incarnation = body.incarnation;
+    Ok(Message::Suspect(Suspect { incarnation, node: name(&body.node)?, from: name(&body.from)? }))
+}
+
+fn read_dead<'b>(body: &'b body::Death<'_>) -> Result<Message<'b>, BodyError> {
+    let dead =
+        Dead { incarnation: body.incarnation, node: name(&body.node)?, from: name(&body.from)? };
+    Ok(if body.proven { Message::ProvenDead(dead) } else { Message::Dead(dead) })
 }
 
 fn read_alive<'b>(body: &'b body::Alive<'_>) -> Result<Alive<'b>, BodyError> {

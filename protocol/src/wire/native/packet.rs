@@ -1,6 +1,9 @@
 //! Native packets: a header, then parts, which may be compressed together. Messages borrow from the packet.
 
-use super::{LengthError, MAGIC, VERSION, decode_announcement, decode_body, take_counted};
+use super::{
+    LengthError, MAGIC, VERSION, decode_announcement, decode_body, decode_with_evidence,
+    take_counted,
+};
 use crate::message::{Message, MessageKind};
 use crate::wire::checksum::crc32;
 use crate::wire::compress::{Compressor, decompress};
@@ -124,6 +127,8 @@ pub struct PacketMessages<'a> {
 
 impl<'a> PacketMessages<'a> {
     /// Returns an announcement with extensions as [`Message::ExtendedAlive`]. Otherwise it is a [`Message::Alive`].
+    ///
+    /// The same holds for [`Message::WitnessedSuspect`] and [`Message::ProvenDead`].
     #[must_use]
     pub fn with_extensions(self) -> Self {
         Self { extended: true, ..self }
@@ -144,6 +149,9 @@ impl<'a> PacketMessages<'a> {
         let bad = |error| PacketError::Body { kind, error };
         match kind {
             MessageKind::Alive if self.extended => decode_announcement(body).map_err(bad),
+            MessageKind::Suspect | MessageKind::Dead if self.extended => {
+                decode_with_evidence(kind, body).map_err(bad)
+            }
             _ => decode_body(kind, body).map_err(bad),
         }
     }

@@ -7,7 +7,9 @@ use std::process::ExitCode;
 use clap::error::ErrorKind;
 use clap::{Parser, Subcommand, ValueEnum};
 use memberlist_protocol::WireFormat;
-use memberlist_simulator::experiment::{convergence, dissemination, lifeguard, swim, zones};
+use memberlist_simulator::experiment::{
+    convergence, dissemination, lifeguard, outages, swim, zones,
+};
 use memberlist_simulator::explore::Scenario;
 use memberlist_simulator::parallel::default_jobs;
 use memberlist_simulator::report::Files;
@@ -111,6 +113,14 @@ pub(crate) enum Command {
         #[command(flatten)]
         shared: Shared,
     },
+    /// Measure wrong deaths and detection times in outages, partitions and losses of hosts
+    Outages {
+        /// The extent of the experiment
+        #[arg(long, value_enum, default_value_t = Grid::Full)]
+        grid: Grid,
+        #[command(flatten)]
+        shared: Shared,
+    },
     /// Measure the wall time and memory of a simulated cluster
     Scale {
         /// The number of members
@@ -131,7 +141,11 @@ impl Command {
     fn has_plots(&self) -> bool {
         !matches!(
             self,
-            Self::Explore(_) | Self::Scale { .. } | Self::Dissemination { .. } | Self::Zones { .. }
+            Self::Explore(_)
+                | Self::Scale { .. }
+                | Self::Dissemination { .. }
+                | Self::Zones { .. }
+                | Self::Outages { .. }
         )
     }
 }
@@ -152,10 +166,10 @@ impl Wire {
         }
     }
 
-    /// Returns the flag for this format with a leading space. The default needs no flag.
+    /// Returns the flag for this format with a leading space.
     pub(crate) fn flag(self) -> &'static str {
         match self {
-            Self::Native => "",
+            Self::Native => " --wire native",
             Self::Hashicorp => " --wire hashicorp",
             Self::Mixed => " --wire mixed",
         }
@@ -167,16 +181,16 @@ pub(crate) struct ExploreArgs {
     /// The range of seeds without its end, such as 0..1000
     #[arg(long, value_name = "A..B", value_parser = seeds)]
     pub(crate) seeds: Range<u64>,
-    /// The wire format; in a mixed cluster, half of the processes read Go's format only
-    #[arg(long, value_enum, default_value_t = Wire::Native)]
-    pub(crate) wire: Wire,
+    /// Use this wire format in every run; in a mixed cluster, half of the processes read Go's format only
+    #[arg(long, value_enum)]
+    pub(crate) wire: Option<Wire>,
     /// Switch off eager gossip, view digests and delta sync
     #[arg(long)]
     pub(crate) ticks_only: bool,
-    /// Use a network whose packets need connections
+    /// Use a network whose packets need connections in every run
     #[arg(long)]
     pub(crate) connections: bool,
-    /// Put the processes into two to five zones
+    /// Let the processes name their zones in every run
     #[arg(long)]
     pub(crate) zones: bool,
     /// Print all events of each seed; writes no files
@@ -189,11 +203,11 @@ pub(crate) struct ExploreArgs {
 impl ExploreArgs {
     /// Returns the scenario of a seed, with these flags.
     pub(crate) fn scenario(&self, seed: u64) -> Scenario {
-        Scenario::new(seed)
-            .speaking(self.wire.format())
-            .ticking(self.ticks_only)
-            .connecting(self.connections)
-            .zoning(self.zones)
+        let mut scenario = Scenario::new(seed).ticking(self.ticks_only);
+        scenario.wire = self.wire.map_or(scenario.wire, Wire::format);
+        scenario.connections |= self.connections;
+        scenario.zones |= self.zones;
+        scenario
     }
 
     /// Returns the flags that reproduce these scenarios, each with a leading space.
@@ -201,7 +215,7 @@ impl ExploreArgs {
         let ticks_only = if self.ticks_only { " --ticks-only" } else { "" };
         let connections = if self.connections { " --connections" } else { "" };
         let zones = if self.zones { " --zones" } else { "" };
-        format!("{}{ticks_only}{connections}{zones}", self.wire.flag())
+        format!("{}{ticks_only}{connections}{zones}", self.wire.map_or("", Wire::flag))
     }
 }
 
@@ -267,6 +281,13 @@ impl Grid {
         match self {
             Self::Full => lifeguard::Grid::full(),
             Self::Small => lifeguard::Grid::small(),
+        }
+    }
+
+    pub(crate) fn outages(self) -> outages::Grid {
+        match self {
+            Self::Full => outages::Grid::FULL,
+            Self::Small => outages::Grid::SMALL,
         }
     }
 
@@ -394,6 +415,7 @@ impl Args {
             | Command::Swim { shared, .. }
             | Command::Convergence { shared, .. }
             | Command::Dissemination { shared, .. }
+            | Command::Outages { shared, .. }
             | Command::Zones { shared, .. }
             | Command::Scale { shared, .. } => shared,
         }

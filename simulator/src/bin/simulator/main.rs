@@ -12,7 +12,7 @@ use std::process::ExitCode;
 
 use args::{Args, Command, ExploreArgs, Shared, TuningArg};
 use memberlist_simulator::experiment::{
-    Effort, convergence, dissemination, lifeguard, scale, swim, zones,
+    Effort, convergence, dissemination, lifeguard, outages, scale, swim, zones,
 };
 use memberlist_simulator::explore;
 use memberlist_simulator::parallel::Stop;
@@ -34,7 +34,11 @@ fn main() -> ExitCode {
             "cannot handle Ctrl-C, which will stop the program without results: {error}"
         ));
     }
-    match &args.command {
+    run(&args.command, stop)
+}
+
+fn run(command: &Command, stop: Stop) -> ExitCode {
+    match command {
         Command::Explore(explore) => search(explore, stop),
         Command::Lifeguard {
             grid,
@@ -88,6 +92,9 @@ fn main() -> ExitCode {
                 parts => parts.iter().map(|part| part.part()).collect(),
             };
             experiment(shared, stop, |effort| zones::run(&parts, (*runs).into(), effort))
+        }
+        Command::Outages { grid, shared } => {
+            experiment(shared, stop, |effort| outages::run(grid.outages(), effort))
         }
         Command::Scale { nodes, seconds, mass_join, shared } => {
             let task = match mass_join {

@@ -67,6 +67,8 @@ impl Mode {
         }
         let mut config = super::ticks_only(Config::lan());
         config.delta_sync = self == Self::Ticks;
+        // The bytes include probes, so the comparison needs the same ones.
+        config.ring_probes = config.delta_sync;
         config
     }
 }

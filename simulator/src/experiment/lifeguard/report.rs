@@ -97,7 +97,9 @@ fn gates(results: &Results) -> Vec<Gate> {
         for row in alone {
             let median = row.full.map_or(f64::NAN, |summary| summary.median);
             let what = format!("{}, median until all have a crash, s", row.variant.name());
-            gates.push(Gate::within(&what, median, 12.1, 13.1));
+            // Ring probes raise the suspicion up to a second sooner.
+            let least = if row.variant == Variant::Lifeguard { 11.1 } else { 12.1 };
+            gates.push(Gate::within(&what, median, least, 13.1));
         }
     }
     gates

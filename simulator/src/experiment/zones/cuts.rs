@@ -53,7 +53,7 @@ impl Cut {
 struct Outcome {
     /// Deaths of members that could be reached, during the cut.
     false_deaths: usize,
-    /// The same after the cut. A suspicion can end just when the zones meet again, before the member can refute.
+    /// The same after the cut.
     later_deaths: usize,
     false_suspicions: usize,
     /// Whether all members listed each other in the end, and had all updates.
@@ -131,7 +131,12 @@ pub(super) fn run(runs: usize, effort: &mut Effort<'_>) -> Report {
             results.push(json!({ "cut": cut.name(), "zones": has_zones, "false_deaths": deaths }));
             if has_zones {
                 let name = cut.name();
-                gates.push(Gate::within(&format!("{name}, false deaths"), deaths as f64, 0.0, 0.0));
+                gates.push(Gate::within(
+                    &format!("{name}, false deaths"),
+                    (deaths + later) as f64,
+                    0.0,
+                    0.0,
+                ));
                 gates.push(Gate::within(&format!("{name}, not reunited"), apart as f64, 0.0, 0.0));
             }
         }

@@ -5,8 +5,7 @@ mod cuts;
 mod load;
 mod wan;
 
-use super::Effort;
-use crate::parallel::{Stop, map};
+use super::{Effort, run_all};
 use crate::report::Report;
 
 /// A part of the measurement.
@@ -43,23 +42,4 @@ pub fn run(parts: &[Part], runs: usize, effort: &mut Effort<'_>) -> Report {
     }
     report.results = results.into();
     report
-}
-
-/// Runs all jobs. The result of a stopped job is `None`.
-fn run_all<J: Sync, R: Send>(
-    jobs: &[J],
-    effort: &mut Effort<'_>,
-    run: impl Fn(&J, &Stop) -> R + Sync,
-) -> Vec<Option<R>> {
-    let (total, mut done) = (jobs.len(), 0);
-    let (stop, progress) = (effort.stop.clone(), &mut effort.progress);
-    let finish = |job: &J| {
-        let result = run(job, &stop);
-        (!stop.is_requested()).then_some(result)
-    };
-    let results = map(effort.jobs, jobs, &stop, finish, |_| {
-        done += 1;
-        progress(done, total);
-    });
-    results.into_iter().map(Option::flatten).collect()
 }

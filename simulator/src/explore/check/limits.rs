@@ -7,6 +7,10 @@ use crate::process::Process;
 
 /// The checks that a node makes for others at the same time.
 const MAX_DIALS: usize = 64;
+/// The probes of one round: 8 alive members, 8 suspects, the round robin, and one preferred member.
+const MAX_PROBES: usize = 18;
+/// One contact check, and the three pings with which an isolated node searches for members.
+const CONTACT_PINGS: usize = 4;
 
 pub(crate) struct Limits;
 
@@ -39,8 +43,8 @@ impl Held {
     /// Returns the first resource above its limit, for these settings and this number of names.
     fn over(&self, config: &Config, names: usize) -> Option<String> {
         let pending = &self.pending;
-        // In addition to relays: one ping for a reaped name, and one for each reconnect tick. Each lasts for a probe
-        // timeout.
+        // In addition to relays: one ping for a reaped or suspected name, and one for each reconnect tick. Each lasts for
+        // a probe timeout.
         let ticks = match config.reconnect_interval.as_nanos() {
             0 => 0,
             interval => config.probe_timeout.as_nanos().div_ceil(interval) as usize,
@@ -48,13 +52,20 @@ impl Held {
         let crash_checks = if config.crash_detection { names + MAX_DIALS } else { 0 };
         let limits = [
             ("relays", pending.relays, config.max_relays),
-            ("pings", pending.pings, config.max_relays + names + ticks + crash_checks),
-            // Eight fixed timers, two for the running probe, one for each suspicion, two for each ping, one for each
+            (
+                "pings",
+                pending.pings,
+                config.max_relays + names + ticks + CONTACT_PINGS + crash_checks,
+            ),
+            // Eight fixed timers, two for each probe, one for each suspicion, two for each ping, one for each
             // deferred join, and three for each check of a crash.
             (
                 "timers",
                 pending.timers,
-                10 + names + 2 * pending.pings + pending.deferred_joins + 3 * crash_checks,
+                8 + names
+                    + 2 * (MAX_PROBES + pending.pings)
+                    + pending.deferred_joins
+                    + 3 * crash_checks,
             ),
             ("user broadcasts", self.user_broadcasts, config.max_user_broadcasts),
             ("tombstones", self.tombstones, config.max_tombstones),
@@ -79,7 +90,7 @@ mod tests {
         (config.max_tombstones, config.max_push_pulls) = (5, 6);
         let full = || {
             let mut pending = Pending::default();
-            (pending.relays, pending.pings, pending.timers) = (3, 3 + 10 + 1, 10 + 10 + 28);
+            (pending.relays, pending.pings, pending.timers) = (3, 3 + 10 + 1 + 4, 8 + 10 + 36 + 36);
             (pending.exchanges, pending.merges) = (2, 9);
             Held { pending, user_broadcasts: 4, tombstones: 5 }
         };
@@ -88,8 +99,8 @@ mod tests {
         let more: [(&str, Add); 7] = [
             ("4 relays; the limit is 3", |held| held.pending.relays += 1),
             // Each ping has two timers.
-            ("15 pings; the limit is 14", |held| held.pending.pings += 1),
-            ("49 timers; the limit is 48", |held| held.pending.timers += 1),
+            ("19 pings; the limit is 18", |held| held.pending.pings += 1),
+            ("91 timers; the limit is 90", |held| held.pending.timers += 1),
             ("5 user broadcasts; the limit is 4", |held| held.user_broadcasts += 1),
             ("6 tombstones; the limit is 5", |held| held.tombstones += 1),
             ("10 merges; the limit is 9", |held| held.pending.merges += 1),

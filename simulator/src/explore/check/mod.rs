@@ -20,6 +20,7 @@ mod spread;
 mod stays_dead;
 mod stays_left;
 mod user_states;
+mod wrong_death;
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -28,11 +29,12 @@ use memberlist_protocol::Event;
 
 pub use agreement::disagreement;
 
+use self::wrong_death::Reachability;
 use super::actual_state::{ActualState, Subject};
 use crate::network::ProcessId;
 use crate::process::Process;
 use crate::time::Time;
-use crate::world::{Before, Watch};
+use crate::world::{Before, Watch, World};
 
 /// The result of a check: `Err` contains the description of the problem.
 pub(crate) type Verdict = Result<(), String>;
@@ -41,6 +43,7 @@ pub(crate) type Verdict = Result<(), String>;
 pub(crate) struct CheckContext<'a> {
     pub(crate) at: Time,
     pub(crate) actual: &'a ActualState,
+    pub(crate) reachability: &'a Reachability,
     pub(crate) calm: Option<&'a RecoveryPhase>,
 }
 
@@ -143,6 +146,7 @@ impl std::fmt::Display for Violation {
 /// Observes a world and runs all checks.
 pub struct Checkers {
     actual: ActualState,
+    reachability: Reachability,
     calm: Option<RecoveryPhase>,
     checks: Vec<Box<dyn Check>>,
     violation: Option<Violation>,
@@ -152,6 +156,7 @@ impl Default for Checkers {
     fn default() -> Self {
         Self {
             actual: ActualState::default(),
+            reachability: Reachability::default(),
             calm: None,
             checks: vec![
                 Box::new(sequence::Sequence),
@@ -161,6 +166,7 @@ impl Default for Checkers {
                 Box::new(limits::Limits),
                 Box::new(budget::Budget),
                 Box::new(crash_evidence::CrashEvidence),
+                Box::new(wrong_death::WrongDeath),
                 Box::new(quiet::Quiet),
                 Box::new(detection::Detection::default()),
                 Box::new(spread::Spread::default()),
@@ -214,13 +220,31 @@ impl Checkers {
         if self.violation.is_some() {
             return;
         }
-        let context = CheckContext { at, actual: &self.actual, calm: self.calm.as_ref() };
+        let context = CheckContext {
+            at,
+            actual: &self.actual,
+            reachability: &self.reachability,
+            calm: self.calm.as_ref(),
+        };
         for check in &mut self.checks {
             if let Err(what) = run(check.as_mut(), &context) {
                 self.violation = Some(Violation { check: check.name(), at, what });
                 return;
             }
         }
+    }
+}
+
+impl World<Checkers> {
+    /// Shows the state of the links to the checks. Call it after each change of the network.
+    ///
+    /// A link counts as unreliable if a round trip may exceed the probe timeout.
+    pub fn observe_network(&mut self) {
+        let Some(first) = self.processes().first() else { return };
+        let max_delay = first.config().probe_timeout / 2;
+        let processes = self.processes().len();
+        let now = self.now();
+        self.watch.reachability.observe(&self.network, processes, max_delay, now);
     }
 }
 

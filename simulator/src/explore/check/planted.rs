@@ -249,8 +249,11 @@ fn a_lost_application_state_is_found() {
     let interval = Config::lan().push_pull_interval;
     world.run_for(interval * 12);
     assert_eq!(caught_by(&world.watch), None);
-    world.process_mut(1).application.lose_updates();
-    world.run_for(interval * 12);
+    // The first exchange may be with a member whose state this one has not merged yet.
+    for _ in 0..12 {
+        world.process_mut(1).application.lose_updates();
+        world.run_for(interval);
+    }
     assert_eq!(caught_by(&world.watch), Some("user states"));
 }
 
@@ -400,4 +403,18 @@ fn crash_in_the_calm(world: &mut World<Checkers>) {
     world.run_for(SECOND);
     world.crash(1);
     world.run_for(removal);
+}
+
+#[test]
+fn a_death_without_verification_is_found() {
+    for (verify_deaths, expected) in [(false, Some("wrong death")), (true, None)] {
+        let mut config = Config::lan();
+        config.verify_deaths = verify_deaths;
+        let mut world = unmodified(&config);
+        world.observe_network();
+        world.run_for(5 * SECOND);
+        forge(&mut world, &Message::Dead(Dead { incarnation: 1, node: "n3", from: "n2" }));
+        world.run_for(10 * SECOND);
+        assert_eq!(world.watch.violation().map(|violation| violation.check), expected);
+    }
 }

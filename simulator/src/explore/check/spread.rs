@@ -4,6 +4,7 @@
 //! Every member would detect the crash by itself later. This check fails if members do not send the death to others.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use memberlist_protocol::{Event, NodeState};
 
@@ -13,10 +14,10 @@ use crate::network::ProcessId;
 use crate::process::Process;
 use crate::time::Time;
 
-/// The deaths that are spreading, with the time of their first declaration.
+/// The deaths that are spreading, with the time of their first declaration and the time for their verification.
 #[derive(Default)]
 pub(crate) struct Spread {
-    declared: BTreeMap<ProcessId, Time>,
+    declared: BTreeMap<ProcessId, (Time, Duration)>,
 }
 
 impl Check for Spread {
@@ -41,19 +42,25 @@ impl Check for Spread {
             && member.state == NodeState::Dead
             && context.actual.subject(process.id).is_member()
         {
-            self.declared.entry(about).or_insert(context.at);
+            let verification = match member.death.as_ref().is_some_and(|it| it.evidence.is_some()) {
+                true => Duration::ZERO,
+                false => bounds::verification(process.config(), context.actual.names()),
+            };
+            self.declared.entry(about).or_insert((context.at, verification));
         }
         Ok(())
     }
 
     fn stepped(&mut self, context: &CheckContext<'_>, process: &Process) -> Verdict {
         let Some(calm) = context.calm else { return Ok(()) };
-        let Some((&about, &first)) = self.declared.iter().next() else { return Ok(()) };
+        let Some((&about, &(first, verification))) = self.declared.iter().next() else {
+            return Ok(());
+        };
         let subjects = context.actual.subjects().filter(|(_, subject)| subject.is_member());
         let members: Vec<ProcessId> = subjects.map(|(id, _)| id).collect();
         let names = context.actual.names();
         let bound = bounds::spread(process.config(), members.len(), names, calm.delay);
-        if bound.is_some_and(|bound| context.at - first <= bound) {
+        if bound.is_some_and(|bound| context.at - first <= bound + verification) {
             return Ok(());
         }
         self.declared.remove(&about);

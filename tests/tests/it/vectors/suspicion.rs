@@ -46,6 +46,8 @@ fn run(case: &Case) -> Outcome {
 /// The minimum makes no difference, because Go treats all clusters of up to three nodes alike.
 fn machine(n: usize, now: Instant) -> Result<Membership, String> {
     let mut config = Config::lan();
+    // Go has no verification.
+    config.verify_deaths = false;
     config.max_members = n.max(2);
     let id = NodeId::new("foo").map_err(|error| error.to_string())?;
     let addr = ([127, 0, 0, 1], 7946).into();

@@ -254,6 +254,8 @@ impl Inputs {
 
 fn set_up(inputs: &Inputs, now: Instant) -> Result<Membership, String> {
     let mut config = Config::lan();
+    // Go has no verification.
+    config.verify_deaths = false;
     config.dead_node_reclaim_time = inputs.reclaim;
     let id = NodeId::new(OWN).map_err(|error| error.to_string())?;
     let addr = (OWN_IP, PORT).into();

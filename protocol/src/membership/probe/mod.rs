@@ -1,14 +1,16 @@
 //! Failure detection: each probe interval, one member is pinged directly, then through relays and over a stream (SWIM
 //! §3.1, §4.3; Lifeguard §IV-A; Go `probeNode`).
 //!
-//! Members are probed one after the other, in random order. So the time until the next probe of a member is limited.
+//! `schedule` decides which members are probed, and when.
 //!
-//! - One probe runs at a time.
 //! - An ack counts only from the probed member, or from a relay that was asked.
-//! - A member becomes suspect only at the end of a whole probe interval.
+//! - A member becomes suspect at the end of the probe interval. A *quick* probe asks relays early, and ends when all have
+//!   sent a nack. Even then, the member has `probe_timeout` to answer.
 //!
 //! A degraded node lengthens the probe interval. It does not lengthen the timeout of the direct ping. Go does the same.
 //! The paper lengthens both.
+
+mod schedule;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,11 +18,12 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
+pub(crate) use self::schedule::Prober;
 use super::event::{FailedProbe, OperationId, RelayOutcome, StreamOutcome};
 use super::exchange::Purpose as ExchangePurpose;
 use super::outgoing::Outgoing;
 use super::relay::not_from;
-use super::timer::{Timer, TimerKey};
+use super::timer::{Timer, TimerKey, Timers};
 use super::{Event, Membership, StreamRequestKind};
 use crate::message::{Ack, Suspect};
 use crate::node::{Node, NodeState, Peer};
@@ -33,15 +36,19 @@ const STREAM_PING_VERSION: u8 = 3;
 /// The lowest protocol version that supports nacks.
 const NACK_VERSION: u8 = 4;
 
-/// The running probe.
+/// A running probe.
 #[derive(Debug)]
-pub(crate) struct Probe {
+struct Probe {
     node: Arc<Node>,
     /// The wire format of the direct ping.
     dialect: Dialect,
     incarnation: u32,
     sequence: u32,
     sent_at: Instant,
+    /// When relays were asked.
+    relayed_at: Instant,
+    /// Whether the timeout of the direct ping follows the round trips to the member.
+    is_quick: bool,
     /// The timeout of the direct ping. `None` once relays were asked.
     timeout: Option<TimerKey>,
     deadline: TimerKey,
@@ -54,6 +61,19 @@ pub(crate) struct Probe {
     stream_acked: bool,
     /// The source address of an ack that did not count, because neither the target nor a relay sent it.
     stray_ack: Option<SocketAddr>,
+}
+
+impl Probe {
+    /// Returns whether this is a quick probe in which all relays have sent a nack.
+    fn is_witnessed(&self) -> bool {
+        let all_nacked = !self.relays.is_empty() && self.relays.iter().all(|relay| relay.nacked);
+        self.is_quick && all_nacked && self.extension.is_zero()
+    }
+
+    fn cancel_timers(&self, timers: &mut Timers) {
+        self.timeout.into_iter().for_each(|key| timers.cancel(key));
+        timers.cancel(self.deadline);
+    }
 }
 
 /// The minimum ping timeout that is derived from round trips. Even a member with a short round trip may pause for a
@@ -80,29 +100,7 @@ impl Relay {
 }
 
 impl Membership {
-    /// Starts a probe. If the last one is still running, the next one starts when it ends.
-    pub(crate) fn probe_tick(&mut self, now: Instant) {
-        let next = self.timers.arm(now + self.config.probe_interval, Timer::ProbeTick);
-        self.probe_timer = Some(next);
-        self.repeat_suspicions(now);
-        self.announce_move();
-        match &self.probe {
-            None => self.start_probe(now),
-            // The running probe started at this very time, and also counts for this tick.
-            Some(probe) if probe.sent_at == now => {}
-            Some(_) => self.probe_overdue = true,
-        }
-    }
-
-    fn start_probe(&mut self, now: Instant) {
-        if self.leaving {
-            return;
-        }
-        let preferred = self.probe_next.take().and_then(|id| self.members.position(id.as_str()));
-        let preferred = preferred.filter(|at| self.members.at(*at).state().is_live());
-        let Some(position) = preferred.or_else(|| self.next_to_probe(now)) else {
-            return;
-        };
+    fn start_probe(&mut self, position: usize, now: Instant) {
         let record = self.members.at(position);
         let (node, incarnation) = (Arc::clone(&record.node), record.incarnation());
         let is_suspect = record.state() != NodeState::Alive;
@@ -114,8 +112,10 @@ impl Membership {
         self.stats.probes += 1;
         self.stats.probes_degraded += u64::from(interval > self.config.probe_interval);
         let sequence = self.next_sequence();
-        let timeout = self.timers.arm(now + self.config.probe_timeout, Timer::ProbeTimeout);
-        let deadline = self.timers.arm(now + interval, Timer::ProbeDeadline);
+        let quick_timeout = self.quick_timeout(&node.id, now);
+        let timeout = quick_timeout.unwrap_or(self.config.probe_timeout);
+        let timeout = self.timers.arm(now + timeout, Timer::ProbeTimeout(sequence));
+        let deadline = self.timers.arm(now + interval, Timer::ProbeDeadline(sequence));
         // Buddy system: the ping carries the suspicion, so that the member can refute at once.
         let suspected_at =
             (is_suspect && self.config.lifeguard.buddy_system).then_some(incarnation);
@@ -128,12 +128,14 @@ impl Membership {
             suspected_at,
             piggyback,
         });
-        self.probe = Some(Probe {
+        self.prober.running.push(Probe {
             node,
             dialect,
             incarnation,
             sequence,
             sent_at: now,
+            relayed_at: now,
+            is_quick: quick_timeout.is_some(),
             timeout: Some(timeout),
             deadline,
             extension: Duration::ZERO,
@@ -148,57 +150,49 @@ impl Membership {
 
     /// Processes the transport's round trip time to a peer. Call this when a packet is sent to the peer.
     ///
-    /// If the peer is the target of the running probe, the timeout of the direct ping may become shorter. See
+    /// If the peer is the target of a running probe, the timeout of the direct ping may become shorter. See
     /// [`Config::probe_timeout_round_trips`](crate::Config::probe_timeout_round_trips).
     pub fn handle_rtt(&mut self, to: &Peer, rtt: Duration) {
         let round_trips = self.config.probe_timeout_round_trips;
-        let Some(probe) = self.probe.as_mut().filter(|p| round_trips > 0 && p.node.addr == to.addr)
-        else {
+        let Some(probe) = self.prober.find(|p| round_trips > 0 && p.node.addr == to.addr) else {
             return;
         };
         let rest = self.load.rest(self.clock);
-        let wait = rtt.saturating_mul(round_trips).max(MIN_RTT_TIMEOUT) + rest;
-        let Some(timeout) = probe.timeout.filter(|_| wait < self.config.probe_timeout) else {
+        let wait = rtt.saturating_mul(round_trips).min(self.config.probe_timeout);
+        let wait = wait.max(MIN_RTT_TIMEOUT) + rest;
+        let Some(timeout) = probe.timeout.filter(|timeout| probe.sent_at + wait < timeout.at())
+        else {
             return;
         };
         self.timers.cancel(timeout);
-        probe.timeout = Some(self.timers.arm(probe.sent_at + wait, Timer::ProbeTimeout));
-    }
-
-    /// Returns the next member of the round robin, and reaps members at the end of a round.
-    pub(crate) fn next_to_probe(&mut self, now: Instant) -> Option<usize> {
-        let expired = self.is_expired(now);
-        let mut reaped = Vec::new();
-        let next =
-            self.select(now).next_probe(&mut |members| reaped.extend(members.reap(&expired, now)));
-        self.report_reaped(reaped);
-        next
+        probe.timeout =
+            Some(self.timers.arm(probe.sent_at + wait, Timer::ProbeTimeout(probe.sequence)));
     }
 
     /// Asks relays and tries a stream, because the direct ping was not answered in time.
-    pub(crate) fn probe_timeout(&mut self, now: Instant) {
-        if self.extend_probe(now) {
+    pub(crate) fn probe_timeout(&mut self, sequence: u32, now: Instant) {
+        if self.extend_probe(sequence, now) {
             return;
         }
-        let Some(mut probe) = self.probe.take() else {
-            return;
-        };
+        self.check_contact(now);
+        let Some(mut probe) = self.prober.take(sequence) else { return };
+        probe.relayed_at = now;
         probe.timeout = None;
         self.ping_in_other_dialect(&probe);
         self.ask_relays(&mut probe, now);
         self.ping_over_stream(&mut probe, now);
-        self.probe = Some(probe);
+        self.prober.running.push(probe);
     }
 
     /// Gives the running probe more time if this host is overloaded, and returns whether it has.
     ///
     /// The answer may wait on this host. Relays and further connections would only add to its load. If the relays are
     /// asked later, they get as much time as without an overload.
-    fn extend_probe(&mut self, now: Instant) -> bool {
+    fn extend_probe(&mut self, sequence: u32, now: Instant) -> bool {
         if !self.config.lifeguard.health_aware_probe {
             return false;
         }
-        let Some(probe) = &mut self.probe else { return false };
+        let Some(probe) = self.prober.get_mut(sequence) else { return false };
         let Some(timeout) = probe.timeout else { return false };
         let rest = self.load.rest(now);
         if rest.is_zero() || probe.send_failed || probe.extension + rest > MAX_EXTENSION {
@@ -206,10 +200,10 @@ impl Membership {
         }
         let time_for_relays = probe.deadline.at().saturating_duration_since(timeout.at());
         probe.extension += rest;
-        probe.timeout = Some(self.timers.arm(now + rest, Timer::ProbeTimeout));
+        probe.timeout = Some(self.timers.arm(now + rest, Timer::ProbeTimeout(sequence)));
         self.timers.cancel(probe.deadline);
         let deadline = now + rest + time_for_relays;
-        probe.deadline = self.timers.arm(deadline, Timer::ProbeDeadline);
+        probe.deadline = self.timers.arm(deadline, Timer::ProbeDeadline(sequence));
         true
     }
 
@@ -264,60 +258,58 @@ impl Membership {
 
     /// Asks relays at once, because the ping of the running probe could not be sent.
     pub(crate) fn probe_send_failed(&mut self, to: &Peer, now: Instant) {
-        let Some(probe) = self.probe.as_mut() else {
-            return;
-        };
-        if probe.node.addr != to.addr || probe.send_failed {
-            return;
-        }
+        let Some(probe) = self.prober.find(|probe| probe.node.addr == to.addr) else { return };
         let Some(timeout) = probe.timeout.take() else {
             return;
         };
         probe.send_failed = true;
         self.timers.cancel(timeout);
-        self.probe_timeout(now);
+        let sequence = probe.sequence;
+        self.probe_timeout(sequence, now);
     }
 
-    /// Returns the target of the running probe, if it has that sequence number.
+    /// Returns the target of a running probe, if it has that sequence number.
     pub(crate) fn probed(&self, sequence: u32) -> Option<Peer> {
-        let probe = self.probe.as_ref().filter(|probe| probe.sequence == sequence)?;
+        let probe = self.prober.get(sequence)?;
         Some(Peer::named(probe.node.addr, probe.node.id.clone()))
     }
 
     /// Processes an ack. Returns whether it belongs to the running probe.
     pub(crate) fn probe_acked(&mut self, from: &Peer, ack: &Ack<'_>, now: Instant) -> bool {
-        let Some(probe) = self.probe.as_ref().filter(|p| p.sequence == ack.sequence) else {
+        let sequence = ack.sequence;
+        let Some(probe) = self.prober.get(sequence) else {
             self.note_late_ack(from, ack.sequence, now);
             return false;
         };
         if !self.may_ack(from, probe) {
             let reason = not_from(from, probe.node.addr);
-            if let Some(probe) = &mut self.probe {
+            if let Some(probe) = self.prober.get_mut(sequence) {
                 probe.stray_ack = Some(from.addr);
             }
             self.count_drop(reason);
             return true;
         }
-        let Some(probe) = self.probe.as_ref() else { return true };
+        let Some(probe) = self.prober.get(sequence) else { return true };
         let target = Arc::clone(&probe.node);
         self.learn_dialect(target.id.as_str(), from, ack.native);
         let is_elsewhere = from.addr != target.addr;
         if is_elsewhere
-            && !self.probe.as_ref().is_some_and(|p| p.relays.iter().any(|r| r.matches(from)))
+            && !self.prober.get(sequence).is_some_and(|p| p.relays.iter().any(|r| r.matches(from)))
         {
             // The target sends from another address than it announces. So its digests cannot be attributed to it.
             self.note_missing_digest(&target.id);
         }
-        let Some(probe) = self.probe.as_ref() else { return true };
+        let Some(probe) = self.prober.get(sequence) else { return true };
         let rtt = now.saturating_duration_since(probe.sent_at);
-        let outcome = match probe.timeout {
-            Some(_) => {
+        let is_in_time = probe.is_quick && !is_elsewhere && rtt < self.config.probe_timeout;
+        let outcome = match probe.timeout.is_some() || is_in_time {
+            true => {
                 self.stats.probes_acked_direct += 1;
                 let (node, payload) = (target, Bytes::copy_from_slice(ack.payload));
                 self.events.push_back(Event::PingCompleted { node, rtt, payload });
                 ProbeOutcome::Direct(rtt)
             }
-            None => {
+            false => {
                 self.stats.probes_acked_indirect += 1;
                 match probe.relays.iter().find(|relay| relay.matches(from)) {
                     Some(relay) => ProbeOutcome::Relayed { by: relay.node.id.to_string() },
@@ -328,7 +320,7 @@ impl Membership {
         };
         // A send error shows the state of the network, not the health of this node.
         let health_delta = if probe.send_failed { 0 } else { -1 };
-        self.end_probe(outcome, health_delta, 0, now);
+        self.end_probe(sequence, outcome, health_delta, 0, now);
         true
     }
 
@@ -338,26 +330,34 @@ impl Membership {
             || probe.relays.iter().any(|relay| relay.matches(from))
     }
 
-    /// Ends the running probe, because another member answered at the target's address.
+    /// Ends a running probe, because another member answered at the target's address.
     pub(crate) fn probe_refused(&mut self, sequence: u32, now: Instant) {
-        if self.probe.as_ref().is_some_and(|probe| probe.sequence == sequence) {
-            self.end_probe(ProbeOutcome::AnotherMember, 0, 0, now);
+        if self.prober.get(sequence).is_some() {
+            self.end_probe(sequence, ProbeOutcome::AnotherMember, 0, 0, now);
         }
     }
 
-    pub(crate) fn probe_nacked(&mut self, from: &Peer, sequence: u32) {
-        let Some(probe) = self.probe.as_mut().filter(|p| p.sequence == sequence) else {
+    pub(crate) fn probe_nacked(&mut self, from: &Peer, sequence: u32, now: Instant) {
+        let Some(probe) = self.prober.get_mut(sequence) else {
             return self.count_drop(DropReason::UnexpectedAck);
         };
-        match probe.relays.iter_mut().find(|relay| relay.matches(from)) {
-            Some(relay) => relay.nacked = true,
-            None => self.count_drop(DropReason::AckFromStranger),
+        let Some(relay) = probe.relays.iter_mut().find(|relay| relay.matches(from)) else {
+            return self.count_drop(DropReason::AckFromStranger);
+        };
+        relay.nacked = true;
+        let relay = relay.node.id.clone();
+        if probe.is_witnessed() {
+            self.timers.cancel(probe.deadline);
+            let deadline = now.max(probe.sent_at + self.config.probe_timeout);
+            probe.deadline = self.timers.arm(deadline, Timer::ProbeDeadline(sequence));
         }
+        self.note_received(relay.as_str(), now);
+        self.note_answer(now);
     }
 
     /// Stores the result of the ping over a stream: the sequence number of its ack, or `None`.
     pub(crate) fn probe_stream_done(&mut self, id: OperationId, acked: Option<u32>) {
-        let Some(probe) = self.probe.as_mut().filter(|p| p.stream_id == Some(id)) else {
+        let Some(probe) = self.prober.find(|p| p.stream_id == Some(id)) else {
             return;
         };
         probe.stream_acked = acked == Some(probe.sequence);
@@ -367,22 +367,30 @@ impl Membership {
     }
 
     /// Ends the probe at its deadline, if no ack has arrived in a packet.
-    pub(crate) fn probe_deadline(&mut self, now: Instant) {
-        let Some(probe) = self.probe.as_ref() else {
+    pub(crate) fn probe_deadline(&mut self, sequence: u32, now: Instant) {
+        let Some(probe) = self.prober.get(sequence) else {
             return;
         };
         if probe.stream_acked {
             self.stats.probes_acked_stream += 1;
             let (node, stray_ack) = (Arc::clone(&probe.node), probe.stray_ack);
             self.events.push_back(Event::PacketsLost { node, stray_ack });
-            return self.end_probe(ProbeOutcome::StreamOnly { stray_ack }, -1, 0, now);
+            return self.end_probe(sequence, ProbeOutcome::StreamOnly { stray_ack }, -1, 0, now);
         }
         let expected_nacks = probe.relays.iter().filter(|relay| relay.wants_nack).count();
         let nacks = probe.relays.iter().filter(|relay| relay.wants_nack && relay.nacked).count();
         let silent_relays = (expected_nacks - nacks) as u32;
-        // Healthy relays send a nack, so a missing one is a sign that this node is slow. Without such relays, each
-        // failed probe counts, as in Go.
-        let health_delta = if expected_nacks > 0 { silent_relays as i32 } else { 1 };
+        let has_contact = self.isolation.has_passed_check_since(probe.relayed_at);
+        let health_delta = match has_contact {
+            // The silent relays may be lost too.
+            true => -i32::from(self.topology.has_mass_failure(now)),
+            // Healthy relays send a nack, so a missing one is a sign that this node is slow. Without such relays, each
+            // failed probe counts, as in Go.
+            false if expected_nacks > 0 => silent_relays as i32,
+            false => 1,
+        };
+        let counts = self.trusts_silence_since(probe.relayed_at, now);
+        let is_witnessed = probe.is_witnessed();
         let failed = Arc::new(FailedProbe {
             sent_at: probe.sent_at,
             waited: now.saturating_duration_since(probe.sent_at),
@@ -396,23 +404,29 @@ impl Membership {
         let (id, incarnation) = (probe.node.id.clone(), probe.incarnation);
         let own = self.id.clone();
         self.stats.probes_failed += 1;
-        self.select(now).note_failed_probe(&id);
-        let suspect = Suspect { incarnation, node: id.as_str(), from: own.as_str() };
-        self.suspect(&suspect, Some(Arc::clone(&failed)), now);
-        self.end_probe(ProbeOutcome::Failed(failed), health_delta, silent_relays, now);
+        self.prober.failures += usize::from(has_contact);
+        if counts {
+            self.select(now).note_failed_probe(&id);
+            let suspect = Suspect { incarnation, node: id.as_str(), from: own.as_str() };
+            self.suspect_with(&suspect, Some(Arc::clone(&failed)), is_witnessed, now);
+        } else {
+            self.isolation.begin(self.awareness.score());
+        }
+        self.end_probe(sequence, ProbeOutcome::Failed(failed), health_delta, silent_relays, now);
     }
 
-    /// Ends the running probe, records its outcome, and adds `health_delta` to the health score.
+    /// Ends a running probe, records its outcome, and adds `health_delta` to the health score.
     ///
     /// `silent_relays` is the number of relays that sent no nack, although they support nacks.
     fn end_probe(
         &mut self,
+        sequence: u32,
         outcome: ProbeOutcome,
         health_delta: i32,
         silent_relays: u32,
         now: Instant,
     ) {
-        let Some(probe) = self.probe.take() else {
+        let Some(probe) = self.prober.take(sequence) else {
             return;
         };
         let node = probe.node.id.clone();
@@ -424,17 +438,26 @@ impl Membership {
             (&outcome, self.members.get_mut(node.as_str()))
         {
             record.set_rtt(*rtt);
+            self.prober.note_rtt(&node, *rtt);
         }
+        probe.cancel_timers(&mut self.timers);
+        let has_ack = outcome.is_by_packet();
         self.count_unanswered(&probe, &outcome);
         self.check_probed(&probe.node, &outcome);
         let (sent_at, incarnation, late_ack) = (probe.sent_at, probe.incarnation, None);
         let record = ProbeRecord { sent_at, ended_at: now, incarnation, outcome, late_ack };
         self.history.note_probe(ProbeNote { node: probe.node, sequence: probe.sequence, record });
-        probe.timeout.into_iter().for_each(|key| self.timers.cancel(key));
-        self.timers.cancel(probe.deadline);
         self.change_health(health_delta, cause, now);
-        if std::mem::take(&mut self.probe_overdue) {
-            self.start_probe(now);
+        if has_ack {
+            self.note_answer(now);
+        }
+        self.start_overdue_round(now);
+    }
+
+    /// Ends the running probes without a result.
+    pub(crate) fn abandon_probes(&mut self) {
+        for probe in self.prober.running.drain(..) {
+            probe.cancel_timers(&mut self.timers);
         }
     }
 

@@ -1,0 +1,176 @@
+//! The probes of each interval, which together form a *round*. A round starts when the last one has ended.
+//!
+//! Without `ring_probes`, a round has one probe: the next member of a round robin in random order (SWIM §4.3). By chance,
+//! a member may then wait several intervals for its next probe. With `ring_probes`, a round has
+//!
+//! - the next alive member on the ring. Each failed probe adds two further members to the next round;
+//! - nearby suspects that lack confirmations;
+//! - in every fifth round, the next member of the round robin. This finds members that other tables lack.
+
+use std::time::{Duration, Instant};
+
+use super::super::Membership;
+use super::super::timer::Timer;
+use super::Probe;
+use crate::node::NodeId;
+use crate::wire::WireFormat;
+
+/// The maximum number of alive members on the ring that one round probes. The same limit holds for suspects.
+const MAX_WIDTH: usize = 8;
+/// One in this many rounds continues the round robin.
+const ROUND_ROBIN_EVERY: u32 = 5;
+/// The timeout of a quick probe's direct ping, in multiples of the longest recent round trip.
+const QUICK_ROUND_TRIPS: u32 = 2;
+/// `probe_timeout` is at most this many times as long as the timeout of a quick probe.
+const MAX_SPEEDUP: u32 = 5;
+
+/// The running probes, and the state of their schedule.
+#[derive(Debug, Default)]
+pub(crate) struct Prober {
+    pub(super) running: Vec<Probe>,
+    /// The number of probes of this round that failed while another member answered.
+    pub(super) failures: usize,
+    /// A member that the next round probes in any case.
+    preferred: Option<NodeId>,
+    /// Whether a round was due while the last one was running.
+    is_overdue: bool,
+    /// The number of rounds since the round robin last continued.
+    rounds: u32,
+    /// The next alive member on the ring, and its longest recent round trip.
+    successor: Option<(NodeId, Option<Duration>)>,
+    /// The memory for the targets of a round.
+    scratch: Vec<usize>,
+}
+
+impl Prober {
+    /// Lets the next round probe this member.
+    pub(crate) fn prefer(&mut self, member: Option<NodeId>) {
+        self.preferred = member;
+    }
+
+    /// Returns the targets of the running probes.
+    pub(crate) fn targets(&self) -> Vec<NodeId> {
+        self.running.iter().map(|probe| probe.node.id.clone()).collect()
+    }
+
+    pub(super) fn get(&self, sequence: u32) -> Option<&Probe> {
+        self.running.iter().find(|probe| probe.sequence == sequence)
+    }
+
+    pub(super) fn get_mut(&mut self, sequence: u32) -> Option<&mut Probe> {
+        self.find(|probe| probe.sequence == sequence)
+    }
+
+    pub(super) fn find(&mut self, wanted: impl Fn(&Probe) -> bool) -> Option<&mut Probe> {
+        self.running.iter_mut().find(|probe| wanted(probe))
+    }
+
+    pub(super) fn take(&mut self, sequence: u32) -> Option<Probe> {
+        let at = self.running.iter().position(|probe| probe.sequence == sequence)?;
+        Some(self.running.remove(at))
+    }
+
+    pub(super) fn note_rtt(&mut self, member: &NodeId, rtt: Duration) {
+        if let Some((_, longest)) = self.successor.as_mut().filter(|(name, _)| name == member) {
+            *longest = Some(rtt.max(longest.unwrap_or_default() * 7 / 8));
+        }
+    }
+
+    pub(crate) fn is_successor(&self, member: &str) -> bool {
+        self.successor.as_ref().is_some_and(|(name, _)| name.as_str() == member)
+    }
+
+    fn set_successor(&mut self, member: &NodeId) {
+        if self.successor.as_ref().is_none_or(|(name, _)| name != member) {
+            self.successor = Some((member.clone(), None));
+        }
+    }
+}
+
+impl Membership {
+    pub(crate) fn probes_on_ring(&self) -> bool {
+        self.config.ring_probes && self.config.wire_format == WireFormat::Native
+    }
+
+    pub(crate) fn probe_tick(&mut self, now: Instant) {
+        let next = self.timers.arm(now + self.config.probe_interval, Timer::ProbeTick);
+        self.probe_timer = Some(next);
+        self.repeat_suspicions(now);
+        self.announce_move();
+        self.search_for_contact(now);
+        // A round that started at this very time also counts for this tick.
+        self.prober.is_overdue |= self.prober.running.iter().all(|probe| probe.sent_at != now);
+        self.start_overdue_round(now);
+    }
+
+    pub(super) fn start_overdue_round(&mut self, now: Instant) {
+        if !self.prober.running.is_empty()
+            || !std::mem::take(&mut self.prober.is_overdue)
+            || self.leaving
+        {
+            return;
+        }
+        let failures = std::mem::take(&mut self.prober.failures);
+        let mut targets = std::mem::take(&mut self.prober.scratch);
+        match self.probes_on_ring() && self.select(now).is_settled() {
+            true => self.choose_on_ring(failures, &mut targets, now),
+            false => targets.extend(self.take_preferred().or_else(|| self.next_to_probe(now))),
+        }
+        targets.drain(..).for_each(|position| self.start_probe(position, now));
+        self.prober.scratch = targets;
+    }
+
+    fn take_preferred(&mut self) -> Option<usize> {
+        let position = self.members.position(self.prober.preferred.take()?.as_str())?;
+        self.members.at(position).state().is_live().then_some(position)
+    }
+
+    fn choose_on_ring(&mut self, failures: usize, targets: &mut Vec<usize>, now: Instant) {
+        // Reaping and the round robin change positions, so they come first.
+        if self.members.len() > self.members.live() {
+            let reaped = self.members.reap(self.is_expired(now), now);
+            self.report_reaped(reaped);
+        }
+        self.prober.rounds += 1;
+        if self.prober.rounds >= ROUND_ROBIN_EVERY || self.select(now).needs_round_robin() {
+            self.prober.rounds = 0;
+            targets.extend(self.next_to_probe(now));
+        }
+        targets.extend(self.take_preferred());
+        let most = if self.is_fit(now) { MAX_WIDTH } else { 1 };
+        let width = (1 + 2 * failures).min(most);
+        if let Some(successor) = self.select(now).ring_probes(width, most, targets) {
+            self.prober.set_successor(&self.members.at(successor).id);
+        }
+        targets.sort_unstable();
+        targets.dedup();
+    }
+
+    /// Returns whether this node is neither degraded nor overloaded.
+    fn is_fit(&self, now: Instant) -> bool {
+        self.awareness.score() == 0 && !self.load.is_high(now)
+    }
+
+    /// Returns the timeout of the direct ping if a probe of this member is quick.
+    ///
+    /// Only the successor has enough recent round trips. Relays keep their own timeouts, since their paths may be longer.
+    pub(super) fn quick_timeout(&self, member: &NodeId, now: Instant) -> Option<Duration> {
+        let (_, rtt) = self.prober.successor.as_ref().filter(|(name, _)| name == member)?;
+        let longest = self.config.probe_timeout;
+        let timeout = ((*rtt)? * QUICK_ROUND_TRIPS).max(longest / MAX_SPEEDUP);
+        let has_witnesses =
+            self.config.lifeguard.health_aware_probe && self.config.indirect_probes > 1;
+        (self.probes_on_ring() && has_witnesses && self.is_fit(now) && timeout < longest)
+            .then_some(timeout)
+    }
+
+    /// Returns the next member of the round robin, and reaps members at the end of a round.
+    pub(crate) fn next_to_probe(&mut self, now: Instant) -> Option<usize> {
+        let expired = self.is_expired(now);
+        let mut reaped = Vec::new();
+        let next =
+            self.select(now).next_probe(&mut |members| reaped.extend(members.reap(&expired, now)));
+        self.report_reaped(reaped);
+        next
+    }
+}

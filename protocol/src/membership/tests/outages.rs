@@ -1,0 +1,162 @@
+//! Outages, partitions and lost hosts with default settings, and the health that a node reports in them.
+
+use super::*;
+use crate::{Finding, Priority, Relation};
+
+const LENGTHS: [u64; 10] = [2, 4, 6, 9, 12, 15, 24, 30, 60, 100];
+
+/// Returns running clusters: plain, with a mesh, and with three zones.
+fn clusters(n: usize, seed: u64) -> [Net; 3] {
+    let lan = Config::lan;
+    [Net::cluster(n, lan(), seed), Net::connected(n, lan(), seed), Net::zoned(n, 3, lan(), seed)]
+        .map(warm)
+}
+
+fn warm(mut net: Net) -> Net {
+    net.run(secs(15));
+    net
+}
+
+fn has_listed_as_dead(net: &Net, observer: usize, member: usize) -> bool {
+    let mut events = net.hosts[observer].events.iter();
+    events.any(|(_, event)| matches!(event, Event::Gone(gone) if *gone.id() == id(member)))
+}
+
+/// Repairs the network after this time, and checks that no member was dead on its own side.
+fn assert_heals(mut net: Net, seconds: u64, side: fn(usize) -> bool) {
+    net.run(secs(seconds));
+    net.lose_nothing();
+    net.run(secs(60));
+    let all: Vec<usize> = (0..net.hosts.len()).collect();
+    for &observer in &all {
+        let is_victim = |member: &&usize| {
+            side(**member) == side(observer) && has_listed_as_dead(&net, observer, **member)
+        };
+        assert_eq!(all.iter().find(is_victim), None, "at n{observer}, after {seconds} s");
+    }
+    assert!(net.agree_on(&all), "after {seconds} s");
+}
+
+#[test]
+fn an_outage_of_any_length_costs_no_member() {
+    for seconds in LENGTHS {
+        for mut net in [4, 21].into_iter().flat_map(|n| clusters(n, seconds)) {
+            net.lose(|_, _, _| true);
+            assert_heals(net, seconds, |_| true);
+        }
+    }
+}
+
+#[test]
+fn a_partition_of_any_length_costs_no_member_of_the_own_side() {
+    let sides: [fn(usize) -> bool; 2] = [|i| i % 3 == 0, |i| i == 1];
+    for (seconds, side) in LENGTHS.into_iter().flat_map(|seconds| sides.map(|side| (seconds, side)))
+    {
+        for mut net in [6, 21].into_iter().flat_map(|n| clusters(n, seconds)) {
+            net.lose(move |from, to, _| side(from) != side(to));
+            assert_heals(net, seconds, side);
+        }
+    }
+}
+
+#[test]
+fn a_lost_host_is_suspect_everywhere_within_two_seconds() {
+    for lost in 0..21 {
+        for mut net in clusters(21, lost as u64) {
+            net.crash(lost);
+            net.run(secs(2));
+            assert!((0..21).all(|i| i == lost || net.state(i, lost) == Some(NodeState::Suspect)));
+        }
+    }
+}
+
+#[test]
+fn a_pause_of_three_seconds_costs_no_member() {
+    for mut net in [2, 3, 5, 21].into_iter().flat_map(|n| clusters(n, 1)) {
+        net.pause(1);
+        net.run(secs(3));
+        net.resume(1);
+        assert_heals(net, 0, |_| true);
+    }
+}
+
+#[test]
+fn tiny_clusters_declare_a_lost_host_dead_no_later_than_the_papers() {
+    for (n, seed) in (0..20).flat_map(|seed| [(2, seed), (3, seed)]) {
+        let [ours, published] = [Config::lan(), as_published(Config::lan())].map(|config| {
+            let mut net = warm(Net::cluster(n, config, seed));
+            net.crash(n - 1);
+            let others: Vec<usize> = (0..n - 1).collect();
+            net.until(secs(60), |net| others.iter().all(|i| has_listed_as_dead(net, *i, n - 1)))
+                .unwrap()
+        });
+        // With three members, the phase of the next probe decides a single run.
+        assert!(
+            ours <= if n == 2 { published } else { ms(5600) },
+            "{n} members: {ours:?}, {published:?}"
+        );
+    }
+}
+
+#[test]
+fn the_last_survivor_waits_for_the_isolation_timeout_and_is_not_healthy() {
+    for timeout in [30, 120] {
+        let config = Config { isolation_timeout: secs(timeout), ..Config::lan() };
+        let mut net = warm(Net::cluster(5, config, 1));
+        assert!(net.hosts[0].machine.health(net.now).is_healthy());
+        (1..5).for_each(|i| net.crash(i));
+        net.run(secs(timeout - 2));
+        assert!((1..5).all(|i| net.state(0, i) == Some(NodeState::Alive)));
+        let findings = net.hosts[0].machine.health(net.now).findings;
+        assert!(findings.iter().any(|it| matches!(it, Finding::Isolated { .. })), "{findings:?}");
+        net.run(secs(62));
+        let health = net.hosts[0].machine.health(net.now);
+        assert!(health.findings.contains(&Finding::LostAllMembers { failed: 4 }), "{health}");
+    }
+}
+
+#[test]
+fn a_node_without_members_is_healthy_only_if_they_have_left() {
+    for (from, is_healthy) in [("n1", true), ("n2", false)] {
+        let mut one = SingleNode::with_members(Config::lan(), 1);
+        one.receive(1, &[Message::ProvenDead(Dead { incarnation: 1, node: "n1", from })]);
+        one.advance(secs(100));
+        let health = one.machine.health(one.now);
+        assert_eq!((health.score, health.is_healthy()), (0, is_healthy));
+        assert_eq!(health.to_string().contains("healthy"), is_healthy, "{health}");
+    }
+}
+
+#[test]
+fn a_node_that_is_declared_dead_again_and_again_is_not_healthy() {
+    let mut net = warm(Net::cluster(5, Config::lan(), 1));
+    for _ in 0..3 {
+        net.lose(|_, to, _| to == 0);
+        net.run(secs(20));
+        net.lose_nothing();
+        net.run(secs(20));
+    }
+    let health = net.hosts[0].machine.health(net.now);
+    assert_eq!((health.score, health.is_healthy()), (0, false), "{health}");
+    net.run(secs(300));
+    assert!(net.hosts[0].machine.health(net.now).is_healthy());
+}
+
+#[test]
+fn broadcasts_reach_a_zone_whose_members_are_all_suspect() {
+    let mut net = warm(Net::zoned(9, 3, Config::wan(), 1));
+    net.lose(|from, to, _| (from % 3 == 2) != (to % 3 == 2));
+    let is_suspect =
+        |net: &Net| [2, 5, 8].iter().all(|i| net.state(0, *i) == Some(NodeState::Suspect));
+    net.until(secs(20), is_suspect).unwrap();
+    net.lose_nothing();
+    net.call(0, |machine, now| machine.broadcast(b"x", Relation::Unique, Priority::Normal, now))
+        .unwrap();
+    net.run(ms(100));
+    for host in &net.hosts[1..] {
+        assert!(host.events.iter().any(|(_, event)| matches!(event, Event::UserMessage { .. })));
+    }
+    // The members that raised the suspicions send them again in each probe interval.
+    net.run(secs(3));
+    assert!(net.agree_on(&Vec::from_iter(0..9)));
+}
