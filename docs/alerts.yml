@@ -175,3 +175,42 @@ groups:
           description: >-
             A stalled node does not answer, so other members suspect it. Causes are a busy processor, a paused virtual
             machine, swapping, and code that blocks the async runtime.
+
+      # For certificates that last less than a month, lower the threshold to a quarter of their lifetime.
+      - alert: MemberlistCertificateExpires
+        expr: ((memberlist_tls_expiry or memberlist_tls_expiry_seconds) > 0) - time() < 7 * 86400
+        labels:
+          severity: critical
+        annotations:
+          summary: 'the {{ $labels.of }} of {{ $labels.node }} expires in {{ $value | humanizeDuration }}'
+          description: After the expiry, peers close their connections to this node. Replace the certificate files.
+
+      - alert: MemberlistReloadFailed
+        expr: memberlist_reload_failed > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.node }} does not use its changed files: {{ $labels.of }}'
+          description: The log and `info` have the reason. Fix the files before the node restarts.
+
+      - alert: MemberlistKeyringUnsaved
+        expr: memberlist_keyring_unsaved > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.node }} has its keys in memory only'
+          description: A restart can lock the node out. Give it a writable keyring file, or put the keys into its secret.
+
+      - alert: MemberlistKeyIsOld
+        expr: >-
+          max by (cluster, key) (
+            (memberlist_key_primary == 1) * on (cluster, node) group_left ()
+            (memberlist_keyring_primary_age or memberlist_keyring_primary_age_seconds)
+          ) > 90 * 86400
+        labels:
+          severity: warning
+        annotations:
+          summary: 'key {{ $labels.key }} has been primary for {{ $value | humanizeDuration }}'
+          description: Rotate the key, or adjust the threshold to your policy.

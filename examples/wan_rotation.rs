@@ -7,6 +7,9 @@
 //! that were encrypted with it. At the end, every message must have arrived exactly once, no node may have been
 //! suspected, and each node must have only the last key.
 //!
+//! The second part runs three regions on the in-memory network, in virtual time. One region is cut off during a rotation.
+//! The rotation keeps the old key, the region gets the new key at its return, and a repeat finishes the rotation.
+//!
 //! ```text
 //! cargo run --release --example wan_rotation
 //! ```
@@ -21,9 +24,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use futures::future::{join_all, try_join_all};
+use memberlist::memory::{LinkConfig, MemoryNetwork};
 use memberlist::net::NetTransport;
 use memberlist::security::{KeySize, Keyring, SecretKey};
-use memberlist::{Builder, Config, Encryption, Memberlist, Messages, Stats};
+use memberlist::{Builder, Config, Encryption, KeysError, Memberlist, Messages, Stats};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
@@ -41,7 +45,7 @@ const FILLER: &str = " and so on, and so forth, as in a text that says the same 
 /// The longest time to wait. It is sufficient on a busy machine.
 const BOUND: Duration = Duration::from_secs(120);
 
-#[tokio::main]
+#[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
     match run().await {
         Ok(()) => ExitCode::SUCCESS,
@@ -112,6 +116,46 @@ async fn run() -> Result<(), Failure> {
         return Err(format!("{sent} sent, {} arrived, {times} times", arrived.len()).into());
     }
     say(&format!("all {sent} messages arrived exactly once; no node was suspected"));
+    tokio::time::pause();
+    rotate_during_a_cut(&key).await
+}
+
+async fn rotate_during_a_cut(key: &SecretKey) -> Result<(), Failure> {
+    let network = MemoryNetwork::new(1);
+    network
+        .set_default_link(LinkConfig { delay: Duration::from_millis(75), ..LinkConfig::default() });
+    let addrs: Vec<_> = (1..=6).map(|host| SocketAddr::from(([10, 0, 0, host], 7946))).collect();
+    let mut nodes = Vec::new();
+    for (name, addr) in ["eu1", "eu2", "us1", "us2", "ap1", "ap2"].into_iter().zip(&addrs) {
+        let mut config = Config::wan(name);
+        config.protocol.zone = name[..2].to_owned();
+        config.seeds = vec![addrs[0].to_string()];
+        config.encryption = Some(Encryption::new(Keyring::new(key.clone())));
+        nodes.push(Memberlist::start(network.bind(*addr)?, config).await?);
+    }
+    let is_whole = || nodes.iter().all(|node| node.alive_members().len() == nodes.len());
+    until("the regions form a cluster", is_whole).await?;
+
+    network.partition(&addrs[..4], &addrs[4..]);
+    until("the cut is detected", || nodes.iter().all(|node| node.member_count() <= 4)).await?;
+    say("three regions in virtual time; ap is cut off");
+    let keys = nodes[0].keys().ok_or("the nodes have no keys")?;
+    match keys.rotate().await {
+        Err(KeysError::WouldLockOut { key, report, .. }) => {
+            let failed: Vec<&str> = report.failed.iter().map(|name| name.as_str()).collect();
+            say(&format!("eu1 activated a new key, and kept {key} for {}", failed.join(" and ")));
+        }
+        other => return Err(format!("the rotation did not wait for ap: {other:?}").into()),
+    }
+
+    network.heal();
+    let healed = tokio::time::Instant::now();
+    let have_both_keys =
+        || nodes.iter().all(|node| node.keys().is_some_and(|keys| keys.local().len() == 2));
+    until("ap returns", || is_whole() && have_both_keys()).await?;
+    say(&format!("ap is back with the new key, {:.1?} after the repair", healed.elapsed()));
+    let (new, report) = keys.rotate().await?;
+    say(&format!("the repeated rotation left only {new} on {} nodes", report.answers.len()));
     Ok(())
 }
 

@@ -69,7 +69,7 @@ pub(crate) struct Args {
     advertise: Option<SocketAddr>,
 
     /// A running member to join, as [name/]host[:port]. Can be repeated. The agent retries while it is alone,
-    /// and resolves host names again each time
+    /// contacts it from time to time to heal splits, and resolves host names again each time
     #[arg(long, value_name = "ADDR")]
     pub(crate) join: Vec<String>,
 
@@ -342,7 +342,8 @@ impl Args {
                 let named = self.config_path();
                 let preset = self.preset.and_then(|preset| preset.to_possible_value());
                 let preset = preset.as_ref().map(PossibleValue::get_name);
-                file.config(name, preset).map_err(|error| format!("--config {named}: {error}"))?
+                file.config(name, preset, &self.security.first_keys())
+                    .map_err(|error| format!("--config {named}: {error}"))?
             }
             (None, Preset::Lan) => Config::lan(name),
             (None, Preset::Wan) => Config::wan(name),

@@ -53,7 +53,7 @@ pub(crate) const HELP: [(&str, &str); 29] = [
     ("keys install KEY", "add a key (base64) to all members, for decryption"),
     ("keys activate ID", "make all members encrypt with a key (fingerprint or base64)"),
     ("keys remove ID", "remove a key from all members; --force skips the checks of a step"),
-    ("keys rotate [KEY]", "replace all keys by a new key"),
+    ("keys rotate [KEY]", "replace all keys by a new key; --force locks out failed members"),
     ("keys ... --here", "install, activate or remove a key on this node only"),
     ("tls reload", "read the certificate files again (QUIC, TCP)"),
     ("event NAME [PAYLOAD]", "send an event to a Serf pool"),

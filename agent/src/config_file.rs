@@ -49,7 +49,7 @@ impl ConfigFile {
             Ok(flags) => file.flags = flags,
             // The error also names the faults of the other settings, so that users can correct all of them at once.
             Err(fault) => {
-                let rest = file.config(file.name().unwrap_or("a"), None).err();
+                let rest = file.config(file.name().unwrap_or("a"), None, &[]).err();
                 return Err(named([fault].into_iter().chain(rest).collect::<Vec<_>>().join("; ")));
             }
         }
@@ -61,8 +61,13 @@ impl ConfigFile {
         self.settings.get("name")?.as_str()
     }
 
-    /// Returns the settings of the node. `name` and `preset` override those of the file.
-    pub(crate) fn config(&self, name: &str, preset: Option<&str>) -> Result<Config, String> {
+    /// Returns the settings of the node. `name`, `preset` and `keys` override those of the file.
+    pub(crate) fn config(
+        &self,
+        name: &str,
+        preset: Option<&str>,
+        keys: &[&str],
+    ) -> Result<Config, String> {
         let mut settings = self.settings.clone();
         settings.insert("name".to_owned(), name.into());
         if let Some(preset) = preset {
@@ -70,6 +75,11 @@ impl ConfigFile {
             if let Value::Object(protocol) = protocol {
                 protocol.insert(PRESET.to_owned(), preset.into());
             }
+        }
+        if let Some(Value::Object(encryption)) =
+            settings.get_mut("encryption").filter(|_| !keys.is_empty())
+        {
+            encryption.insert("keys".to_owned(), keys.into());
         }
         Config::deserialize(Value::Object(settings)).map_err(|error| error.to_string())
     }

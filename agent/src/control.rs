@@ -15,6 +15,9 @@ use crate::transport::AgentTransport;
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Answer {
     pub(crate) is_error: bool,
+    /// Whether a step has failed, although its report belongs on standard output.
+    #[serde(default)]
+    pub(crate) is_incomplete: bool,
     /// The text, or the JSON object. It may have several lines.
     pub(crate) text: String,
 }
@@ -210,8 +213,8 @@ mod unix {
         let (output, mut entries) = Output::to_client(form == b"json\n");
         // The command continues if the client hangs up, as a command on standard input does.
         tokio::spawn(async move { run(&agent, command, output).await });
-        while let Some(Entry::Report { text, is_error }) = entries.recv().await {
-            let mut line = serde_json::to_vec(&Answer { is_error, text })?;
+        while let Some(Entry::Report { text, is_error, is_incomplete }) = entries.recv().await {
+            let mut line = serde_json::to_vec(&Answer { is_error, is_incomplete, text })?;
             line.push(b'\n');
             write.write_all(&line).await?;
         }

@@ -5,7 +5,7 @@ use std::fmt::Write;
 
 use memberlist::security::{Fingerprint, KeyError, Keyring, SecretKey};
 use memberlist::{HeldKey, KeyFailure, KeyReport, Keys, KeysError, Memberlist, Transport};
-use memberlist_serf::{KeyCommand, Serf};
+use memberlist_serf::{KeyCommand, Serf, Status};
 use serde::Serialize;
 
 use crate::report::{Report, clean, line};
@@ -23,7 +23,10 @@ pub(crate) enum KeysCommand {
         key: Fingerprint,
         force: bool,
     },
-    Rotate(Option<SecretKey>),
+    Rotate {
+        key: Option<SecretKey>,
+        force: bool,
+    },
     /// With `--here`: changes this node only.
     Here(HereStep),
 }
@@ -52,6 +55,10 @@ pub(crate) struct KeysReport {
     failures: BTreeMap<String, String>,
     /// The members that have failed or left. They receive no request.
     absent: Vec<String>,
+    /// The failed members that a forced removal has locked out.
+    locked_out: Vec<String>,
+    /// The members that cannot store their keys.
+    unsaved: Vec<String>,
     /// A further remark about the result.
     #[serde(skip_serializing_if = "Option::is_none")]
     note: Option<&'static str>,
@@ -81,8 +88,8 @@ impl KeysCommand {
             ["install", key] => (Self::Install(parse_key(key)?), false),
             ["activate", key] => (Self::Activate { key: parse_fingerprint(key)?, force }, true),
             ["remove", key] => (Self::Remove { key: parse_fingerprint(key)?, force }, true),
-            ["rotate"] => (Self::Rotate(None), false),
-            ["rotate", key] => (Self::Rotate(Some(parse_key(key)?)), false),
+            ["rotate"] => (Self::Rotate { key: None, force }, true),
+            ["rotate", key] => (Self::Rotate { key: Some(parse_key(key)?), force }, true),
             ["install"] => return Err("keys install needs one KEY".to_owned()),
             ["activate" | "remove"] => {
                 return Err("keys activate and keys remove need one fingerprint or KEY".to_owned());
@@ -93,7 +100,9 @@ impl KeysCommand {
             _ => return Err("keys needs list, install, activate, remove or rotate".to_owned()),
         };
         match force && !forcible {
-            true => Err("--force works only with keys activate and keys remove".to_owned()),
+            true => {
+                Err("--force works only with keys activate, keys remove and keys rotate".to_owned())
+            }
             false => Ok(command),
         }
     }
@@ -122,10 +131,15 @@ impl KeysCommand {
             Self::List => ("list", Ok(KeyCommand::List)),
             Self::Install(key) => ("install", Ok(KeyCommand::Install(key))),
             Self::Activate { key, .. } => ("activate", find(key).map(KeyCommand::Use)),
+            Self::Remove { key, force: false } if !failed_members(pool).is_empty() => {
+                return kept_key(pool, key);
+            }
             Self::Remove { key, .. } => ("remove", find(key).map(KeyCommand::Remove)),
-            Self::Rotate(Some(key)) => return rotate(pool, keyring, key).await,
+            Self::Rotate { key: Some(key), force } => {
+                return rotate(pool, keyring, key, force).await;
+            }
             // New members need the key, and no command shows it.
-            Self::Rotate(None) => {
+            Self::Rotate { key: None, .. } => {
                 let text =
                     "in a Serf pool, rotate needs a KEY; `memberlist-agent keygen` prints one";
                 return Report::error(Some("keys"), text);
@@ -152,13 +166,15 @@ impl KeysCommand {
                 note = unknown.then_some("no member had this key");
                 ("remove", Some(key), checked_unless(force, keys).remove(key).await?)
             }
-            Self::Rotate(None) => {
-                let (key, report) = keys.rotate().await?;
+            Self::Rotate { key: None, force } => {
+                let (key, report) = checked_unless(force, keys).rotate().await?;
                 ("rotate", Some(key), report)
             }
-            Self::Rotate(Some(key)) => {
-                ("rotate", Some(key.fingerprint()), keys.rotate_to(key).await?)
-            }
+            Self::Rotate { key: Some(key), force } => (
+                "rotate",
+                Some(key.fingerprint()),
+                checked_unless(force, keys).rotate_to(key).await?,
+            ),
             Self::Here(step) => return Ok(step.execute(keys).await?),
         };
         Ok(KeysReport { note, ..KeysReport::new(step, key, &report) })
@@ -181,8 +197,30 @@ async fn in_pool<T: Transport>(pool: &Serf<T>, step: &'static str, command: &Key
     }
 }
 
+fn failed_members<T: Transport>(pool: &Serf<T>) -> Vec<String> {
+    let failed = pool.members().into_iter().filter(|member| member.status == Status::Failed);
+    failed.map(|member| member.name).collect()
+}
+
+/// Members of a Serf pool do not send keys to returning members, so a change must wait for them.
+fn kept_key<T: Transport>(pool: &Serf<T>, key: Fingerprint) -> Report {
+    let text = format!(
+        "kept key {key}, because the change would lock out the failed members {}; repeat it after their return, or with --force",
+        failed_members(pool).join(", ")
+    );
+    Report::error(Some("keys"), text)
+}
+
 /// Replaces all keys of a Serf pool by one. Stops at the first step that a member does not complete.
-async fn rotate<T: Transport>(pool: &Serf<T>, keyring: &Keyring, key: SecretKey) -> Report {
+async fn rotate<T: Transport>(
+    pool: &Serf<T>,
+    keyring: &Keyring,
+    key: SecretKey,
+    force: bool,
+) -> Report {
+    if !force && !failed_members(pool).is_empty() {
+        return kept_key(pool, keyring.primary());
+    }
     let new = key.fingerprint();
     let old = keyring.keys().into_iter().filter(|old| old.fingerprint() != new);
     let mut last = in_pool(pool, "rotate", &KeyCommand::Install(key.clone())).await;
@@ -232,6 +270,8 @@ impl HereStep {
             keys: held.iter().map(row).collect(),
             failures: BTreeMap::new(),
             absent: Vec::new(),
+            locked_out: Vec::new(),
+            unsaved: Vec::new(),
             note: Some("of this node alone"),
         })
     }
@@ -290,6 +330,13 @@ impl KeysReport {
             keys: report.keys().into_iter().map(row).collect(),
             failures,
             absent: report.absent.iter().map(ToString::to_string).collect(),
+            locked_out: report
+                .failed
+                .iter()
+                .filter(|_| matches!(step, "remove" | "rotate"))
+                .map(ToString::to_string)
+                .collect(),
+            unsaved: report.unsaved.iter().map(ToString::to_string).collect(),
             note: None,
         }
     }
@@ -318,8 +365,14 @@ impl KeysReport {
             keys: listed.keys.iter().filter_map(row).collect(),
             failures: done.failures.clone(),
             absent: Vec::new(),
+            locked_out: Vec::new(),
+            unsaved: Vec::new(),
             note: None,
         }
+    }
+
+    pub(crate) fn is_complete(&self) -> bool {
+        self.done == self.members && self.failures.is_empty()
     }
 
     /// Returns the report as a table of several lines.
@@ -343,6 +396,20 @@ impl KeysReport {
         for name in &self.absent {
             let _ = write!(text, "\n  away    {}: not asked", clean(name));
         }
+        for name in &self.locked_out {
+            let _ = write!(
+                text,
+                "\n  warning {}: has failed, and is locked out unless it has a remaining key",
+                clean(name)
+            );
+        }
+        for name in &self.unsaved {
+            let _ = write!(
+                text,
+                "\n  warning {}: cannot store its keys, so a restart undoes changes; give it a writable --keyring",
+                clean(name)
+            );
+        }
         text
     }
 }
@@ -364,7 +431,7 @@ mod tests {
             format!("activate {cut}"),
             format!("remove {text} {text}"),
             format!("rotate {cut}"),
-            format!("rotate --force {text}"),
+            format!("install --force {text}"),
             format!("list {text}"),
         ] {
             let error = KeysCommand::parse(&line).unwrap_err();

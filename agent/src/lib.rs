@@ -184,7 +184,11 @@ async fn serve<T: AgentTransport>(
     let (output, writer) = Output::start(args.json).map_err(|error| error.to_string())?;
     let label = config.label.clone();
     let (node, pool, messages) = start(args, config, transport, &output).await?;
-    let reloader = files.map(|files| Arc::new(Reloader::new(node.clone(), files)));
+    let reloader = node
+        .transport()
+        .tls_reloader()
+        .zip(files)
+        .map(|(transport, files)| Arc::new(Reloader { transport, files }));
     let about = About { bind: args.bind(), label, http: http.as_ref().map(Http::addr) };
     let agent = Arc::new(Agent::new((node.clone(), pool), about, reloader.clone(), log));
     if let Some(socket) = &mut socket {
@@ -198,17 +202,13 @@ async fn serve<T: AgentTransport>(
         tokio::spawn(report_events(node.subscribe(), node.name().to_owned(), output.clone())),
         messages,
     ];
-    let watch = reloader.map(|reloader| {
-        let output = output.clone();
-        tokio::spawn(async move { reloader.watch(output).await })
-    });
+    reloader.iter().for_each(|reloader| reloader.watch(output.clone()));
 
     let mut lines = input::start();
     let stop = agent.serve(&args.join, &mut lines, &mut signals, &output).await;
     #[cfg(unix)]
     service::report_stopping();
     drop(socket);
-    watch.iter().for_each(JoinHandle::abort);
     let status = end(agent, stop, &mut signals, &output, (reporters, page)).await;
     Ok(finish(&output, writer).await.unwrap_or(status))
 }

@@ -63,7 +63,7 @@ pub(crate) struct Agent<T: AgentTransport> {
     about: About,
     started: Instant,
     /// Reads the certificate files again. `None` if the transport uses no certificates.
-    reloader: Option<Arc<Reloader<T>>>,
+    reloader: Option<Arc<Reloader>>,
     log: LogLevel,
     /// The task that sends the leave message. It continues if a signal cancels the `leave` command that started it.
     leave_task: Mutex<Option<JoinHandle<Result<(), LeaveError>>>>,
@@ -73,7 +73,7 @@ impl<T: AgentTransport> Agent<T> {
     pub(crate) fn new(
         (node, pool): (Memberlist<T>, Option<Serf<T>>),
         about: About,
-        reloader: Option<Arc<Reloader<T>>>,
+        reloader: Option<Arc<Reloader>>,
         log: LogLevel,
     ) -> Self {
         let (started, leave_task) = (Instant::now(), Mutex::default());
@@ -232,6 +232,7 @@ impl<T: AgentTransport> Agent<T> {
                 uptime_s: self.started.elapsed().as_secs(),
                 members: self.node.member_count(),
                 score: self.node.health_score(),
+                credentials: crate::report::Credentials::of(&self.node),
             },
             Command::Broadcast(text) => {
                 let bytes = text.len();

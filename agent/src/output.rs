@@ -25,8 +25,8 @@ const BUSY_PAUSE: Duration = Duration::from_millis(10);
 
 /// An entry of the queue.
 pub(crate) enum Entry {
-    /// The text of a report, and whether the report is an error.
-    Report { text: String, is_error: bool },
+    /// The text of a report, whether it is an error, and whether it is the result of a step that failed.
+    Report { text: String, is_error: bool, is_incomplete: bool },
     /// The writer ends here, even if clones of the [`Output`] still exist.
     End,
 }
@@ -69,7 +69,11 @@ impl Output {
 
     fn entry(&self, report: &Report) -> Entry {
         let is_error = matches!(report, Report::Error { .. });
-        Entry::Report { text: report.render(self.json), is_error }
+        let is_incomplete = match report {
+            Report::Keys(keys) => !keys.is_complete(),
+            _ => matches!(report, Report::Tls { error: Some(_), .. }),
+        };
+        Entry::Report { text: report.render(self.json), is_error, is_incomplete }
     }
 
     /// Queues a report. Waits while the queue is full.

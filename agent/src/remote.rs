@@ -161,7 +161,7 @@ impl Remote {
         let mut any = false;
         unix::ask(stream, self.json, &self.line, |answer| {
             any = true;
-            if answer.is_error {
+            if answer.is_error || answer.is_incomplete {
                 status = ExitCode::FAILURE;
             }
             if answer.is_error && !self.json {

@@ -107,8 +107,15 @@ impl Security {
         if self.no_require_label {
             config.inbound_label = InboundLabel::Optional;
         }
-        if let Some(encryption) = self.encryption()? {
-            config.encryption = Some(encryption);
+        match (&mut config.encryption, self.encryption()?) {
+            // `first_keys` has passed the keys to the keyring file of the settings.
+            (Some(settings), _) if settings.keyring_file.is_some() && self.keyring.is_none() => {}
+            (Some(settings), Some(flags)) => {
+                settings.keyring = flags.keyring;
+                settings.keyring_file = flags.keyring_file;
+            }
+            (settings @ None, flags) => *settings = flags,
+            (Some(_), None) => {}
         }
         if let Some(encryption) = &mut config.encryption {
             encryption.encrypt_outgoing &= !self.no_encrypt_outgoing;
@@ -116,6 +123,11 @@ impl Security {
             encryption.accept_v0 |= self.accept_v0;
         }
         Ok(())
+    }
+
+    /// Returns the keys that replace those of a settings file. They create its keyring file, if that is missing.
+    pub(crate) fn first_keys(&self) -> Vec<&str> {
+        self.keys.iter().filter(|_| self.keyring.is_none()).map(|key| key.0.as_str()).collect()
     }
 
     fn encryption(&self) -> Result<Option<Encryption>, String> {

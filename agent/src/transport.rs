@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use clap::ValueEnum;
 use memberlist::Transport;
 use memberlist::net::{NetConfig, NetTransport};
-use memberlist::quic::{QuicConfig, QuicTransport, TlsConfig};
+use memberlist::quic::{QuicConfig, QuicTransport, Reloader};
 use memberlist::tcp::{TcpConfig, TcpTransport};
 
 use crate::tls::TlsFiles;
@@ -48,8 +48,10 @@ pub(crate) trait AgentTransport: Transport {
     /// Describes the metrics to the current metrics recorder.
     fn describe_metrics(&self) {}
 
-    /// Uses the given certificates for new connections. After an error, the previous ones stay in use.
-    fn reload_tls(&self, tls: TlsConfig) -> Result<(), String>;
+    /// Returns the handle that replaces the certificates, if the transport can have any.
+    fn tls_reloader(&self) -> Option<Reloader> {
+        None
+    }
 }
 
 impl AgentTransport for NetTransport {
@@ -62,10 +64,6 @@ impl AgentTransport for NetTransport {
 
     fn counts(&self) -> Vec<(&'static str, u64)> {
         self.stats().counts().collect()
-    }
-
-    fn reload_tls(&self, _: TlsConfig) -> Result<(), String> {
-        Err("this transport has no certificates".to_owned())
     }
 }
 
@@ -89,8 +87,8 @@ impl AgentTransport for QuicTransport {
         self.describe_metrics();
     }
 
-    fn reload_tls(&self, tls: TlsConfig) -> Result<(), String> {
-        self.reload(tls).map_err(|error| error.to_string())
+    fn tls_reloader(&self) -> Option<Reloader> {
+        Some(self.reloader().clone())
     }
 }
 
@@ -114,7 +112,7 @@ impl AgentTransport for TcpTransport {
         self.describe_metrics();
     }
 
-    fn reload_tls(&self, tls: TlsConfig) -> Result<(), String> {
-        self.reload(tls).map_err(|error| error.to_string())
+    fn tls_reloader(&self) -> Option<Reloader> {
+        Some(self.reloader().clone())
     }
 }

@@ -5,8 +5,10 @@
 use std::fmt::Write;
 use std::net::SocketAddr;
 use std::process::Command as Process;
+use std::time::Instant;
 
 use memberlist::protocol::message::{Alive, Message};
+use memberlist::protocol::replay::{ReplayGuard, SessionId, Stamp};
 use memberlist::protocol::wire::{PacketReader, PacketWriter, Room};
 use memberlist::protocol::{Dialect, Versions, WireFormat};
 use memberlist::security::{Keyring, SecretKey};
@@ -25,8 +27,10 @@ use crate::cluster::programs::{Library, Programs};
 pub fn compare(rounds: u16) -> Result<String, String> {
     let peer = Programs::of_this_workspace().build(Library::Al8n);
     let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+    let mut unstamped = Vec::new();
     for _ in 0..rounds {
-        ours.push(measure()?);
+        ours.push(measure(true)?);
+        unstamped.push(measure(false)?);
         if let Ok(program) = &peer {
             let output = Process::new(&program.path).arg("packets").output();
             let output = output.map_err(|error| error.to_string())?;
@@ -34,7 +38,15 @@ pub fn compare(rounds: u16) -> Result<String, String> {
             theirs.push(times.map_err(|error| format!("al8n packets: {error}"))?);
         }
     }
-    Ok(table(&ours, &theirs, peer.err()))
+    let total = |times: &PacketTimes| times.seal_ns + times.open_ns;
+    let mut ratios: Vec<f64> =
+        ours.iter().zip(&unstamped).map(|(with, without)| total(with) / total(without)).collect();
+    ratios.sort_by(f64::total_cmp);
+    let cost = crate::cluster::report::median(&ratios).unwrap_or(f64::NAN);
+    Ok(format!(
+        "{}\nTime with replay protection, relative to without: {cost:.3}\n",
+        table(&ours, &theirs, peer.err())
+    ))
 }
 
 /// A figure of one measurement.
@@ -70,14 +82,30 @@ fn table(ours: &[PacketTimes], theirs: &[PacketTimes], absent: Option<String>) -
     text
 }
 
-fn measure() -> Result<PacketTimes, String> {
+/// Returns a guard that has had packets from 200 peers, the last one at this address.
+fn guard(own: SessionId, peer: SocketAddr) -> ReplayGuard {
+    let mut guard = ReplayGuard::new(own);
+    for number in (0..200).rev() {
+        let stamp = ReplayGuard::new(SessionId::new(u64::from(number + 1) << 32)).stamp(own);
+        guard.check(stamp, SocketAddr::new(peer.ip(), peer.port() + number), Instant::now());
+    }
+    guard
+}
+
+fn measure(has_stamps: bool) -> Result<PacketTimes, String> {
     let mut config = Config::lan("a");
     let key = SecretKey::from_bytes(&KEY[..16]).map_err(|error| error.to_string())?;
     config.encryption = Some(Encryption::new(Keyring::new(key)));
     let layers = NodeLayers::new(&config).map_err(|error| error.to_string())?;
     let names: Vec<String> = (0..200).map(|number| format!("node-{number:06}")).collect();
     let mut packet = Vec::new();
-    seal(&layers, &names, &mut packet);
+    let peer = SocketAddr::from(([10, 0, 0, 1], 7946));
+    let session = SessionId::new(u64::MAX);
+    let [mut sender, mut receiver] = [(); 2].map(|()| guard(session, peer));
+    let mut stamp = || has_stamps.then(|| sender.stamp(sender.session_at(peer).expect("a peer")));
+    let mut fresh = ReplayGuard::new(SessionId::new(0));
+    let now = Instant::now();
+    seal(&layers, &names, stamp(), &mut packet);
     let (arrived, mut copy) = (packet.clone(), Vec::new());
     let mut reader = PacketReader::default();
     let open = || {
@@ -86,19 +114,33 @@ fn measure() -> Result<PacketTimes, String> {
         copy.extend_from_slice(&arrived);
         let plain = layers.unwrap(&mut copy).expect("a valid packet");
         let mut messages = 0;
-        let read = reader.read(WireFormat::Native, plain).expect("a packet");
+        let mut read = reader.read(WireFormat::Native, plain).expect("a packet");
+        if std::hint::black_box(read.take_stamp()).is_some() {
+            // The packet's own stamp would count as a replay, which takes less time.
+            std::hint::black_box(receiver.check(fresh.stamp(session), peer, now));
+        }
         read.for_each(|message| messages += usize::from(std::hint::black_box(message).is_ok()));
         messages
     };
-    Ok(PacketTimes::measure(|| seal(&layers, &names, &mut packet), open))
+    Ok(PacketTimes::measure(|| seal(&layers, &names, stamp(), &mut packet), open))
 }
 
 /// Writes as many messages as fit, like the state machine, and encrypts them, like the driver.
-fn seal(layers: &NodeLayers, names: &[String], packet: &mut Vec<u8>) -> usize {
+fn seal(
+    layers: &NodeLayers,
+    names: &[String],
+    stamp: Option<Stamp>,
+    packet: &mut Vec<u8>,
+) -> usize {
     let head = layers.head();
-    let room = Room { head, tail: 16, max_packet_bytes: head + PACKET_BYTES + 16 };
+    let room = Room {
+        head,
+        tail: 16,
+        max_packet_bytes: head + PACKET_BYTES + 16 + stamp.map_or(0, |_| Stamp::BYTES),
+    };
     // Encryption replaces the checksum.
     let mut writer = PacketWriter::new(packet, Dialect::Native, false, room);
+    assert!(stamp.is_none_or(|stamp| writer.push_stamp(stamp)));
     for (name, number) in names.iter().zip(0_u8..) {
         let addr = SocketAddr::from(([10, 0, 0, number], 7946));
         let (meta, versions) = (&b"some meta"[..], Versions::default());
@@ -118,7 +160,7 @@ mod tests {
 
     #[test]
     fn the_encrypted_packet_is_full_and_can_be_read() {
-        let times = measure().expect("the layers");
+        let times = measure(true).expect("the layers");
         assert!(times.messages > 20, "{times:?}");
         assert!((PACKET_BYTES - 50..PACKET_BYTES + 60).contains(&times.bytes), "{times:?}");
         let text = table(&[times], &[], Some("there is no network".into()));

@@ -19,7 +19,7 @@ use tracing::{Instrument, debug_span};
 
 use crate::command::Command;
 #[cfg(feature = "encryption")]
-use crate::keys::newcomer::Newcomer;
+use crate::keys::{newcomer::Newcomer, roster::Roster};
 use crate::large_packets;
 use crate::layers::LayerError;
 #[cfg(feature = "encryption")]
@@ -160,7 +160,7 @@ async fn serve<T: Transport>(
     let max_time = context.timeout;
     let mut channel = Channel::accepted(stream, context);
     let received = match treatment {
-        Treatment::Serve => channel.receive().await,
+        Treatment::Serve => channel.receive_fresh().await,
         // `receive` extends its time limit while bytes arrive. Here, one limit applies to the whole request.
         Treatment::AnswerBusy => match tokio::time::timeout(max_time, channel.receive()).await {
             Ok(received) => received,
@@ -186,6 +186,7 @@ async fn serve<T: Transport>(
         Ok(item) => server.answer(&mut channel, &peer, item).await,
         Err(StreamFault::TooMuch) => server.answer_busy(&mut channel, &peer, None).await,
         Err(StreamFault::Eof) => return,
+        Err(StreamFault::Replayed) => return server.count_drop(DropReason::Replayed).await,
         Err(StreamFault::Layer(error)) => {
             server.context.layers.warn(peer.addr, "rejected a stream", &error);
             server.count_drop(error.reason()).await;
@@ -274,6 +275,14 @@ impl Server {
             #[cfg(feature = "encryption")]
             StreamItem::Request { topic: crate::keys::TOPIC, body } => {
                 crate::keys::serve(channel, &self.context, peer, &body).await
+            }
+            #[cfg(feature = "encryption")]
+            StreamItem::Request { topic: memberlist_protocol::keys::status::TOPIC, body } => {
+                let roster =
+                    Roster { shared: Arc::clone(&self.shared), commands: self.commands.clone() };
+                let served =
+                    crate::keys::status::serve(channel, &self.context, roster, peer, &body).await;
+                self.count_rejection(channel, served.map(|()| None)).await
             }
             StreamItem::Request { topic: SYNC_TOPIC, body } => {
                 let body = channel.read_sync(&body).await?;
@@ -429,9 +438,7 @@ impl Server {
                 "the peer accepts only encrypted streams; use the cluster's keyring"
             }
             LayerError::NoKey => "the stream is encrypted, but the peer has no keys",
-            LayerError::WrongKey => {
-                "no key of the peer opens the stream; compare the keyrings (`keys list`) and labels"
-            }
+            LayerError::WrongKey => crate::layers::WRONG_KEY_TEXT,
             LayerError::Label(_) if !self.context.layers.sealing.seals_outgoing() => {
                 "the peer expects another label"
             }

@@ -37,6 +37,7 @@ const OWN_HANDLES: usize = 2;
 
 /// The tasks for the current seeds.
 pub(crate) struct SeedTasks {
+    current: Vec<String>,
     tasks: JoinSet<()>,
     /// Varies the delays, so that nodes that start together do not retry together.
     rng: StdRng,
@@ -46,6 +47,7 @@ pub(crate) struct SeedTasks {
 impl SeedTasks {
     pub(crate) fn new(random: u64) -> Self {
         Self {
+            current: Vec::new(),
             tasks: JoinSet::new(),
             rng: StdRng::seed_from_u64(random),
             runtime: Handle::current(),
@@ -72,21 +74,31 @@ async fn check_periodically<T: Transport>(
         if members <= 1 || !schedule.takes_turn(members) {
             continue;
         }
-        let mut peers = Vec::new();
-        for resolved in
-            futures_util::future::join_all(seeds.iter().map(|seed| resolve(&resolver, seed, port)))
-                .await
-        {
-            match resolved {
-                Ok(resolved) => peers.extend(resolved),
-                Err(error) => debug!(error = %Shown(&error), "could not check a seed"),
-            }
-        }
+        let (peers, _) = resolve_all(&resolver, &seeds, port).await;
         let Some(commands) = commands.upgrade() else { return };
         if commands.send(Command::CheckSeeds(peers).into()).await.is_err() {
             return;
         }
     }
+}
+
+/// Returns the addresses of all seeds, and the seeds that could not be resolved.
+async fn resolve_all(resolver: &Resolver, seeds: &[String], port: u16) -> (Vec<Peer>, Vec<String>) {
+    let results =
+        futures_util::future::join_all(seeds.iter().map(|seed| resolve(resolver, seed, port)))
+            .await;
+    let mut peers = Vec::new();
+    let mut unresolved = Vec::new();
+    for (seed, result) in seeds.iter().zip(results) {
+        match result {
+            Ok(resolved) => peers.extend(resolved),
+            Err(error) => {
+                debug!(error = %Shown(&error), "could not check a seed");
+                unresolved.push(seed.clone());
+            }
+        }
+    }
+    (peers, unresolved)
 }
 
 /// Returns the addresses of a seed. Of a service, only the preferred targets that resolve count.
@@ -224,10 +236,18 @@ impl<T: Transport> Memberlist<T> {
 }
 
 impl<T: Transport> Inner<T> {
+    /// Returns the addresses of the current seeds, and the seeds that could not be resolved.
+    #[cfg(feature = "encryption")]
+    pub(crate) async fn resolve_seeds(&self) -> (Vec<Peer>, Vec<String>) {
+        let seeds = lock(&self.seed_tasks).current.clone();
+        resolve_all(&self.resolver, &seeds, self.config.default_port).await
+    }
+
     /// Starts the tasks for these seeds, and stops those for the former ones.
     pub(crate) fn use_seeds(self: &Arc<Self>, seeds: Vec<String>) {
         let mut running = lock(&self.seed_tasks);
-        let SeedTasks { tasks, rng, runtime } = &mut *running;
+        let SeedTasks { current, tasks, rng, runtime } = &mut *running;
+        current.clone_from(&seeds);
         *tasks = JoinSet::new();
         self.seed_results.send_replace(seeds.is_empty().then(Vec::new));
         if seeds.is_empty() {

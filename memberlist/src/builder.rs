@@ -116,7 +116,7 @@ impl Builder {
             meta.unwrap_or_else(|| config.meta.clone()),
             random_number()?,
             crate::clock::now(),
-            Box::new(Decisions::new(Arc::clone(&delegate), &transport)),
+            Box::new(Decisions::new(Arc::clone(&delegate), &transport, &layers)),
         )?;
         machine.set_assured_packet_bytes(assured_packet_bytes);
         machine.set_safe_packet_bytes(transport.safe_packet_bytes().unwrap_or(usize::MAX));
@@ -322,14 +322,16 @@ struct Decisions {
     idle_streams: bool,
     /// Whether each peer costs a connection.
     needs_connections: bool,
+    has_keys: bool,
     panics: RateLimit,
 }
 
 impl Decisions {
-    fn new(delegate: Arc<dyn Delegate>, transport: &impl Transport) -> Self {
+    fn new(delegate: Arc<dyn Delegate>, transport: &impl Transport, layers: &Layers) -> Self {
+        let has_keys = layers.sealing.has_keys();
         let idle_streams = transport.shows_crashes();
         let needs_connections = transport.needs_connections();
-        Self { delegate, idle_streams, needs_connections, panics: RateLimit::default() }
+        Self { delegate, idle_streams, needs_connections, has_keys, panics: RateLimit::default() }
     }
 
     fn ask<R>(&mut self, of: &str, decide: impl FnOnce(&dyn Delegate) -> R) -> Option<R> {
@@ -353,6 +355,9 @@ impl Application for Decisions {
     }
     fn needs_connections(&self) -> bool {
         self.needs_connections
+    }
+    fn has_keys(&self) -> bool {
+        self.has_keys
     }
     fn admit_alive(&mut self, node: &Node) -> Result<(), Refusal> {
         self.ask("admit_alive", |app| app.admit_alive(node)).unwrap_or_else(|| Err(panicked()))

@@ -83,10 +83,10 @@ pub(crate) enum Command {
         name: Box<str>,
         reply: oneshot::Sender<Option<Tombstone>>,
     },
-    /// Requests the names of reaped members.
+    /// Requests all members, including reaped ones.
     #[cfg(feature = "encryption")]
-    ReapedMembers {
-        reply: oneshot::Sender<Vec<NodeId>>,
+    KnownMembers {
+        reply: oneshot::Sender<Vec<KnownMember>>,
     },
     Stats {
         reply: oneshot::Sender<Stats>,
@@ -184,4 +184,14 @@ pub(crate) async fn join_cancelled(watched: Option<watch::Receiver<()>>) {
 
 pub(crate) async fn wait_for_drop(mut watched: watch::Receiver<()>) {
     while watched.changed().await.is_ok() {}
+}
+
+/// A member in any state.
+#[cfg(feature = "encryption")]
+pub(crate) struct KnownMember {
+    pub(crate) name: NodeId,
+    pub(crate) addr: std::net::SocketAddr,
+    pub(crate) state: memberlist_protocol::NodeState,
+    /// Whether the member has failed, and is not reaped yet or within its `reconnect_timeout`.
+    pub(crate) may_return: bool,
 }

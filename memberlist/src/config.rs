@@ -174,6 +174,7 @@ pub struct Encryption {
     pub accept_v0: bool,
     /// The file to which the keyring is written when a member changes it. Default: none.
     ///
+    /// The node checks the file each second, and [applies outside changes](crate::guide::rotation#keys-from-a-secret-store).
     /// A relative path is resolved when the node starts.
     pub keyring_file: Option<PathBuf>,
 }

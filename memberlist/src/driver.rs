@@ -17,8 +17,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use memberlist_protocol::wire::Dialect;
 use memberlist_protocol::{
-    BroadcastError, ExchangeError, Explanation, Membership, MetaError, OperationId, Peer, Priority,
-    Relation, StreamRequest, StreamRequestKind, StreamResponse, Tombstone,
+    BroadcastError, ExchangeError, Membership, MetaError, OperationId, Peer, Priority, Relation,
+    StreamRequest, StreamRequestKind, StreamResponse, Tombstone,
 };
 use memberlist_transport::{RecvError, SendError, Transport};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -44,7 +44,10 @@ use crate::stream::context::StreamContext;
 use crate::stream::exchange::{catch_panic, check_process, push_pull, stream_ping, sync};
 use crate::user_state;
 
+mod diagnosis;
 mod events;
+#[cfg(feature = "encryption")]
+mod keys;
 
 /// The maximum number of commands that are handled before the next packets.
 const COMMANDS_PER_TURN: usize = 64;
@@ -154,6 +157,8 @@ impl<T: Transport> Driver<T> {
     /// Runs the node until it is shut down. `self` is boxed, because the future would otherwise store the driver twice:
     /// as its argument and as its state.
     pub(crate) async fn run(mut self: Box<Self>) {
+        #[cfg(feature = "encryption")]
+        self.maintain_keys();
         let reply = loop {
             self.handle_outputs().await;
             match self.turn().await {
@@ -239,6 +244,18 @@ impl<T: Transport> Driver<T> {
             messages,
             events: shared.hub.waiting_events(),
             keys: self.context.layers.sealing.key_counts(),
+            keyring: self
+                .context
+                .layers
+                .sealing
+                .keyring_status()
+                .filter(|_| !is_last)
+                .unwrap_or_default(),
+            certificates: self
+                .transport
+                .certificate_status()
+                .filter(|_| !is_last)
+                .unwrap_or_default(),
         };
         self.context.meter.publish(&sample);
         if is_last {
@@ -341,14 +358,12 @@ impl<T: Transport> Driver<T> {
             Command::Dialect { peer, reply } => drop(reply.send(self.machine.dialect_for(&peer))),
             Command::Tombstone { name, reply } => drop(reply.send(self.tombstone(&name))),
             #[cfg(feature = "encryption")]
-            Command::ReapedMembers { reply } => {
-                let _ = reply.send(self.machine.tombstones().map(|t| t.node.id.clone()).collect());
-            }
+            Command::KnownMembers { reply } => drop(reply.send(self.known_members(now))),
             Command::BroadcastsAvailable => self.machine.user_broadcasts_available(now),
             Command::Stats { reply } => drop(reply.send(*self.machine.stats())),
             Command::Explain { name, reply } => drop(reply.send(self.explain(&name, now))),
             Command::LargePacket { from, packet } => self.take_large_packet(&from, packet),
-            Command::Health { reply } => drop(reply.send(self.machine.health(now))),
+            Command::Health { reply } => drop(reply.send(self.health(now))),
             Command::Settings { reply } => drop(reply.send(self.machine.config().clone())),
             Command::Reconfigure { settings, reply } => {
                 let _ = reply.send(self.machine.reconfigure(*settings, now));
@@ -415,15 +430,13 @@ impl<T: Transport> Driver<T> {
         if let StreamResponse::Failed(ExchangeError::Layer { reason, .. }) = &response {
             self.machine.count_drop(*reason);
         }
-        if let StreamResponse::Failed(ExchangeError::Refused { message, .. }) = &response {
+        if let StreamResponse::Failed(ExchangeError::Refused { message, peer }) = &response {
+            if message.ends_with(crate::layers::WRONG_KEY_TEXT) {
+                self.context.layers.sealing.note_rejected_key(peer);
+            }
             self.log.join_waits(message);
         }
         self.machine.handle_stream_response(id, response, now);
-    }
-
-    fn explain(&self, name: &str, now: Instant) -> Option<Explanation> {
-        let explanation = self.machine.explain(name, now)?;
-        Some(self.context.large_packets.explain(explanation))
     }
 
     fn take_own_address(&mut self, found: io::Result<SocketAddr>, now: Instant) {
@@ -578,18 +591,6 @@ impl<T: Transport> Driver<T> {
         let sending = large_packets::send(transport, context, to.clone(), packet.to_vec(), place);
         self.streams.spawn(sending.in_current_span());
         is_also_sent_as_packet
-    }
-
-    #[cfg(feature = "encryption")]
-    fn send_primary_key(&mut self, newcomer: crate::keys::newcomer::Newcomer) {
-        // If too many keys are being sent, this peer gets none now. Its next state exchange causes another attempt.
-        let Ok(permit) = Arc::clone(&self.key_transfers).try_acquire_owned() else { return };
-        let (transport, context) = (Arc::clone(&self.transport), self.context.clone());
-        let task = async move {
-            let _permit = permit;
-            crate::keys::send_primary_key(&*transport, &context, newcomer).await;
-        };
-        self.streams.spawn(task.in_current_span());
     }
 
     /// Opens an idle stream. Its task uses less memory than that of an exchange.

@@ -103,6 +103,8 @@ pub use handle::{Drops, Memberlist};
 #[cfg(feature = "encryption")]
 pub use keys::{HeldKey, KeyAnswer, KeyFailure, KeyReport, KeyUse, Keys, KeysError};
 pub use layers::LayerError;
+#[cfg(feature = "encryption")]
+pub use layers::status::KeyringStatus;
 pub use member_watch::MemberWatch;
 pub use memberlist_protocol as protocol;
 pub use memberlist_protocol::{

@@ -21,7 +21,10 @@ pub(crate) struct Sample<'a> {
     pub(crate) commands: usize,
     pub(crate) messages: usize,
     pub(crate) events: usize,
+    /// The primary key is first.
     pub(crate) keys: Vec<KeyCounts>,
+    pub(crate) keyring: crate::layers::status::KeyringStatus,
+    pub(crate) certificates: memberlist_transport::CertificateStatus,
 }
 
 /// How often a key was used.

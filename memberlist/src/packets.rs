@@ -69,6 +69,9 @@ pub(crate) fn take_packet(
         }
         Err(error) => {
             machine.count_drop(error.reason());
+            if error.reason() == DropReason::WrongKey {
+                layers.sealing.note_wrong_key(peer.addr);
+            }
             layers.warn(peer.addr, "rejected a packet", &error);
         }
     }

@@ -8,8 +8,8 @@ use crate::node::{MAX_NAME_BYTES, PROTOCOL_VERSION_MAX, PROTOCOL_VERSION_MIN, Ve
 use crate::wire::WireFormat;
 use crate::wire::sync::SyncLimits;
 
-/// The longest `alive` message without its name and meta, in bytes, in any wire format. Packet header and checksum
-/// are included.
+/// The longest `alive` message without its name and meta, in bytes, in any wire format. It includes the packet header,
+/// and the checksum or the replay stamp.
 pub const ALIVE_FIXED_BYTES: usize = 128;
 
 /// The settings of one [`Membership`](crate::Membership).
@@ -74,14 +74,14 @@ pub struct Config {
 
     /// Whether crashes are found through closed streams, which takes about half a second.
     ///
-    /// LAN and local on, WAN off. Each member keeps idle streams to three others. The kernel closes them when a process
+    /// On by default. Each member keeps idle streams to three others. The kernel closes them when a process
     /// ends. The loss of a whole host or network is still found by probes. The setting applies between members that
     /// have it on. It has no effect without
     /// [`supports_idle_streams`](crate::Application::supports_idle_streams). Go has no such setting.
     pub crash_detection: bool,
     /// How long a member whose process seems to have ended has time to answer, before it is declared dead.
     ///
-    /// Default 400 ms, from 20 ms to 10 s. It should exceed two round trips. A process that restarts
+    /// LAN and local 400 ms, WAN 800 ms; from 20 ms to 10 s. It should exceed two round trips. A process that restarts
     /// at the same address within this time causes no event. With a lower value, a crash is known sooner.
     pub crash_window: Duration,
 
@@ -334,7 +334,7 @@ impl Config {
         Self {
             probe_interval: Duration::from_secs(2),
             probe_timeout: Duration::from_secs(1),
-            crash_detection: false,
+            crash_window: Duration::from_millis(800),
             suspicion_mult: 8,
             gossip_interval: Duration::from_millis(500),
             gossip_nodes: 4,

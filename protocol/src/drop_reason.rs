@@ -96,6 +96,10 @@ named_enum! {
         TooManySyncs => "too_many_syncs",
         /// An update or broadcast from a non-member. `docs/WIRE.md` has the rules.
         NotAMember => "not_a_member",
+        /// A packet that has arrived before, or a stream whose opener has not answered the challenge.
+        Replayed => "replayed",
+        /// A packet for another node or for an earlier run of this node. A few are normal after a restart.
+        OtherSession => "other_session",
     }
 }
 

@@ -11,6 +11,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use crate::field_error::BodyError;
+use crate::replay::SessionId;
 
 /// The longest extension field in bytes. An announcement with such a field still fits
 /// [`ALIVE_FIXED_BYTES`](crate::ALIVE_FIXED_BYTES).
@@ -29,6 +30,8 @@ const FORMER_ADDRS: u8 = 2;
 pub(crate) const MAX_FORMER_ADDRS: usize = 3;
 /// The type whose value is the name of the node's zone.
 const ZONE: u8 = 3;
+/// The type whose value is the node's session for replay protection.
+const SESSION: u8 = 4;
 /// The longest name of a zone in bytes.
 pub(crate) const MAX_ZONE_BYTES: usize = 32;
 
@@ -42,6 +45,8 @@ pub enum Capability {
     AcceptsMoves = 1,
     /// The node accepts idle streams that show its end, and checks for others whether a process has ended.
     ShowsCrashes = 2,
+    /// The node checks the stamps of packets: see [`replay`](crate::replay).
+    ChecksStamps = 3,
 }
 
 /// The extensions of a member's record, in ascending order of their types.
@@ -95,18 +100,36 @@ impl Extensions {
     }
 
     /// Returns the extensions that this release announces, with up to [`MAX_FORMER_ADDRS`] former addresses of the
-    /// node. The oldest ones are left out if the zone needs their space. An empty `zone` stands for none.
-    pub(crate) fn own(former: &[SocketAddr], shows_crashes: bool, zone: &str) -> Self {
-        let set = [OWN_CAPABILITIES | u8::from(shows_crashes) << Capability::ShowsCrashes as u8];
-        let with = |former: &[SocketAddr]| {
+    /// node. An empty `zone` stands for none.
+    ///
+    /// If space is short, all former addresses but the latest are left out, and then the session.
+    pub(crate) fn own(
+        former: &[SocketAddr],
+        shows_crashes: bool,
+        zone: &str,
+        session: Option<SessionId>,
+    ) -> Self {
+        let set = [OWN_CAPABILITIES
+            | u8::from(shows_crashes) << Capability::ShowsCrashes as u8
+            | u8::from(session.is_some()) << Capability::ChecksStamps as u8];
+        let with = |count: usize, session: &[u8]| {
             let mut addrs = Vec::new();
-            former.iter().for_each(|addr| write_addr(&mut addrs, *addr));
-            let entries =
-                [(CAPABILITIES, &set[..]), (FORMER_ADDRS, &addrs), (ZONE, zone.as_bytes())];
-            Self::new(entries.into_iter().filter(|(_, value)| !value.is_empty()))
+            former.iter().take(count).for_each(|addr| write_addr(&mut addrs, *addr));
+            let entries = [
+                (CAPABILITIES, &set[..]),
+                (FORMER_ADDRS, &addrs),
+                (ZONE, zone.as_bytes()),
+                (SESSION, session),
+            ];
+            Self::new(entries.into_iter().filter(|(_, value)| !value.is_empty())).ok()
         };
-        let counts = (0..=former.len().min(MAX_FORMER_ADDRS)).rev();
-        counts.flat_map(|count| with(&former[..count])).next().unwrap_or_default()
+        let session = session.map_or(Vec::new(), |session| session.to_bytes().to_vec());
+        let whole = (1..=MAX_FORMER_ADDRS).rev().find_map(|count| with(count, &session));
+        whole.or_else(|| with(1, &[])).unwrap_or_default()
+    }
+
+    pub(crate) fn session(&self) -> Option<SessionId> {
+        self.get(SESSION)?.try_into().ok().map(SessionId::from_bytes)
     }
 
     /// Returns the name of the zone, if the field has a valid one.
@@ -297,10 +320,10 @@ mod tests {
         };
         assert!(announced(&[1]) && announced(&[0xFF, 0xFF]));
         assert!(!announced(&[]) && !announced(&[0xFE, 1]));
-        assert!(Extensions::own(&[], false, "").has_capability(Capability::KeepsExtensions));
-        assert!(Extensions::own(&[], false, "").has_capability(Capability::AcceptsMoves));
-        assert_eq!(Extensions::own(&[], false, "").as_bytes(), [1, 1, 3]);
-        assert_eq!(Extensions::own(&[], true, "").as_bytes(), [1, 1, 7]);
+        assert!(Extensions::own(&[], false, "", None).has_capability(Capability::KeepsExtensions));
+        assert!(Extensions::own(&[], false, "", None).has_capability(Capability::AcceptsMoves));
+        assert_eq!(Extensions::own(&[], false, "", None).as_bytes(), [1, 1, 3]);
+        assert_eq!(Extensions::own(&[], true, "", None).as_bytes(), [1, 1, 7]);
         assert!(!Extensions::default().has_capability(Capability::KeepsExtensions));
     }
 
@@ -308,10 +331,10 @@ mod tests {
     fn former_addresses_can_be_read() {
         let addrs = ["10.0.0.1:7946", "[2001:db8::1]:80", "[2001:db8::2]:80", "10.0.0.2:1"];
         let addrs = addrs.map(|addr| addr.parse::<SocketAddr>().unwrap());
-        let extensions = Extensions::own(&addrs, true, "");
+        let extensions = Extensions::own(&addrs, true, "", None);
         assert_eq!(addrs.map(|addr| extensions.lists_former_addr(addr)), [true, true, true, false]);
         assert!(!extensions.lists_former_addr("10.0.0.1:7947".parse().unwrap()));
-        let longest = Extensions::own(&[addrs[1], addrs[2], addrs[1]], true, "");
+        let longest = Extensions::own(&[addrs[1], addrs[2], addrs[1]], true, "", None);
         assert!(
             longest.lists_former_addr(addrs[2]) && longest.as_bytes().len() <= MAX_EXTENSION_BYTES
         );
@@ -322,10 +345,10 @@ mod tests {
     fn a_zone_has_priority_over_old_addresses() {
         let zone = "z".repeat(MAX_ZONE_BYTES);
         let addrs = ["[2001:db8::1]:80", "[2001:db8::2]:80"].map(|addr| addr.parse().unwrap());
-        let extensions = Extensions::own(&addrs, true, &zone);
+        let extensions = Extensions::own(&addrs, true, &zone, None);
         assert_eq!(extensions.zone(), Some(zone.as_str()));
         assert_eq!(addrs.map(|addr| extensions.lists_former_addr(addr)), [true, false]);
-        assert_eq!(Extensions::own(&[], true, "").zone(), None);
+        assert_eq!(Extensions::own(&[], true, "", None).zone(), None);
     }
 
     #[test]

@@ -46,6 +46,7 @@ mod observe;
 mod packet_kind;
 mod printable;
 mod rejection;
+pub mod replay;
 mod stats;
 pub mod user_state;
 pub mod wire;

@@ -14,6 +14,7 @@ pub(crate) struct SharedRecords {
     newest: Arc<Mutex<HashMap<NodeId, Arc<Node>>>>,
     /// Whether the network needs a connection for each peer.
     needs_connections: bool,
+    pub(crate) has_keys: bool,
 }
 
 impl SharedRecords {
@@ -30,6 +31,10 @@ impl Application for SharedRecords {
 
     fn needs_connections(&self) -> bool {
         self.needs_connections
+    }
+
+    fn has_keys(&self) -> bool {
+        self.has_keys
     }
 
     fn share(&mut self, node: Node) -> Arc<Node> {

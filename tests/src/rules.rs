@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use futures::future::BoxFuture;
 use tokio::sync::watch;
 
-use crate::transport::{Fate, Hooks, Traffic};
+use crate::transport::{Fate, Hooks, Tape, Traffic};
 
 /// The rules that all transports of a cluster share. Clones share them too. At first, nothing is blocked.
 #[derive(Clone, Debug)]
@@ -24,6 +24,7 @@ struct Shared {
     max_packet_bytes: AtomicUsize,
     packets_lost: AtomicU64,
     dials_held: AtomicU64,
+    recording: Mutex<Option<Vec<(Traffic, Tape)>>>,
 }
 
 impl Default for Rules {
@@ -34,6 +35,7 @@ impl Default for Rules {
             max_packet_bytes: AtomicUsize::new(usize::MAX),
             packets_lost: AtomicU64::new(0),
             dials_held: AtomicU64::new(0),
+            recording: Mutex::default(),
         }))
     }
 }
@@ -62,6 +64,23 @@ impl Rules {
                 self.block_all(b, a);
             }
         }
+    }
+
+    /// Starts to record all packets, and what the openers of streams write.
+    pub fn start_recording(&self) {
+        *self.0.recording.lock().unwrap() = Some(Vec::new());
+    }
+
+    /// Returns the length of the longest packet or stream in the running recording.
+    pub fn longest_recording(&self) -> usize {
+        let tapes = self.0.recording.lock().unwrap();
+        tapes.iter().flatten().map(|(_, tape)| tape.lock().unwrap().len()).max().unwrap_or(0)
+    }
+
+    /// Ends the recording, and returns it.
+    pub fn take_recording(&self) -> Vec<(Traffic, Vec<u8>)> {
+        let tapes = self.0.recording.lock().unwrap().take().unwrap_or_default();
+        tapes.into_iter().map(|(traffic, tape)| (traffic, tape.lock().unwrap().clone())).collect()
     }
 
     /// Loses packets above this size. The transports report the size as safe for every path.
@@ -111,6 +130,12 @@ impl Rules {
 }
 
 impl Hooks for Rules {
+    fn tape(&self, traffic: Traffic) -> Option<Tape> {
+        let tape = Tape::default();
+        self.0.recording.lock().unwrap().as_mut()?.push((traffic, tape.clone()));
+        Some(tape)
+    }
+
     fn packet_fate(&self, from: SocketAddr, to: SocketAddr, bytes: usize) -> Fate {
         if self.passes(from, to, Traffic::Packets) && bytes <= self.max_packet_bytes() {
             return Fate::Sent;

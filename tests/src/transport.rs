@@ -18,7 +18,7 @@ use memberlist::net::NetTransport;
 use memberlist::quic::{QuicTransport, TlsConfig, TlsError};
 use memberlist::tcp::TcpTransport;
 use memberlist::transport::{
-    Destination, EcoString, IdleStream, OpenError, RecvError, SendError, Source,
+    Destination, EcoString, IdleStream, OpenError, RecvError, SendError, Source, lock,
 };
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -43,11 +43,19 @@ pub enum Fate {
     LostAfter(Duration),
 }
 
+/// The recorded bytes of one packet or stream.
+pub type Tape = Arc<std::sync::Mutex<Vec<u8>>>;
+
 /// Changes the behaviour of a [`TestTransport`]. The defaults change nothing.
 pub trait Hooks: Send + Sync + 'static {
     /// Decides on an outbound packet.
     fn packet_fate(&self, _from: SocketAddr, _to: SocketAddr, _bytes: usize) -> Fate {
         Fate::Sent
+    }
+
+    /// Returns the tape on which an outbound packet, or the bytes written to an outbound stream, are recorded.
+    fn tape(&self, _traffic: Traffic) -> Option<Tape> {
+        None
     }
 
     /// Delays a dial. The delay counts towards the dial's timeout.
@@ -148,6 +156,15 @@ impl TestTransport {
         }
     }
 
+    /// Returns the handle for certificate files. Panics like [`reload`](Self::reload).
+    pub fn reloader(&self) -> &memberlist::quic::Reloader {
+        match &self.inner {
+            Inner::Tcp(inner) => inner.reloader(),
+            Inner::Quic(inner) => inner.reloader(),
+            Inner::Net(_) | Inner::Memory(_) => panic!("the transport has no certificates"),
+        }
+    }
+
     /// Waits until the hooks allow a dial. Returns the rest of the timeout.
     async fn delay_dial(&self, to: &Destination, timeout: Duration) -> Result<Duration, OpenError> {
         let deadline = Instant::now() + timeout;
@@ -162,6 +179,7 @@ impl Transport for TestTransport {
     type Stream = TestStream;
 
     async fn send_packet(&self, to: &Destination, packet: &[u8]) -> Result<(), SendError> {
+        self.hooks.tape(Traffic::Packets).iter().for_each(|tape| lock(tape).extend(packet));
         match self.hooks.packet_fate(self.advertise_addr(), to.addr, packet.len()) {
             Fate::Sent => dispatch!(&self.inner, |inner| inner.send_packet(to, packet).await)?,
             Fate::Lost => {}
@@ -188,7 +206,11 @@ impl Transport for TestTransport {
         let timeout = self.delay_dial(to, timeout).await?;
         dispatch!(&self.inner, |inner, variant| {
             let stream = Box::pin(inner.open_stream(to, timeout)).await?;
-            Ok(TestStream { inner: variant(stream), _guard: None })
+            Ok(TestStream {
+                inner: variant(stream),
+                tape: self.hooks.tape(Traffic::Streams),
+                _guard: None,
+            })
         })
     }
 
@@ -196,7 +218,11 @@ impl Transport for TestTransport {
         self.hooks.before_receive(Traffic::Streams)?;
         dispatch!(&self.inner, |inner, variant| {
             let (stream, source) = inner.accept_stream().await?;
-            let stream = TestStream { inner: variant(stream), _guard: self.hooks.stream_guard() };
+            let stream = TestStream {
+                inner: variant(stream),
+                tape: None,
+                _guard: self.hooks.stream_guard(),
+            };
             Ok((stream, self.hooks.source(source)))
         })
     }
@@ -262,6 +288,10 @@ impl Transport for TestTransport {
         dispatch!(&self.inner, |inner| inner.is_encrypted())
     }
 
+    fn certificate_status(&self) -> Option<memberlist::transport::CertificateStatus> {
+        dispatch!(&self.inner, |inner| inner.certificate_status())
+    }
+
     fn own_name(&self) -> Option<EcoString> {
         dispatch!(&self.inner, |inner| inner.own_name())
     }
@@ -286,6 +316,7 @@ type InnerStream = Inner<
 /// A stream of a [`TestTransport`].
 pub struct TestStream {
     inner: InnerStream,
+    tape: Option<Tape>,
     _guard: Option<Box<dyn Send>>,
 }
 
@@ -305,7 +336,11 @@ impl AsyncWrite for TestStream {
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
-        dispatch!(&mut self.inner, |inner| Pin::new(inner).poll_write(cx, buf))
+        let written = dispatch!(&mut self.inner, |inner| Pin::new(inner).poll_write(cx, buf));
+        if let (Poll::Ready(Ok(len)), Some(tape)) = (&written, &self.tape) {
+            lock(tape).extend(&buf[..*len]);
+        }
+        written
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -4,6 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 
 use memberlist_transport_tls::ALPN;
+use memberlist_transport_tls::alerts;
 use quinn::{ConnectError, ConnectionClose, ConnectionError, VarInt};
 
 use crate::TlsError;
@@ -152,7 +153,7 @@ pub(crate) fn describe(error: &ConnectionError) -> String {
         ConnectionError::VersionMismatch => "the peer uses another version of QUIC".to_owned(),
         ConnectionError::ConnectionClosed(close) => {
             match describe_alert(u64::from(close.error_code)) {
-                Some(text) => format!("the peer {text}"),
+                Some(text) => text,
                 None => format!("the peer ended the connection: {}", single_line(close)),
             }
         }
@@ -165,9 +166,8 @@ pub(crate) fn describe(error: &ConnectionError) -> String {
             if code == CRYPTO_ERRORS + ALERT_NO_ALPN {
                 return format!("the peer {}", describe_other_service());
             }
-            if let Some(why) = code.checked_sub(CRYPTO_ERRORS).and_then(describe_certificate_alert)
-            {
-                return format!("this node rejected the peer's certificate: {why}");
+            if let Some(text) = alert_in(code).and_then(alerts::describe_sent) {
+                return text;
             }
             if (CRYPTO_ERRORS..CRYPTO_ERRORS + 0x100).contains(&code) {
                 return format!("this node rejected the peer: {}", error.reason);
@@ -189,37 +189,22 @@ fn single_line(close: &ConnectionClose) -> String {
 
 const ALERT_NO_ALPN: u64 = 120;
 
-/// Describes a TLS alert (RFC 8446 section 6) about a certificate, whichever side sent it.
-fn describe_certificate_alert(alert: u64) -> Option<&'static str> {
-    Some(match alert {
-        42 => "it is malformed",
-        43 => "its extended key usage must list both serverAuth and clientAuth",
-        44 => "it has been revoked",
-        45 => "it or its CA has expired, or is not valid yet",
-        48 => "it is from an untrusted CA",
-        51 => "its signature does not match its CA",
-        _ => return None,
-    })
+/// Returns the TLS alert in an error code.
+fn alert_in(code: u64) -> Option<u8> {
+    code.checked_sub(CRYPTO_ERRORS)?.try_into().ok()
 }
 
-/// Describes a TLS alert of the peer. The text continues "the peer ...".
+/// Describes a TLS alert of the peer.
 fn describe_alert(code: u64) -> Option<String> {
-    let alert = code.checked_sub(CRYPTO_ERRORS)?;
-    if let Some(why) = describe_certificate_alert(alert) {
-        return Some(format!("rejected this node's certificate: {why}"));
-    }
-    let text = match alert {
-        46 => "rejected this node's certificate",
-        49 => "denied access",
-        116 => "requires a certificate, and this node has none",
-        70 => "uses another version of TLS",
-        ALERT_NO_ALPN => return Some(describe_other_service()),
-        alert if alert < 0x100 => {
-            return Some(format!("ended the TLS handshake with alert {alert}"));
-        }
-        _ => return None,
+    let alert = alert_in(code)?;
+    let text = match u64::from(alert) {
+        49 => "denied access".to_owned(),
+        116 => "requires a certificate, and this node has none".to_owned(),
+        70 => "uses another version of TLS".to_owned(),
+        ALERT_NO_ALPN => describe_other_service(),
+        _ => format!("ended the TLS handshake with alert {alert}"),
     };
-    Some(text.to_owned())
+    alerts::describe_received(alert).or_else(|| Some(format!("the peer {text}")))
 }
 
 fn describe_other_service() -> String {

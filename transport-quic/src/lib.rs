@@ -34,7 +34,7 @@ mod transport;
 
 #[cfg(feature = "dev-certs")]
 pub use memberlist_transport_tls::{ClusterCa, NodeCertificate};
-pub use memberlist_transport_tls::{TlsConfig, TlsError};
+pub use memberlist_transport_tls::{Reload, Reloader, TlsConfig, TlsError, TlsFiles};
 
 pub use config::QuicConfig;
 pub use error::BindError;

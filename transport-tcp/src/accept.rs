@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use memberlist_transport::{HandshakeSlot, Handshakes, Source, canonical_addr, concerns_one_peer};
+use memberlist_transport_tls::alerts;
 use memberlist_transport_tls::name_of;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpListener;
@@ -65,7 +66,7 @@ pub(crate) async fn accept_connections(shared: Arc<Shared>, listener: TcpListene
                 Ok(Ok(None)) => {}
                 Ok(Err(error)) => {
                     shared.counters.handshakes_failed.add_one();
-                    shared.warn_refused(from, &error.to_string());
+                    shared.warn_refused(from, &alerts::explain(error).to_string());
                 }
                 Err(_) => shared.counters.handshakes_timed_out.add_one(),
             }

@@ -43,7 +43,13 @@ impl Shared {
         loop {
             match self.connect(to, name, purpose).await {
                 Err(error) if error.is_cut_off() && pause <= LAST_RETRY => sleep(pause).await,
-                outcome => return outcome,
+                Err(error) => {
+                    if let DialError::Refused { text, .. } = &error {
+                        self.reloader.note_failure(to.ip(), text);
+                    }
+                    return Err(error);
+                }
+                connected => return connected,
             }
             pause *= 2;
         }

@@ -64,7 +64,10 @@ pub(crate) enum DialError {
 
 impl From<io::Error> for DialError {
     fn from(error: io::Error) -> Self {
-        Self::Refused { kind: error.kind(), text: error.to_string() }
+        Self::Refused {
+            kind: error.kind(),
+            text: memberlist_transport_tls::alerts::explain(error).to_string(),
+        }
     }
 }
 

@@ -37,7 +37,7 @@ mod wire;
 
 #[cfg(feature = "dev-certs")]
 pub use memberlist_transport_tls::{ClusterCa, NodeCertificate};
-pub use memberlist_transport_tls::{TlsConfig, TlsError};
+pub use memberlist_transport_tls::{Reload, Reloader, TlsConfig, TlsError, TlsFiles};
 
 pub use config::TcpConfig;
 pub use error::BindError;

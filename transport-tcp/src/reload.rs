@@ -3,10 +3,11 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use memberlist_transport_tls::{TlsConfig, TlsError, TlsUser};
 use tokio::time::{Instant, sleep};
 
 use crate::connection::Conn;
-use crate::transport::Shared;
+use crate::transport::{Certificates, Shared};
 
 /// The time after a reload until this node replaces the older connections on which only the peer sends.
 const RELOAD_REDIAL: Duration = Duration::from_secs(6);
@@ -15,10 +16,32 @@ const RELOAD_GRACE: Duration = Duration::from_secs(4);
 /// How often the certificates of connected peers are checked for their expiry.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 
+impl TlsUser for Shared {
+    fn tls(&self) -> Option<TlsConfig> {
+        self.certificates.load().tls.clone()
+    }
+
+    fn install(self: Arc<Self>, tls: TlsConfig) -> Result<(), TlsError> {
+        let generation = self.certificates.load().generation + 1;
+        self.certificates.store(Arc::new(Certificates { tls: Some(tls.clone()), generation }));
+        self.reloaded.send_replace(Some(tls));
+        self.close_untrusted();
+        self.runtime.spawn(replace_before(Arc::downgrade(&self), generation));
+        Ok(())
+    }
+
+    fn peers(&self) -> Vec<String> {
+        let name = |conn: &Arc<Conn>| {
+            conn.peer.name.as_deref().map_or_else(|| conn.peer.addr.to_string(), str::to_owned)
+        };
+        self.pool().all().map(name).collect()
+    }
+}
+
 /// Replaces the connections that are older than this generation of certificates.
 ///
 /// A connection with a valid peer stays until another one replaces it, since the peer may reject the new certificate.
-pub(crate) async fn replace_before(weak: Weak<Shared>, generation: u64) {
+async fn replace_before(weak: Weak<Shared>, generation: u64) {
     let reloaded = Instant::now();
     sleep(RELOAD_REDIAL).await;
     let Some(shared) = weak.upgrade() else { return };
@@ -57,6 +80,7 @@ impl Shared {
     pub(crate) async fn close_expired(self: Arc<Self>) {
         loop {
             sleep(EXPIRY_INTERVAL).await;
+            self.reloader.log_warnings();
             self.close_untrusted();
         }
     }

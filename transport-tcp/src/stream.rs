@@ -5,7 +5,9 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use memberlist_transport::TimedStream;
+use memberlist_transport_tls::{TlsConfig, alerts};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::watch;
 use tokio_rustls::TlsStream;
 
 /// A stream of [`TcpTransport`](crate::TcpTransport) with timeouts.
@@ -21,6 +23,52 @@ pub struct TcpLink {
     link: Link,
     /// Whether an end without the message `close_notify` of TLS counts as a regular end.
     is_idle: bool,
+    trust: Trust,
+}
+
+/// Whether the certificates of this node still accept the peer.
+enum Trust {
+    /// The future ends when a reload rejects the peer.
+    Until(Pin<Box<dyn Future<Output = ()> + Send + Sync>>),
+    Ended,
+}
+
+impl std::fmt::Debug for Trust {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(if matches!(self, Self::Ended) { "Ended" } else { "Until(..)" })
+    }
+}
+
+impl Trust {
+    fn of(link: &Link, reloaded: &watch::Sender<Option<TlsConfig>>) -> Self {
+        let Link::Tls(stream) = link else { return Self::Until(Box::pin(std::future::pending())) };
+        let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
+        let dialled = matches!(**stream, TlsStream::Client(_));
+        let mut reloaded = reloaded.subscribe();
+        Self::Until(Box::pin(async move {
+            while reloaded.changed().await.is_ok() {
+                if reloaded.borrow().as_ref().and_then(|tls| tls.accepts(&chain, dialled))
+                    == Some(false)
+                {
+                    return;
+                }
+            }
+            std::future::pending().await
+        }))
+    }
+
+    fn check(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+        if let Self::Until(rejected) = self {
+            if rejected.as_mut().poll(cx).is_pending() {
+                return Ok(());
+            }
+        }
+        *self = Self::Ended;
+        Err(io::Error::new(
+            io::ErrorKind::PermissionDenied,
+            "the peer's certificate is no longer valid here",
+        ))
+    }
 }
 
 /// The two kinds of connections.
@@ -31,8 +79,8 @@ pub(crate) enum Link {
 }
 
 impl TcpLink {
-    pub(crate) fn new(link: Link) -> Self {
-        Self { link, is_idle: false }
+    pub(crate) fn new(link: Link, reloaded: &watch::Sender<Option<TlsConfig>>) -> Self {
+        Self { trust: Trust::of(&link, reloaded), link, is_idle: false }
     }
 
     /// Makes reads return the end of the stream if the peer's process ends.
@@ -90,11 +138,12 @@ impl AsyncRead for TcpLink {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        self.trust.check(cx)?;
         match ready!(Pin::new(&mut self.link).poll_read(cx, buf)) {
             Err(error) if self.is_idle && error.kind() == io::ErrorKind::UnexpectedEof => {
                 Poll::Ready(Ok(()))
             }
-            outcome => Poll::Ready(outcome),
+            outcome => Poll::Ready(outcome.map_err(alerts::explain)),
         }
     }
 }
@@ -105,6 +154,7 @@ impl AsyncWrite for TcpLink {
         cx: &mut Context<'_>,
         data: &[u8],
     ) -> Poll<io::Result<usize>> {
+        self.trust.check(cx)?;
         Pin::new(&mut self.link).poll_write(cx, data)
     }
 

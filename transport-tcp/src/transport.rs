@@ -14,6 +14,7 @@ use memberlist_transport::{
     Destination, EcoString, IdleStream, MAX_PACKET_BYTES, OpenError, PacketQueue, RecvError,
     SendError, Source, StreamTimeouts, TimedStream, Transport, canonical_addr, lock,
 };
+use memberlist_transport_tls::alerts;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc, watch};
@@ -24,12 +25,11 @@ use crate::accept::accept_connections;
 use crate::connection::{Conn, End, PeerFacts};
 use crate::error::DialError;
 use crate::pool::{Limits, Pool};
-use crate::reload::replace_before;
 use crate::requested::Requests;
 use crate::stats::Counters;
 use crate::stream::{Link, TcpLink, TcpStream};
 use crate::wire::{Arrived, Control};
-use crate::{BindError, TcpConfig, TcpStats, TlsConfig, TlsError};
+use crate::{BindError, Reloader, TcpConfig, TcpStats, TlsConfig, TlsError};
 
 /// The number of connections that the system completes before they are accepted.
 const LISTEN_BACKLOG: i32 = 1024;
@@ -76,6 +76,9 @@ pub(crate) struct Shared {
     local: SocketAddr,
     pub(crate) advertised: AdvertisedAddr,
     pub(crate) certificates: ArcSwap<Certificates>,
+    pub(crate) reloader: Reloader,
+    /// The certificates of the last reload, for open streams.
+    pub(crate) reloaded: watch::Sender<Option<TlsConfig>>,
     pub(crate) counters: Arc<Counters>,
     pub(crate) runtime: Handle,
     pub(crate) requests: Requests,
@@ -117,7 +120,9 @@ impl TcpTransport {
             waiting: config.max_packets_waiting,
         };
         let tls = config.tls.clone();
-        let shared = Arc::new(Shared {
+        let shared = Arc::new_cyclic(|weak: &std::sync::Weak<Shared>| Shared {
+            reloader: Reloader::new(weak.clone(), runtime.clone()),
+            reloaded: watch::Sender::new(None),
             local: local.addr,
             advertised,
             certificates: ArcSwap::from_pointee(Certificates { tls, generation: 0 }),
@@ -137,6 +142,7 @@ impl TcpTransport {
             series: memberlist_transport::metrics::Series::new("memberlist.tcp."),
             config,
         });
+        shared.reloader.log_warnings();
         let accepting = tokio::spawn(accept_connections(Arc::clone(&shared), listener));
         let expiring = tokio::spawn(Arc::clone(&shared).close_expired());
         let tasks = vec![accepting.abort_handle(), expiring.abort_handle()];
@@ -164,23 +170,17 @@ impl TcpTransport {
     /// used next. If the peer rejects the new certificate, the old connection stays in use for packets, but new streams
     /// fail. A connection is closed after 10 s if only a new handshake can check its peer, as with custom verifiers.
     ///
+    /// A certificate that is not valid yet takes effect when it becomes valid.
+    ///
     /// # Errors
-    /// Returns [`TlsError`] if the certificates have expired, or have another name while names are bound. The old ones
-    /// then stay in force. A transport without TLS ignores the call.
+    /// The same as for [`Reloader::reload`]. The node then keeps its current certificates.
     pub fn reload(&self, tls: TlsConfig) -> Result<(), TlsError> {
-        let before = self.shared.certificates.load_full();
-        let Some(old) = &before.tls else { return Ok(()) };
-        if let (Some(bound), Some(found)) = (old.bound_name(), tls.bound_name()) {
-            if bound != found {
-                return Err(TlsError::OtherName { found: found.clone(), bound: bound.clone() });
-            }
-        }
-        tls.check_expiry()?;
-        let generation = before.generation + 1;
-        self.shared.certificates.store(Arc::new(Certificates { tls: Some(tls), generation }));
-        self.shared.close_untrusted();
-        self.shared.runtime.spawn(replace_before(Arc::downgrade(&self.shared), generation));
-        Ok(())
+        self.shared.reloader.reload(tls).map(drop)
+    }
+
+    /// Returns the handle that reloads certificates from files, and [watches](Reloader::watch) the files.
+    pub fn reloader(&self) -> &Reloader {
+        &self.shared.reloader
     }
 
     /// Ends everything except waiting packets.
@@ -294,6 +294,10 @@ impl Transport for TcpTransport {
         self.shared.certificates.load().tls.is_some()
     }
 
+    fn certificate_status(&self) -> Option<memberlist_transport::CertificateStatus> {
+        self.shared.reloader.status()
+    }
+
     fn own_name(&self) -> Option<EcoString> {
         self.shared.certificates.load().tls.as_ref()?.bound_name().cloned()
     }
@@ -337,15 +341,20 @@ impl Shared {
     }
 
     pub(crate) fn warn_refused(&self, peer: SocketAddr, text: &str) {
+        self.reloader.note_failure(peer.ip(), text);
         self.warn(|| tracing::warn!(target: "memberlist", %peer, "connection refused: {text}"));
     }
 
     pub(crate) fn stream(&self, link: Link, total: Option<Duration>) -> TcpStream {
         let (read, write) = (self.config.read_timeout, self.config.write_timeout);
         let counters = Arc::clone(&self.counters);
-        TimedStream::new(TcpLink::new(link), StreamTimeouts { read, write, total }, move || {
-            counters.streams_timed_out.add_one();
-        })
+        TimedStream::new(
+            TcpLink::new(link, &self.reloaded),
+            StreamTimeouts { read, write, total },
+            move || {
+                counters.streams_timed_out.add_one();
+            },
+        )
     }
 
     fn send(
@@ -461,7 +470,7 @@ impl Shared {
             End::Idle => self.counters.connections_idle.add_one(),
             End::Failed(error) if error.kind() == io::ErrorKind::InvalidData => {
                 self.counters.connections_invalid.add_one();
-                self.warn_refused(conn.peer.addr, &error.to_string());
+                self.warn_refused(conn.peer.addr, &alerts::explain(error).to_string());
             }
             End::Closed | End::ClosedHere | End::Failed(_) => {}
         }

@@ -1,6 +1,5 @@
 //! This node's certificate, and the verification of peers.
 
-use std::fs;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 use std::sync::Arc;
@@ -10,22 +9,20 @@ use memberlist_transport::EcoString;
 use ring::hmac;
 use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::quic::{ClientConnection, ServerConnection, Version};
 use rustls::server::NoServerSessionStorage;
-use rustls::{CertificateError, CipherSuite, ClientConfig, RootCertStore, ServerConfig};
+use rustls::{CipherSuite, ClientConfig, RootCertStore, ServerConfig};
 
-use crate::TlsError;
-use crate::roots::{Roots, Validity};
+use crate::formats::{self, Input};
+use crate::own::{Own, put_own_certificate_first, unsupported_form};
+use crate::roots::Roots;
 use crate::verify::{ClusterVerifier, name_of};
+use crate::{TlsError, TlsFiles};
 
 /// The application protocol that both ends must support (RFC 7301). Its number increases with each incompatible
 /// change.
 pub const ALPN: &[u8] = b"memberlist/1";
-
-/// The first line of each certificate in PEM.
-const BEGIN: &[u8] = b"-----BEGIN CERTIFICATE-----";
 
 /// The server name in handshakes when the peer's name is not checked. It is sent in plaintext.
 const NO_SERVER_NAME: &str = "memberlist.invalid";
@@ -53,74 +50,61 @@ pub struct TlsConfig {
     checks_server_name: bool,
     /// A secret that is derived from the private key.
     secret: Option<[u8; 32]>,
-    own: Option<Arc<Own>>,
-}
-
-/// This node's certificate chain, and a verifier that judges it as peers with the same CAs do.
-struct Own {
-    /// The source of the chain, as in [`TlsError::Expired`].
-    what: String,
-    chain: Vec<CertificateDer<'static>>,
-    /// The source of the CAs, as in [`TlsError::Expired`].
-    ca: String,
-    verifier: ClusterVerifier,
+    pub(crate) own: Option<Arc<Own>>,
 }
 
 impl TlsConfig {
-    /// Reads certificates from PEM files.
+    /// Reads certificates from files in PEM or DER. [`TlsFiles`] can also follow their changes.
     ///
-    /// - `cert`: this node's certificate chain, with its own certificate first.
+    /// - `cert`: this node's certificate and its intermediate CAs, in any order.
     /// - `key`: its private key, in PKCS #8, PKCS #1 or SEC 1.
-    /// - `ca`: the certificates of one or more CAs.
+    /// - `ca`: the certificates of one or more CAs. In PEM, their revocation lists may stand beside them.
     ///
-    /// This function does not check whether this node's certificate is currently valid, or issued by one of these
-    /// CAs. A node with an expired certificate starts, and all peers reject it. Only `reload` of the transports refuses an
-    /// expired certificate.
+    /// A certificate that has expired or is from another CA is no error here: see [`check`](Self::check).
     ///
     /// # Errors
-    /// Returns a [`TlsError`] with the path of the file.
+    /// Returns a [`TlsError`] with the path of the file, also for a form of certificate that no peer can accept.
     pub fn from_pem_files(
         cert: impl AsRef<Path>,
         key: impl AsRef<Path>,
         ca: impl AsRef<Path>,
     ) -> Result<Self, TlsError> {
-        let [cert, key, ca] = [cert.as_ref(), key.as_ref(), ca.as_ref()];
-        let shown = |path: &Path| path.display().to_string();
-        let cert = (shown(cert), read(cert)?);
-        let key = (shown(key), read(key)?);
-        let ca = (shown(ca), read(ca)?);
-        Self::from_named_pem((&cert.0, &cert.1), (&key.0, &key.1), (&ca.0, &ca.1))
+        TlsFiles::new(cert.as_ref(), key.as_ref(), ca.as_ref()).load()
     }
 
-    /// Reads certificates from PEM text; see [`from_pem_files`](Self::from_pem_files).
+    /// Reads certificates from memory; see [`from_pem_files`](Self::from_pem_files).
     ///
     /// # Errors
-    /// Returns a [`TlsError`] that says which text is wrong.
+    /// Returns a [`TlsError`] that says which input is wrong.
     pub fn from_pem(cert: &[u8], key: &[u8], ca: &[u8]) -> Result<Self, TlsError> {
-        Self::from_named_pem(("the certificate", cert), ("the key", key), ("the CA", ca))
+        Self::from_inputs(("the certificate", cert), ("the key", key), ("the CA", ca), None)?
+            .check_form()
     }
 
-    fn from_named_pem(
-        cert: (&str, &[u8]),
-        key: (&str, &[u8]),
-        ca: (&str, &[u8]),
+    pub(crate) fn from_inputs(
+        cert: Input<'_>,
+        key: Input<'_>,
+        ca: Input<'_>,
+        crl: Option<Input<'_>>,
     ) -> Result<Self, TlsError> {
-        let (cert, key, ca) = (plain(cert)?, plain(key)?, plain(ca)?);
-        let chain = certificates(cert)?;
-        let no_key = |error| match error {
-            pem::Error::NoItemsFound if contains(key.1, b"-----BEGIN ENCRYPTED PRIVATE KEY") => {
-                TlsError::EncryptedKey { what: key.0.to_owned() }
-            }
-            pem::Error::NoItemsFound => {
-                TlsError::Missing { kind: "private key", what: key.0.to_owned() }
-            }
-            error => not_pem(key.0, &error),
-        };
-        let names = [cert.0, key.0, ca.0];
-        let key = PrivateKeyDer::from_pem_slice(key.1).map_err(no_key)?;
+        let chain = formats::certificates(cert)?;
+        let private_key = formats::private_key(key)?;
         let unusable = |source| TlsError::Ca { what: ca.0.to_owned(), source };
-        let roots = Roots::from_certificates(certificates(ca)?).map_err(unusable)?;
-        Self::from_parts(names, chain, key, roots)
+        let roots = Roots::from_certificates(formats::certificates(ca)?).map_err(unusable)?;
+        let mut verifier = ClusterVerifier::new(roots, &Arc::new(provider()))?;
+        verifier.add_revocation_lists(ca.0, formats::bundled_revocation_lists(ca)?)?;
+        if let Some(crl) = crl {
+            verifier.add_revocation_lists(crl.0, formats::revocation_lists(crl)?)?;
+        }
+        Self::from_parts([cert.0, key.0, ca.0], chain, private_key, verifier)
+    }
+
+    /// Fails if no CA and no date can make this node's certificate valid.
+    pub(crate) fn check_form(self) -> Result<Self, TlsError> {
+        match self.check() {
+            Err(error @ TlsError::Unsupported { .. }) => Err(error),
+            _ => Ok(self),
+        }
     }
 
     /// Uses certificates in DER: this node's chain with its own certificate first, its private key, and the CAs.
@@ -136,21 +120,25 @@ impl TlsConfig {
         roots: RootCertStore,
     ) -> Result<Self, TlsError> {
         let names = ["the certificate", "the key", "the CA"];
-        Self::from_parts(names, chain, key, Roots::without_dates(roots))
+        let verifier = ClusterVerifier::new(Roots::without_dates(roots), &Arc::new(provider()))?;
+        Self::from_parts(names, chain, key, verifier)?.check_form()
     }
 
     fn from_parts(
         [cert_name, key_name, ca_name]: [&str; 3],
-        chain: Vec<CertificateDer<'static>>,
+        mut chain: Vec<CertificateDer<'static>>,
         key: PrivateKeyDer<'static>,
-        roots: Roots,
+        verifier: ClusterVerifier,
     ) -> Result<Self, TlsError> {
         let what = || format!("{cert_name} and {key_name}");
-        let unusable = |source| TlsError::Certificate { what: what(), source };
+        let unusable = |source| match unsupported_form(&source) {
+            Some(why) => TlsError::Unsupported { what: cert_name.to_owned(), why },
+            None => TlsError::Certificate { what: what(), source },
+        };
         let provider = Arc::new(provider());
+        put_own_certificate_first(&mut chain, &key, key_name, &provider)?;
         let own_name = chain.first().and_then(name_of);
         let secret = secret_of(&key);
-        let verifier = ClusterVerifier::new(roots, &provider)?;
         let server = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(unusable)?
@@ -170,7 +158,7 @@ impl TlsConfig {
         Ok(Self { own_name, checks_server_name: false, secret: Some(secret), own, ..tls })
     }
 
-    /// Uses custom rustls configurations, for example with revocation lists, keys in hardware or one-sided TLS.
+    /// Uses custom rustls configurations, for example with keys in hardware or one-sided TLS.
     ///
     /// This function sets the ALPN protocol, and switches off resumption and 0-RTT.
     ///
@@ -256,24 +244,21 @@ impl TlsConfig {
     /// # Errors
     /// Returns [`TlsError::Expired`].
     pub fn check_expiry(&self) -> Result<(), TlsError> {
-        let Some(own) = self.own.as_deref() else { return Ok(()) };
-        let now = UnixTime::now();
-        if own.verifier.has_only_expired_roots(now) {
-            return Err(TlsError::Expired { what: own.ca.clone() });
+        match self.check() {
+            Err(error @ TlsError::Expired { .. }) => Err(error),
+            _ => Ok(()),
         }
-        // A certificate that is not valid yet is accepted, since it becomes valid.
-        let Err(rustls::Error::InvalidCertificate(
-            CertificateError::Expired | CertificateError::ExpiredContext { .. },
-        )) = own.verifier.verify(&own.chain, true, now)
-        else {
-            return Ok(());
-        };
-        let dates = own.chain.first().and_then(Validity::of);
-        let what = match dates.is_some_and(|dates| dates.has_expired(now)) {
-            true => own.what.clone(),
-            false => format!("the issuer of {}", own.what),
-        };
-        Err(TlsError::Expired { what })
+    }
+
+    /// Checks this node's certificate as peers with the same CAs and revocation lists do, in both directions.
+    ///
+    /// Transports log the error at their start, and refuse a reload. Configurations from
+    /// [`from_rustls`](Self::from_rustls) always pass.
+    ///
+    /// # Errors
+    /// Returns the reason for which peers would reject this node now.
+    pub fn check(&self) -> Result<(), TlsError> {
+        self.own.as_deref().map_or(Ok(()), |own| own.check(UnixTime::now()))
     }
 
     /// Returns whether a peer with this chain would be accepted now. `None` if only a handshake can decide.
@@ -317,51 +302,6 @@ impl std::fmt::Debug for TlsConfig {
             .field("binds_names", &self.binds_names)
             .finish_non_exhaustive()
     }
-}
-
-fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
-    fs::read(path).map_err(|source| TlsError::Read { path: path.to_owned(), source })
-}
-
-/// Removes the byte-order mark that some editors add.
-fn plain<'a>((what, text): (&'a str, &'a [u8])) -> Result<(&'a str, &'a [u8]), TlsError> {
-    if [&b"\xFF\xFE"[..], b"\xFE\xFF"].iter().any(|mark| text.starts_with(mark)) {
-        let why = "it is saved as UTF-16; save it as UTF-8";
-        return Err(TlsError::NotPem { what: what.to_owned(), why });
-    }
-    Ok((what, text.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(text)))
-}
-
-fn contains(text: &[u8], part: &[u8]) -> bool {
-    text.windows(part.len()).any(|window| window == part)
-}
-
-pub(crate) fn certificates(
-    (what, text): (&str, &[u8]),
-) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text).collect();
-    let found = found.map_err(|error| not_pem(what, &error))?;
-    let begun = text.windows(BEGIN.len()).filter(|window| *window == BEGIN).count();
-    match found.len() {
-        read if read < begun => Err(TlsError::Unread { what: what.to_owned(), begun, read }),
-        0 => Err(TlsError::Missing { kind: "certificate", what: what.to_owned() }),
-        _ => Ok(found),
-    }
-}
-
-/// Describes the error without its text. The text may contain a private key whose line breaks are lost.
-fn not_pem(what: &str, error: &pem::Error) -> TlsError {
-    let why = match error {
-        pem::Error::MissingSectionEnd { .. } => {
-            "there is no line \"-----END ...-----\"; the line breaks may be lost"
-        }
-        pem::Error::IllegalSectionStart { .. } => {
-            "a line that begins with \"-----BEGIN\" does not end with \"-----\""
-        }
-        pem::Error::Base64Decode(_) => "its content is not base64",
-        _ => "it is malformed",
-    };
-    TlsError::NotPem { what: what.to_owned(), why }
 }
 
 /// Returns the cryptography for all connections. Its first cipher suite has the hash that processors compute fastest.

@@ -89,7 +89,8 @@ impl ClusterCa {
         // Some editors add a byte-order mark.
         let [cert_pem, key_pem] = [cert_pem, key_pem].map(|pem| pem.trim_start_matches('\u{feff}'));
         // `Issuer` accepts any key, and peers would reject the certificates of a wrong key.
-        TlsConfig::from_pem(cert_pem.as_bytes(), key_pem.as_bytes(), cert_pem.as_bytes())?;
+        let cert = ("the certificate", cert_pem.as_bytes());
+        TlsConfig::from_inputs(cert, ("the key", key_pem.as_bytes()), cert, None)?;
         let issuer = Issuer::from_ca_cert_pem(cert_pem, KeyPair::from_pem(key_pem)?)?;
         Ok(Self { cert_pem: cert_pem.to_owned(), key_pem: key_pem.to_owned(), issuer })
     }

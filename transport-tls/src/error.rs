@@ -51,7 +51,9 @@ pub enum TlsError {
     },
     /// The private key is encrypted, which is not supported. Store it without a passphrase, in a file that only this
     /// service can read.
-    #[error("the private key in {what} is encrypted; provide it without a passphrase")]
+    #[error(
+        "the private key in {what} is encrypted; provide it without a passphrase, as `openssl pkey -in FILE` prints it"
+    )]
     EncryptedKey {
         /// The source of the text, as in [`NotPem`](Self::NotPem).
         what: String,
@@ -109,6 +111,50 @@ pub enum TlsError {
     #[cfg(feature = "dev-certs")]
     #[error("could not create a certificate: {0}")]
     Make(#[from] rcgen::Error),
+    /// A certificate, key or revocation list has a form that no node supports.
+    #[error("{what} cannot be used: {why}")]
+    Unsupported {
+        /// The source of the input, as in [`NotPem`](Self::NotPem).
+        what: String,
+        /// The cause and the fix.
+        why: &'static str,
+    },
+    /// None of the CAs has issued this node's certificate.
+    #[error(
+        "peers reject {what}: its issuer is not in {ca}; add the CA there, or the intermediate CA to the certificate"
+    )]
+    UnknownIssuer {
+        /// The source of the certificate.
+        what: String,
+        /// The source of the CAs.
+        ca: String,
+    },
+    /// This node's certificate or one of its issuers is not valid yet.
+    #[error("{what} is not valid before {}", humantime::format_rfc3339_seconds(*from))]
+    NotValidYet {
+        /// The source of the certificate.
+        what: String,
+        /// The start of its validity.
+        from: std::time::SystemTime,
+    },
+    /// Peers reject this node's certificate for another reason.
+    #[error("peers reject {what}: {why}")]
+    Rejected {
+        /// The source of the certificate.
+        what: String,
+        /// The reason.
+        why: &'static str,
+    },
+    /// Watched files replace the certificate and the CA in one step. An explicit reload forces the change.
+    #[error(
+        "the files replace the CA without an overlap, which would cut off {}; trust both CAs first, or force the \
+         change with an explicit reload (`tls reload`)",
+        peers.join(", ")
+    )]
+    WouldCutOff {
+        /// The names or addresses of the connected peers.
+        peers: Vec<String>,
+    },
 }
 
 /// Describes what is wrong with this node's own certificate or key.
@@ -119,6 +165,9 @@ pub(crate) fn describe(error: &rustls::Error) -> String {
         }
         rustls::Error::InvalidCertificate(CertificateError::BadEncoding) => {
             "the certificate is malformed".to_owned()
+        }
+        rustls::Error::InvalidCertificate(CertificateError::Other(other)) => {
+            format!("the certificate is not supported ({})", other.0)
         }
         // The text of `rustls::Error` would call it the peer's certificate.
         rustls::Error::InvalidCertificate(error) => error.to_string(),

@@ -5,12 +5,17 @@
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
+pub mod alerts;
 mod config;
 #[cfg(feature = "dev-certs")]
 mod dev;
 mod error;
+mod files;
+mod formats;
+mod own;
 #[cfg(feature = "quic")]
 mod quic;
+mod reload;
 mod roots;
 mod verify;
 
@@ -18,4 +23,6 @@ pub use config::{ALPN, TlsConfig};
 #[cfg(feature = "dev-certs")]
 pub use dev::{ClusterCa, NodeCertificate};
 pub use error::TlsError;
+pub use files::TlsFiles;
+pub use reload::{Reload, Reloader, TlsUser};
 pub use verify::name_of;

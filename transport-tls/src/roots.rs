@@ -3,6 +3,7 @@
 //! webpki checks the dates of all certificates in a chain except those of the trust anchor.
 
 use std::sync::Arc;
+use std::time::{Duration, SystemTime};
 
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::{CertificateError, Error, RootCertStore};
@@ -11,6 +12,11 @@ use rustls::{CertificateError, Error, RootCertStore};
 const VERSION: u8 = 0xa0;
 const UTC_TIME: u8 = 0x17;
 const GENERALIZED_TIME: u8 = 0x18;
+
+/// The earliest warning before an expiry, in seconds.
+const MAX_WARNING_TIME: i64 = 30 * 86_400;
+/// The last second of the year 9999.
+const LAST_DATE: i64 = 253_402_300_799;
 
 /// Trusted CAs with the dates of their certificates.
 #[derive(Debug)]
@@ -50,6 +56,18 @@ impl Roots {
         self.dates.iter().all(|dates| dates.has_expired(now))
     }
 
+    /// Returns the dates of the CA of this chain. Of several such CAs, the one that expires last counts.
+    pub(crate) fn dates_for(&self, chain: &[CertificateDer<'_>]) -> Validity {
+        let issuers: Vec<_> =
+            chain.iter().filter_map(issuer_and_dates).map(|(name, _)| name).collect();
+        let anchors = self.all.roots.iter().zip(&self.dates);
+        let matching = anchors.filter(|(anchor, _)| issuers.contains(&anchor.subject.as_ref()));
+        matching
+            .map(|(_, dates)| *dates)
+            .max_by_key(|dates| dates.not_after)
+            .unwrap_or(Validity::ALWAYS)
+    }
+
     /// Verifies a peer with the CAs that are currently valid.
     ///
     /// # Errors
@@ -60,7 +78,7 @@ impl Roots {
         now: UnixTime,
         verify: impl Fn(Arc<RootCertStore>) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        let valid = self.only(|dates| dates.has_begun(now) && !dates.has_expired(now));
+        let valid = self.only(|dates| dates.contains(now));
         let checked = valid.len();
         let refused = match verify(valid) {
             Err(refused) if checked < self.all.len() => refused,
@@ -93,23 +111,40 @@ pub(crate) struct Validity {
 }
 
 impl Validity {
-    const ALWAYS: Self = Self { not_before: i64::MIN, not_after: i64::MAX };
+    pub(crate) const ALWAYS: Self = Self { not_before: i64::MIN, not_after: i64::MAX };
 
     /// Reads the dates of a certificate (RFC 5280 section 4.1).
     pub(crate) fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
-        let (_, mut certificate) = take(&mut certificate.as_ref())?;
-        let (_, mut fields) = take(&mut certificate)?;
-        let (first, _) = take(&mut fields)?;
-        // The version is optional. Without it, the first field is the serial number.
-        if first == VERSION {
-            take(&mut fields)?;
-        }
-        let _signature = take(&mut fields)?;
-        let _issuer = take(&mut fields)?;
-        let (_, mut validity) = take(&mut fields)?;
+        let (_, mut validity) = issuer_and_dates(certificate)?;
         let not_before = seconds(take(&mut validity)?)?;
         let not_after = seconds(take(&mut validity)?)?;
         Some(Self { not_before, not_after })
+    }
+
+    /// Returns the period in which both are valid.
+    pub(crate) fn overlap(self, other: Self) -> Self {
+        Self {
+            not_before: self.not_before.max(other.not_before),
+            not_after: self.not_after.min(other.not_after),
+        }
+    }
+
+    pub(crate) fn start(&self) -> SystemTime {
+        system_time(self.not_before)
+    }
+
+    pub(crate) fn end(&self) -> Option<SystemTime> {
+        (*self != Self::ALWAYS).then(|| system_time(self.not_after))
+    }
+
+    /// Returns whether the last quarter of the period has begun. Automatic renewals usually come earlier.
+    pub(crate) fn ends_soon(&self, now: UnixTime) -> bool {
+        let quarter = self.not_after.saturating_sub(self.not_before) / 4;
+        self.not_after.saturating_sub(in_seconds(now)) < quarter.min(MAX_WARNING_TIME)
+    }
+
+    pub(crate) fn contains(&self, now: UnixTime) -> bool {
+        self.has_begun(now) && !self.has_expired(now)
     }
 
     fn has_begun(&self, now: UnixTime) -> bool {
@@ -121,12 +156,31 @@ impl Validity {
     }
 }
 
+/// Returns the encoded issuer and validity of a certificate.
+fn issuer_and_dates<'a>(certificate: &'a CertificateDer<'_>) -> Option<(&'a [u8], &'a [u8])> {
+    let (_, mut certificate) = take(&mut certificate.as_ref())?;
+    let (_, mut fields) = take(&mut certificate)?;
+    let (first, _) = take(&mut fields)?;
+    // The version is optional. Without it, the first field is the serial number.
+    if first == VERSION {
+        take(&mut fields)?;
+    }
+    let _signature = take(&mut fields)?;
+    let (_, issuer) = take(&mut fields)?;
+    let (_, validity) = take(&mut fields)?;
+    Some((issuer, validity))
+}
+
+fn system_time(seconds: i64) -> SystemTime {
+    SystemTime::UNIX_EPOCH + Duration::from_secs(seconds.clamp(0, LAST_DATE).unsigned_abs())
+}
+
 fn in_seconds(time: UnixTime) -> i64 {
     i64::try_from(time.as_secs()).unwrap_or(i64::MAX)
 }
 
 /// Reads the next DER element, and returns its tag and contents (X.690 section 8.1).
-fn take<'a>(der: &mut &'a [u8]) -> Option<(u8, &'a [u8])> {
+pub(crate) fn take<'a>(der: &mut &'a [u8]) -> Option<(u8, &'a [u8])> {
     let (&[tag, length], rest) = der.split_first_chunk()?;
     let (length, rest) = if length < 0x80 {
         (usize::from(length), rest)
@@ -198,9 +252,18 @@ mod tests {
     }
 
     #[test]
+    fn the_warning_comes_in_the_last_quarter_and_at_most_thirty_days_ahead() {
+        let day = |days: u64| UnixTime::since_unix_epoch(Duration::from_secs(days * 86_400));
+        for (length, first) in [(8, 7), (88, 67), (3650, 3621)] {
+            let dates = Validity { not_before: 0, not_after: length * 86_400 };
+            assert!(!dates.ends_soon(day(first - 1)) && dates.ends_soon(day(first)), "{length}");
+        }
+    }
+
+    #[test]
     fn truncated_certificates_have_no_dates() {
         let ca = crate::TlsConfig::cluster_ca().unwrap();
-        let whole = crate::config::certificates(("the CA", ca.cert_pem().as_bytes())).unwrap();
+        let whole = crate::formats::certificates(("the CA", ca.cert_pem().as_bytes())).unwrap();
         let dates = Validity::of(&whole[0]).unwrap();
         let now = UnixTime::now();
         assert!(dates.has_begun(now) && !dates.has_expired(now), "{dates:?}");

@@ -1,13 +1,14 @@
 //! The verification of peers by the cluster's CAs, and the name in a certificate.
 
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use memberlist_transport::EcoString;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::verify_server_cert_signed_by_trust_anchor;
+use rustls::client::{WebPkiServerVerifier, verify_server_cert_signed_by_trust_anchor};
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{ParsedCertificate, VerifierBuilderError, WebPkiClientVerifier};
 use rustls::{
@@ -16,6 +17,7 @@ use rustls::{
 };
 use webpki::EndEntityCert;
 
+use crate::TlsError;
 use crate::roots::Roots;
 
 /// Checks the chain, the dates and the signature of a peer. It does not check the name, since the dialled address
@@ -26,6 +28,14 @@ pub(crate) struct ClusterVerifier {
     provider: Arc<CryptoProvider>,
     /// A verifier that trusts all CAs regardless of their dates. It is used for the other methods of the rustls traits.
     undated: Arc<dyn ClientCertVerifier>,
+    revocations: Vec<RevocationList>,
+}
+
+/// The verifiers for one revocation list. One verifier for all lists would use only one list of each CA.
+#[derive(Clone, Debug)]
+struct RevocationList {
+    clients: Arc<dyn ClientCertVerifier>,
+    servers: Arc<WebPkiServerVerifier>,
 }
 
 impl ClusterVerifier {
@@ -38,11 +48,46 @@ impl ClusterVerifier {
         provider: &Arc<CryptoProvider>,
     ) -> Result<Self, VerifierBuilderError> {
         let undated = for_clients(Arc::clone(roots.all()), provider)?;
-        Ok(Self { roots: Arc::new(roots), provider: Arc::clone(provider), undated })
+        Ok(Self {
+            roots: Arc::new(roots),
+            provider: Arc::clone(provider),
+            undated,
+            revocations: Vec::new(),
+        })
     }
 
-    pub(crate) fn has_only_expired_roots(&self, now: UnixTime) -> bool {
-        self.roots.all_expired(now)
+    /// Rejects the certificates on these lists from now on. `what` is the source of the lists.
+    pub(crate) fn add_revocation_lists(
+        &mut self,
+        what: &str,
+        lists: Vec<CertificateRevocationListDer<'static>>,
+    ) -> Result<(), TlsError> {
+        let roots = self.roots.all();
+        let unsupported = |_| TlsError::Unsupported {
+            what: format!("a revocation list in {what}"),
+            why: "it must be a complete X.509 v2 CRL; with `openssl ca`, set `crlnumber`",
+        };
+        for list in lists {
+            let clients = WebPkiClientVerifier::builder_with_provider(
+                Arc::clone(roots),
+                Arc::clone(&self.provider),
+            );
+            let servers = WebPkiServerVerifier::builder_with_provider(
+                Arc::clone(roots),
+                Arc::clone(&self.provider),
+            );
+            let clients = clients.with_crls([list.clone()]).allow_unknown_revocation_status();
+            let servers = servers.with_crls([list]).allow_unknown_revocation_status();
+            self.revocations.push(RevocationList {
+                clients: clients.build().map_err(unsupported)?,
+                servers: servers.build().map_err(unsupported)?,
+            });
+        }
+        Ok(())
+    }
+
+    pub(crate) fn roots(&self) -> &Roots {
+        &self.roots
     }
 
     /// Verifies the chain of a peer. `dialled` says whether this node dialled the peer.
@@ -67,10 +112,27 @@ impl ClusterVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<(), Error> {
-        let leaf = ParsedCertificate::try_from(leaf)?;
+        let parsed = ParsedCertificate::try_from(leaf)?;
         let algorithms = self.provider.signature_verification_algorithms.all;
         self.roots.verify(now, |roots| {
-            verify_server_cert_signed_by_trust_anchor(&leaf, &roots, intermediates, now, algorithms)
+            verify_server_cert_signed_by_trust_anchor(
+                &parsed,
+                &roots,
+                intermediates,
+                now,
+                algorithms,
+            )
+        })?;
+        let any_name = ServerName::from(Ipv4Addr::UNSPECIFIED);
+        self.revocations.iter().try_for_each(|list| {
+            match list.servers.verify_server_cert(leaf, intermediates, &any_name, &[], now) {
+                // rustls checks the name after the revocation.
+                Err(Error::InvalidCertificate(
+                    CertificateError::NotValidForName
+                    | CertificateError::NotValidForNameContext { .. },
+                )) => Ok(()),
+                verified => verified.map(drop),
+            }
         })
     }
 
@@ -85,6 +147,10 @@ impl ClusterVerifier {
             let clients = for_clients(roots, &self.provider);
             let clients = clients.map_err(|_| CertificateError::UnknownIssuer)?;
             clients.verify_client_cert(leaf, intermediates, now).map(drop)
+        })?;
+        let mut lists = self.revocations.iter();
+        lists.try_for_each(|list| {
+            list.clients.verify_client_cert(leaf, intermediates, now).map(drop)
         })
     }
 }
@@ -182,7 +248,7 @@ mod tests {
 
     use super::*;
     use crate::TlsConfig;
-    use crate::config::certificates;
+    use crate::formats::certificates;
 
     /// The peer's certificate is valid for longer than its CA.
     #[test]

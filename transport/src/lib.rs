@@ -13,6 +13,7 @@
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 mod addr;
+mod certificates;
 pub mod conformance;
 mod counters;
 mod error;
@@ -32,6 +33,7 @@ mod transport;
 pub use ecow::EcoString;
 
 pub use addr::canonical_addr;
+pub use certificates::CertificateStatus;
 pub use counters::Counter;
 pub use error::{OpenError, RecvError, SendError};
 pub use handshakes::{HandshakeSlot, Handshakes};

@@ -260,6 +260,11 @@ pub trait Transport: Send + Sync + 'static {
         None
     }
 
+    /// Returns the state of this node's certificates, if it has any. The node calls this for each update of its metrics.
+    fn certificate_status(&self) -> Option<crate::CertificateStatus> {
+        None
+    }
+
     /// Sets the labels of the metrics that the transport itself writes, if it writes any.
     ///
     /// A node calls this once, when it starts. So each node of a process has its own series.

@@ -13,7 +13,10 @@ use serde::Serialize;
 use crate::command::HELP;
 use crate::keys::KeysReport;
 
+mod credentials;
 mod text;
+
+pub(crate) use credentials::Credentials;
 
 pub(crate) use text::line;
 
@@ -130,6 +133,8 @@ pub(crate) enum Report {
         members: usize,
         /// The health score. 0 is healthy.
         score: u32,
+        #[serde(flatten)]
+        credentials: Credentials,
     },
     /// The live members (alive or suspect), and those that are gone (dead or left).
     Members {
@@ -183,6 +188,9 @@ pub(crate) enum Report {
     Tls {
         reloaded: bool,
         cert: String,
+        /// When a certificate that is not valid yet takes effect.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        starts_at: Option<String>,
         #[serde(skip_serializing_if = "Option::is_none")]
         error: Option<String>,
     },

@@ -79,12 +79,14 @@ impl Report {
                 line("state", "", &format!("{when:<8}  {text}"))
             }
 
-            Self::Info { node, version, uptime_s, state, members, score } => {
+            Self::Info { node, version, uptime_s, state, members, score, credentials } => {
                 let rest = format!(
                     "{state}, live members: {members}, health score {score}, up for {}, version {version}",
                     humantime::format_duration(Duration::from_secs(*uptime_s))
                 );
-                format!("{}\n{}", node.text("info"), line("", "", &rest))
+                let lines =
+                    [rest].into_iter().chain(credentials.lines()).map(|text| line("", "", &text));
+                format!("{}\n{}", node.text("info"), lines.collect::<Vec<_>>().join("\n"))
             }
             Self::Members { members, gone } => {
                 let title = format!("{} live, {} left or failed", members.len(), gone.len());
@@ -119,6 +121,9 @@ impl Report {
             }
             Self::Set { field, value } => line("set", "", &format!("{field} {value}")),
             Self::Keys(keys) => keys.text(),
+            Self::Tls { cert, starts_at: Some(time), .. } => {
+                line("tls", "scheduled", &format!("{cert} takes effect at {time}"))
+            }
             Self::Tls { cert, error, .. } => match error {
                 None => line("tls", "reloaded", &format!("new connections use {cert}")),
                 Some(error) => {

@@ -6,10 +6,15 @@
 //! [`Rotation`]. Go memberlist changes the local keyring only.
 
 pub(crate) mod newcomer;
+mod repair;
 mod report;
+pub(crate) mod roster;
 mod serve;
+pub(crate) mod status;
+mod survey;
 #[cfg(test)]
 mod tests;
+mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -18,18 +23,21 @@ use std::time::Duration;
 use futures_util::stream::{self, StreamExt};
 use memberlist_protocol::keys::{self, Rotation, Step};
 use memberlist_protocol::wire::Dialect;
-use memberlist_protocol::{ExchangeError, Member, NodeId, NodeState, Peer};
+use memberlist_protocol::{ExchangeError, Member, NodeId, NodeState, Peer, Shown};
 use memberlist_security::{Fingerprint, KeyInfo, SecretKey};
-use memberlist_transport::Transport;
+use memberlist_transport::{Transport, lock};
 
 pub(crate) use memberlist_protocol::keys::TOPIC;
 pub use report::{HeldKey, KeyAnswer, KeyFailure, KeyReport, KeyUse, KeysError};
+use serve::install_by_hand;
 pub(crate) use serve::{apply, send_primary_key, serve};
-use serve::{install_by_hand, lock};
 
-use crate::command::Command;
+use self::roster::Roster;
 use crate::handle::{Inner, Memberlist};
+use crate::layers::status::KeyringStatus;
 use crate::layers::{Keys as LocalKeys, Rotating};
+use crate::log_macros::warn;
+use crate::stream::context::StreamContext;
 
 /// A request to a member.
 pub(crate) type KeyRequest = keys::KeyRequest<SecretKey>;
@@ -97,7 +105,7 @@ impl<'m, T: Transport> Keys<'m, T> {
     /// Switches off the checks of [`activate`](Self::activate) and [`remove`](Self::remove) that keep members
     /// from being cut off.
     ///
-    /// A rotation always makes these checks.
+    /// A forced rotation still protects live members, but locks out the [failed](KeyReport::failed) ones.
     #[must_use]
     pub fn forced(self) -> Self {
         Self { forced: true, ..self }
@@ -106,6 +114,11 @@ impl<'m, T: Transport> Keys<'m, T> {
     /// Returns the keys of this node, the primary first.
     pub fn local(&self) -> Vec<KeyInfo> {
         self.local.keyring.list()
+    }
+
+    /// Returns the age of this node's primary key, and the state of its keyring file.
+    pub fn status(&self) -> KeyringStatus {
+        self.local.status()
     }
 
     /// Returns whether this node encrypts what it sends.
@@ -162,14 +175,14 @@ impl<'m, T: Transport> Keys<'m, T> {
         apply(self.local, &KeyRequest::Remove(key.to_bytes(), None)).await
     }
 
-    /// Returns the keys of every live member.
-    pub async fn list(&self) -> KeyReport {
+    /// Returns the keys of every live member. A member that cannot save a change counts as a failure.
+    async fn list_saved(&self) -> KeyReport {
         self.ask_all(&KeyRequest::List).await
     }
 
     /// Adds a key to the keyring of every live member. The members can then decrypt messages that use the key.
     pub async fn install(&self, key: SecretKey) -> KeyReport {
-        self.ask_all(&KeyRequest::Install(key)).await
+        self.surveyed(self.ask_all(&KeyRequest::Install(key)).await).await
     }
 
     /// Makes an installed key the primary key of every live member. The members then encrypt with the key.
@@ -204,19 +217,29 @@ impl<'m, T: Transport> Keys<'m, T> {
     ///
     /// - [`KeysError::WouldCutOff`] if a live member still encrypts with the key, or does not answer. A forced removal
     ///   skips this check.
+    /// - [`KeysError::WouldLockOut`] if a failed member may still need the key. A forced removal skips this check.
     /// - [`KeysError::Unsettled`] if the key is installed at the same time. A forced removal skips this check.
     /// - [`KeysError::Left`] if this node has left the cluster.
     pub async fn remove(&self, key: Fingerprint) -> Result<KeyReport, KeysError> {
         self.check_present()?;
         if self.forced {
-            return Ok(self.ask_all(&KeyRequest::Remove(key.to_bytes(), None)).await);
+            return Ok(self
+                .surveyed(self.ask_all(&KeyRequest::Remove(key.to_bytes(), None)).await)
+                .await);
         }
-        let report = self.list().await;
-        report.check("remove", key, |answer| answer.primary() != Some(key))?;
+        let report = self.list_saved().await;
+        let report = report.check("remove", key, |answer| answer.primary() != Some(key))?;
+        let is_held = report.keys().contains_key(&key);
+        if is_held {
+            self.may_remove(key, &report).await?;
+        }
         let retired = |answer: &KeyAnswer| !answer.may_activate(&key);
         self.ask_all(&KeyRequest::Retire(key.to_bytes())).await.check("remove", key, retired)?;
         let report = self.agreed("remove", &key, retired).await?;
-        Ok(self.ask(keys::remove(&key.to_bytes(), &report.table())).await)
+        if is_held && !self.may_remove(key, &report).await? {
+            return Err(KeysError::Unsettled);
+        }
+        Ok(self.surveyed(self.ask(keys::remove(&key.to_bytes(), &report.table())).await).await)
     }
 
     /// Lists the keys until two lists in a row agree about this key. The agreement proves that the first list was true
@@ -229,7 +252,7 @@ impl<'m, T: Transport> Keys<'m, T> {
     ) -> Result<KeyReport, KeysError> {
         let mut seen = None;
         for _ in 0..MAX_LISTS {
-            let report = self.list().await.check(step, *key, &fits)?;
+            let report = self.list_saved().await.check(step, *key, &fits)?;
             let revisions = report.revisions(key);
             if seen.as_ref() == Some(&revisions) {
                 return Ok(report);
@@ -245,7 +268,7 @@ impl<'m, T: Transport> Keys<'m, T> {
     /// member has the new key only.
     ///
     /// A member without a [`keyring_file`](crate::Encryption::keyring_file) has the new key in memory only.
-    /// If it is restarted with its old key, the others reject it.
+    /// If it is restarted with its old key, the others reject it. The log and [`KeyReport::unsaved`] name such members.
     ///
     /// # Errors
     /// The same as for [`rotate_to`](Self::rotate_to). Call this method again to continue with the same key.
@@ -297,6 +320,8 @@ impl<'m, T: Transport> Keys<'m, T> {
     /// # Errors
     /// - [`KeysError::Incomplete`] if a live member did not carry out a step. The report names the member and
     ///   the reason. No step is taken that would cut the member off.
+    /// - [`KeysError::WouldLockOut`] if a failed member may lack the new key. The live members then encrypt with the
+    ///   new key, and keep the old ones. A [`forced`](Self::forced) rotation removes them.
     /// - [`KeysError::Unsettled`] if another rotation reverts steps of this one, or installs another key.
     ///   This is returned after at most one more interval.
     /// - [`KeysError::Left`] if this node has left the cluster.
@@ -322,12 +347,17 @@ impl<'m, T: Transport> Keys<'m, T> {
     ) -> Result<KeyReport, KeysError> {
         for _ in 0..ROTATION_STEPS {
             self.check_present()?;
-            let report = self.list().await.complete("list")?;
+            let report = self.list_saved().await.complete("list")?;
             match rotation.next(&report.table()).map_err(|_| KeysError::Unsettled)? {
-                Step::Done => return Ok(report),
+                Step::Done => return Ok(warn_of_lockouts(self.surveyed(report).await)),
                 Step::Look => {}
                 Step::Pause(times) => tokio::time::sleep(pause.saturating_mul(times)).await,
                 Step::Ask(requests) => {
+                    if let Some(KeyRequest::Remove(key, _)) = requests.values().next() {
+                        if !self.may_remove(Fingerprint::from_bytes(*key), &report).await? {
+                            continue;
+                        }
+                    }
                     let step = requests.values().next().map_or("list", KeyRequest::name);
                     self.ask(requests).await.complete(step)?;
                 }
@@ -382,7 +412,7 @@ impl<'m, T: Transport> Keys<'m, T> {
             let result = apply(self.local, &request).await;
             answers.insert(own.clone(), KeyAnswer { addr, result });
         }
-        KeyReport { answers, absent: self.absent().await }
+        KeyReport { answers, absent: self.absent().await, ..KeyReport::default() }
     }
 
     async fn ask_one(&self, request: &KeyRequest, peer: &Peer) -> Result<Vec<HeldKey>, KeyFailure> {
@@ -410,13 +440,35 @@ impl<'m, T: Transport> Keys<'m, T> {
     /// These members miss every change until they return. A member that left may still run, and return with its old
     /// keys.
     async fn absent(&self) -> Vec<NodeId> {
-        let (reply, answer) = tokio::sync::oneshot::channel();
-        // If the node is shut down, only members of the current list are returned.
-        let _ = self.inner.commands.send(Command::ReapedMembers { reply }.into()).await;
-        let lost = answer.await.unwrap_or_default();
-        let members = self.inner.shared.hub.members();
-        let gone = members.iter().filter(|member| !member.state.is_live());
-        let all: BTreeSet<_> = gone.map(|member| member.id().clone()).chain(lost).collect();
-        all.into_iter().collect()
+        let gone = self.roster().all().await.into_iter().filter(|known| !known.state.is_live());
+        gone.map(|known| known.name).collect::<BTreeSet<_>>().into_iter().collect()
     }
+
+    fn roster(&self) -> Roster {
+        Roster { shared: self.inner.shared.clone(), commands: self.inner.commands.downgrade() }
+    }
+}
+
+fn warn_of_lockouts(report: KeyReport) -> KeyReport {
+    if !report.unsaved.is_empty() {
+        let members = report::names(&report.unsaved);
+        warn!(members = %Shown(members), "these members cannot store the new key; a restart locks them out");
+    }
+    if !report.failed.is_empty() {
+        let members = report::names(&report.failed);
+        warn!(members = %Shown(members), "these failed members may lack the new key; they need a copy of the keyring");
+    }
+    report
+}
+
+/// Follows the keyring file and repairs key mismatches, until the future is dropped.
+pub(crate) async fn maintain<T: Transport>(
+    transport: std::sync::Arc<T>,
+    context: StreamContext,
+    roster: Roster,
+) {
+    let Some(keys) = context.layers.sealing.keys() else { return };
+    let watcher =
+        watch::Watcher { transport: &*transport, context: &context, keys, roster: &roster };
+    tokio::join!(watcher.run(), repair::run(&*transport, &context, keys, &roster));
 }

@@ -120,9 +120,15 @@ pub struct KeyReport {
     pub answers: BTreeMap<NodeId, KeyAnswer>,
     /// Members that failed or left, by name, as long as they are remembered.
     ///
-    /// These members received no request. If the keys change while a member is absent, the others reject it when it
-    /// returns. An operator must then give it the current keyring.
+    /// These members received no request. If their keys are removed in the meantime, the others reject them when
+    /// they return. An operator must then give them the current keyring.
     pub absent: Vec<NodeId>,
+    /// The members that any live member lists as failed. They keep old keys from being removed. An activation leaves
+    /// this list and the next one empty.
+    pub failed: Vec<NodeId>,
+    /// The members that have no keyring file, or cannot write it. A restart undoes their changes. Members of earlier
+    /// releases do not report this.
+    pub unsaved: Vec<NodeId>,
 }
 
 impl KeyReport {
@@ -232,6 +238,42 @@ pub enum KeysError {
     /// The system returned no random numbers for a new key.
     #[error(transparent)]
     Randomness(#[from] RandomnessError),
+    /// An old key was kept, because [failed members](KeyReport::failed) or seeds may have no newer one.
+    ///
+    /// They get the primary key when they return. Then repeat the step. If the key is stolen or the members are gone
+    /// for good, use [`forced`](crate::Keys::forced).
+    #[error(
+        "kept key {key}, because its removal would lock out {}; they get the new key when they return. Then finish \
+         with `keys rotate`. To lock them out, as for a stolen key, repeat this step with `--force` (`Keys::forced`){}",
+        locked_out(seeds, report),
+        unsaved(report)
+    )]
+    WouldLockOut {
+        /// The old key.
+        key: Fingerprint,
+        /// The seeds at which no live member answers. They are checked only if no member has failed.
+        seeds: Vec<String>,
+        /// The answers of all members.
+        report: Box<KeyReport>,
+    },
+}
+
+pub(super) fn names(members: &[NodeId]) -> String {
+    members.iter().map(NodeId::as_str).collect::<Vec<_>>().join(", ")
+}
+
+fn locked_out(seeds: &[String], report: &KeyReport) -> String {
+    match seeds {
+        [] => format!("the failed members {}", names(&report.failed)),
+        _ => format!("any members behind the unreachable seeds {}", seeds.join(", ")),
+    }
+}
+
+fn unsaved(report: &KeyReport) -> String {
+    match &report.unsaved[..] {
+        [] => String::new(),
+        members => format!(". These members cannot store their keys: {}", names(members)),
+    }
 }
 
 /// Lists the members that would be cut off, grouped by reason.
@@ -259,9 +301,13 @@ fn failures(report: &KeyReport) -> String {
 
 /// Returns the advice for the operator. Repeating the rotation helps only if all members support key requests.
 fn advice(report: &KeyReport) -> &'static str {
-    match report.failures().any(|(_, failure)| *failure == KeyFailure::NotNative) {
-        true => "; as long as the cluster has such members, change the keys at each node",
-        false => "; repeat the rotation to continue",
+    if report.failures().any(|(_, failure)| *failure == KeyFailure::NotNative) {
+        "; as long as the cluster has such members, change the keys at each node"
+    } else if report.failures().any(|(_, failure)| matches!(failure, KeyFailure::NotSaved(_))) {
+        "; make the keyring file writable, and repeat the rotation to continue. For a read-only secret, edit the secret \
+         instead: add the new key, move it to the front, then remove the old one"
+    } else {
+        "; repeat the rotation to continue"
     }
 }
 
@@ -275,7 +321,7 @@ mod tests {
         let error_text = |failure| {
             let answer = KeyAnswer { addr, result: Err(failure) };
             let answers = [(NodeId::new("a").unwrap(), answer)].into();
-            let report = Box::new(KeyReport { answers, absent: Vec::new() });
+            let report = Box::new(KeyReport { answers, ..KeyReport::default() });
             KeysError::Incomplete { step: "list", report }.to_string()
         };
         let busy = error_text(KeyFailure::Refused("busy".to_owned()));
@@ -306,7 +352,7 @@ mod tests {
         let addr = SocketAddr::from(([10, 0, 0, 1], 7946));
         let answer = |(name, result)| (NodeId::new(name).unwrap(), KeyAnswer { addr, result });
         let answers = answers.map(answer).into();
-        let report = KeyReport { answers, absent: Vec::new() };
+        let report = KeyReport { answers, ..KeyReport::default() };
         let error_text = |step, fits: fn(&KeyAnswer) -> bool| {
             report.clone().check(step, key, fits).unwrap_err().to_string()
         };

@@ -1,23 +1,24 @@
 //! Sends key requests to a member, and carries out the key requests of other members.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::path::Path;
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use memberlist_protocol::keys::{Answering, Asking, KeyResult, Nonce};
+use memberlist_protocol::keys::{Answering, Asking, KeyResult};
 use memberlist_protocol::wire::Dialect;
 use memberlist_protocol::wire::stream::{MessageFrames, StreamItem};
 use memberlist_protocol::{ExchangeError, Peer, Shown};
 use memberlist_security::{
     Fingerprint, Keyring, KeyringError, KeyringFile, KeyringFileError, SecretKey,
 };
-use memberlist_transport::Transport;
-use rand::TryRng;
+use memberlist_transport::{Transport, lock};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::{HeldKey, KeyFailure, KeyRequest, TOPIC};
 use crate::keys::newcomer::Newcomer;
-use crate::layers::{Changes, Keys, StreamKeys};
+use crate::layers::{Changes, Keys, StreamKeys, fingerprints};
 use crate::log_macros::{info, warn};
+use crate::stream::challenge::random_nonce;
 use crate::stream::channel::Channel;
 use crate::stream::context::StreamContext;
 use crate::stream::exchange::{open, unexpected};
@@ -58,10 +59,10 @@ where
     let Some(to) = &peer.name else { return Err(ExchangeError::Cancelled.into()) };
     let greeting = random_nonce().map_err(|fault| fault.into_exchange_error(peer.clone()))?;
     let asking = Asking::new(greeting);
-    let (status, body) = exchange(channel, peer, asking.greeting()).await?;
+    let (status, body) = exchange(channel, peer, TOPIC, asking.greeting()).await?;
     let request = request.try_map(|key| Some(key.expose_bytes())).ok_or(KeyFailure::BadAnswer)?;
     let request = asking.request(status, &body, to, &request).map_err(bad)?;
-    let (status, body) = exchange(channel, peer, request).await?;
+    let (status, body) = exchange(channel, peer, TOPIC, request).await?;
     match asking.read_answer(status, &body).map_err(bad)? {
         KeyResult::Done(keys) => keys
             .iter()
@@ -73,16 +74,17 @@ where
     }
 }
 
-async fn exchange<S>(
+pub(super) async fn exchange<S>(
     channel: &mut Channel<S>,
     peer: &Peer,
+    topic: u16,
     body: Vec<u8>,
 ) -> Result<(u8, Bytes), KeyFailure>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
     let fault = |fault: StreamFault| fault.into_exchange_error(peer.clone());
-    let message = MessageFrames::request(TOPIC, body.into());
+    let message = MessageFrames::request(topic, body.into());
     channel.ask(message).await.map_err(fault)?;
     match channel.receive().await.map_err(fault)? {
         // Without encryption, any node could have sent the answer.
@@ -91,14 +93,6 @@ where
         }
         StreamItem::Error(message) => Err(KeyFailure::Refused(message)),
         other => Err(unexpected(peer, &other).into()),
-    }
-}
-
-fn random_nonce() -> Result<Nonce, StreamFault> {
-    let mut bytes = Nonce::default();
-    match rand::rngs::SysRng.try_fill_bytes(&mut bytes) {
-        Ok(()) => Ok(bytes),
-        Err(error) => Err(std::io::Error::other(error.to_string()).into()),
     }
 }
 
@@ -169,8 +163,7 @@ fn note_change(
 
 /// Carries out a request on this node's keyring, and updates the keyring file.
 pub(crate) async fn apply(keys: &Keys, request: &KeyRequest) -> Result<Vec<HeldKey>, KeyFailure> {
-    change_keyring(keys, request)?;
-    note(keys, request);
+    change_keyring(keys, request, Origin::Network)?;
     saved(keys).await
 }
 
@@ -180,15 +173,43 @@ pub(super) async fn install_by_hand(
     keys: &Keys,
     key: SecretKey,
 ) -> Result<Vec<HeldKey>, KeyFailure> {
-    change_keyring(keys, &KeyRequest::Install(key))?;
+    change_keyring(keys, &KeyRequest::Install(key), Origin::Operator)?;
     saved(keys).await
 }
 
-fn change_keyring(keys: &Keys, request: &KeyRequest) -> Result<(), KeyFailure> {
+/// The source of a change.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Origin {
+    Network,
+    Operator,
+    /// The keyring file, so the change needs no saving.
+    File,
+}
+
+/// Carries out a request on the keyring, without saving it.
+pub(super) fn change_keyring(
+    keys: &Keys,
+    request: &KeyRequest,
+    origin: Origin,
+) -> Result<(), KeyFailure> {
     let mut changes = lock(&keys.changes);
-    let changed = change(&keys.keyring, request);
-    changes.made += u64::from(changed == Ok(true));
-    changed.map(drop).map_err(|error| KeyFailure::Refused(error.to_string()))
+    let changed =
+        change(&keys.keyring, request).map_err(|error| KeyFailure::Refused(error.to_string()))?;
+    changes.made += u64::from(changed && origin != Origin::File);
+    changes.note_primary(keys.keyring.primary());
+    match request {
+        KeyRequest::Install(key) if origin == Origin::Network => {
+            changes.successors.add(key.fingerprint(), &keys.keyring.list());
+        }
+        KeyRequest::Remove(key, _) => {
+            let key = Fingerprint::from_bytes(*key);
+            changes.successors.remove(&key);
+            // An unfinished rotation must not continue with a key that was removed.
+            lock(&keys.rotating).take_if(|rotating| rotating.key.fingerprint() == key);
+        }
+        _ => {}
+    }
+    Ok(())
 }
 
 /// Returns the keys of this node after they were written to the keyring file.
@@ -231,31 +252,10 @@ fn change(ring: &Keyring, request: &KeyRequest) -> Result<bool, KeyringError> {
     }
 }
 
-/// Updates what this node records about keys outside of the keyring.
-fn note(keys: &Keys, request: &KeyRequest) {
-    match request {
-        KeyRequest::Install(key) => {
-            lock(&keys.sent_keys).insert(key.fingerprint());
-        }
-        KeyRequest::Remove(key, _) => {
-            let key = Fingerprint::from_bytes(*key);
-            lock(&keys.sent_keys).remove(&key);
-            // An unfinished rotation must not continue with a key that was removed.
-            lock(&keys.rotating).take_if(|rotating| rotating.key.fingerprint() == key);
-        }
-        _ => {}
-    }
-}
-
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Waits until the keyring file has all changes.
 async fn save(keys: &Keys) -> Result<(), KeyFailure> {
     let Some(path) = keys.file.clone() else { return Ok(()) };
-    let unsaved = |changes: &Changes| changes.made != changes.saved;
-    if !unsaved(&lock(&keys.changes)) {
+    if !keys.status().is_unsaved {
         return Ok(());
     }
     // The last writer writes the latest keys. The lock is held until the file is written, even if the caller
@@ -264,16 +264,7 @@ async fn save(keys: &Keys) -> Result<(), KeyFailure> {
     let (ring, changes) = (keys.keyring.clone(), Arc::clone(&keys.changes));
     let saving = move || {
         let _turn = turn;
-        let (made, held) = {
-            let changes = lock(&changes);
-            if !unsaved(&changes) {
-                return Ok(());
-            }
-            (changes.made, ring.keys())
-        };
-        KeyringFile::save(path, &held)?;
-        lock(&changes).saved = made;
-        Ok(())
+        write_files(&path, &ring, &changes)
     };
     let saved: Result<Result<(), KeyringFileError>, _> = tokio::task::spawn_blocking(saving).await;
     let error = match saved {
@@ -291,30 +282,58 @@ async fn save(keys: &Keys) -> Result<(), KeyFailure> {
     Err(KeyFailure::NotSaved(error))
 }
 
+fn write_files(
+    path: &Path,
+    ring: &Keyring,
+    changes: &Mutex<Changes>,
+) -> Result<(), KeyringFileError> {
+    let state = lock(changes);
+    if state.made == state.saved {
+        return Ok(());
+    }
+    let made = state.made;
+    let held = ring.keys();
+    let successors = state.successors.clone();
+    drop(state);
+    let content = fingerprints(&held);
+    match KeyringFile::save(path, &held) {
+        Ok(()) => successors.save(path),
+        // A read-only file may already have these keys.
+        Err(_) if KeyringFile::load(path).is_ok_and(|file| fingerprints(&file.keys) == content) => {
+        }
+        Err(error) => return Err(error),
+    }
+    let mut state = lock(changes);
+    state.saved = made;
+    state.in_file = Some(content);
+    Ok(())
+}
+
 /// Sends this node's primary key to a peer that uses an older key, so that the peer can decrypt the messages of the
 /// others.
 ///
 /// Such a peer has joined or returned during a rotation. If it joins, it is also asked to encrypt with the new key,
-/// because the node that runs the rotation may not know the peer in time.
+/// because the node that runs the rotation may not know the peer in time. Returns whether the key was sent.
 pub(crate) async fn send_primary_key<T: Transport>(
     transport: &T,
     context: &StreamContext,
     newcomer: Newcomer,
-) {
-    let Some(keys) = context.layers.sealing.keys() else { return };
-    let Some(primary) = newer_primary(keys, newcomer.key) else { return };
+) -> bool {
+    let Some(keys) = context.layers.sealing.keys() else { return false };
+    let Some(primary) = newer_primary(keys, newcomer.key) else { return false };
     let given = install_primary_key(transport, context, keys, &newcomer, primary).await;
     if matches!(given, Err(KeyFailure::Exchange(ExchangeError::Cancelled))) {
-        return;
+        return false;
     }
-    let Some(more) = keys.log_limits.given.allow() else { return };
+    let Some(more) = keys.log_limits.given.allow() else { return given.is_ok() };
     let peer = Shown(&newcomer.peer);
-    match given {
+    match &given {
         Ok(()) => info!(%peer, more, "sent the primary key to a member that used an older one"),
         Err(failure) => {
             warn!(%peer, failure = %Shown(failure), more, "could not send the primary key to a member");
         }
     }
+    given.is_ok()
 }
 
 async fn install_primary_key<T: Transport>(
@@ -337,7 +356,7 @@ async fn install_primary_key<T: Transport>(
     ask(transport, context, peer, Some(name), None, &request).await.map(drop)
 }
 
-/// Returns the primary key if it is newer than the given key, and was sent over the network while this node runs.
+/// Returns the primary key if it is newer than the given key, and was sent over the network.
 ///
 /// A key from the configuration may have to stay secret from nodes that have the old keys. And a member that missed a
 /// rotation must not send its old key to others.
@@ -345,11 +364,24 @@ pub(super) fn newer_primary(keys: &Keys, than: Fingerprint) -> Option<SecretKey>
     let held = keys.keyring.list();
     let primary = held.first().filter(|primary| primary.fingerprint != than)?;
     let other = held.iter().find(|held| held.fingerprint == than);
-    let newer = other.is_none_or(|other| other.retired || other.revision < primary.revision);
     let name = primary.fingerprint;
-    let sent_keys = lock(&keys.sent_keys).contains(&name);
+    let succeeds = lock(&keys.changes).successors.older_than(&name)?.contains(&than);
+    let newer = succeeds || other.is_none_or(|other| other.retired);
     let mut all = keys.keyring.keys().into_iter();
-    all.find(|key| key.fingerprint() == name).filter(|_| newer && sent_keys)
+    all.find(|key| key.fingerprint() == name).filter(|_| newer)
+}
+
+/// Returns whether a key was installed after the primary key, and has encrypted nothing here. A member that failed since
+/// then still has the primary key.
+pub(super) fn was_never_activated(keys: &Keys, key: Fingerprint) -> bool {
+    let is_unused =
+        keys.keyring.list().iter().any(|held| held.fingerprint == key && held.sealed == 0);
+    let primary = keys.keyring.primary();
+    is_unused
+        && lock(&keys.changes)
+            .successors
+            .older_than(&key)
+            .is_some_and(|older| older.contains(&primary))
 }
 
 #[cfg(test)]

@@ -8,8 +8,13 @@
 //! to decrypt and verify it.
 
 #[cfg(feature = "encryption")]
+pub(crate) mod mismatches;
+#[cfg(feature = "encryption")]
 mod sealing;
+pub(crate) mod status;
 mod stream;
+#[cfg(feature = "encryption")]
+mod successors;
 #[cfg(all(test, feature = "encryption"))]
 mod tests;
 #[cfg(not(feature = "encryption"))]
@@ -28,7 +33,7 @@ use memberlist_security::{Label, LabelError};
 #[cfg(all(test, feature = "encryption"))]
 pub(crate) use sealing::KEY_LINES;
 #[cfg(feature = "encryption")]
-pub(crate) use sealing::{Changes, Keys, Rotating};
+pub(crate) use sealing::{Changes, Keys, Rotating, fingerprints};
 pub(crate) use sealing::{KeyName, Sealing, StreamKeys};
 use sealing::{Place, StreamName, name_of};
 pub(crate) use stream::{StreamReader, StreamWriter};
@@ -89,6 +94,10 @@ impl LayerError {
         }
     }
 }
+
+/// The rejection of a stream that no key opens. The peer's users read it, so "the peer" means this node.
+pub(crate) const WRONG_KEY_TEXT: &str =
+    "no key of the peer opens the stream; compare the keyrings (`keys list`) and labels";
 
 /// The layers of one node.
 pub(crate) struct Layers {

@@ -4,19 +4,25 @@
 //! encrypt what they send. Finally, all nodes reject data that is not encrypted. To end encryption, take these steps in
 //! reverse order.
 
-use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::SystemTime;
 
+use memberlist_protocol::Peer;
 use memberlist_protocol::wire::hashicorp::kind::CRC;
 use memberlist_protocol::wire::{Dialect, WireFormat};
 use memberlist_security::{
     DEFAULT_MAX_FRAME_BYTES, FRAME_HEAD, FRAME_HEADER, FRAME_TYPE, Fingerprint, FrameError,
-    FrameHeader, FramePlace, HEAD, KeyInfo, Keyring, Label, OpenError, SealError, Sealed,
-    SecretKey, TAG, V0_MAX_OVERHEAD, Version, frame_nonce,
+    FrameHeader, FramePlace, HEAD, KeyInfo, Keyring, KeyringFile, Label, OpenError, SealError,
+    Sealed, SecretKey, TAG, V0_MAX_OVERHEAD, Version, frame_nonce,
 };
+use memberlist_transport::lock;
 
+use super::mismatches::{Mismatch, Mismatches};
+use super::status::KeyringStatus;
+use super::successors::Successors;
 use super::{LayerError, is_sealed};
 use crate::config::Encryption;
 use crate::limit::SharedLimit;
@@ -52,8 +58,7 @@ pub(crate) struct Keys {
     pub(crate) verify_incoming: AtomicBool,
     pub(crate) accept_v0: bool,
     pub(crate) file: Option<PathBuf>,
-    /// Keys that members have sent over the network, encrypted with earlier keys.
-    pub(crate) sent_keys: Mutex<BTreeSet<Fingerprint>>,
+    pub(crate) mismatches: Mismatches,
     /// This lock is held while the file is written.
     pub(crate) saving: Arc<tokio::sync::Mutex<()>>,
     /// This lock is held while the keyring is changed.
@@ -84,11 +89,51 @@ impl Default for KeyLogLimits {
     }
 }
 
-/// The number of changes to the keyring, and the number of changes that are in its file.
-#[derive(Default)]
+/// The history of the keyring, and the state of its file.
 pub(crate) struct Changes {
+    /// The number of changes to the keyring.
     pub(crate) made: u64,
+    /// The number of changes that are in the file.
     pub(crate) saved: u64,
+    /// The content of the file when this node last wrote it or applied it. `None` if it has never been readable.
+    pub(crate) in_file: Option<Vec<Fingerprint>>,
+    pub(crate) reload_error: Option<String>,
+    pub(crate) successors: Successors,
+    primary: (Fingerprint, SystemTime),
+}
+
+impl Changes {
+    fn at_start(encryption: &Encryption) -> Self {
+        let file = encryption.keyring_file.as_deref();
+        let modified = file.and_then(|file| file.metadata().ok()?.modified().ok());
+        Self {
+            made: 0,
+            saved: 0,
+            in_file: file
+                .and_then(|file| KeyringFile::load(file).ok())
+                .map(|file| fingerprints(&file.keys)),
+            reload_error: None,
+            successors: file.map(Successors::load).unwrap_or_default(),
+            primary: (encryption.keyring.primary(), modified.unwrap_or_else(SystemTime::now)),
+        }
+    }
+
+    /// Records the current primary key, and returns since when it has been primary.
+    pub(crate) fn note_primary(&mut self, key: Fingerprint) -> SystemTime {
+        if self.primary.0 != key {
+            self.primary = (key, SystemTime::now());
+        }
+        self.primary.1
+    }
+}
+
+/// Returns the fingerprints of the primary key, and of the other keys in ascending order.
+pub(crate) fn fingerprints(keys: &[SecretKey]) -> Vec<Fingerprint> {
+    let mut all: Vec<_> = keys.iter().map(SecretKey::fingerprint).collect();
+    if let [_, others @ ..] = &mut all[..] {
+        others.sort_unstable();
+    }
+    all
 }
 
 /// The new key of a rotation, and the primary key when the rotation began.
@@ -109,9 +154,9 @@ impl Sealing {
             verify_incoming: AtomicBool::new(encryption.verify_incoming),
             accept_v0: encryption.accept_v0,
             file: encryption.keyring_file.as_deref().map(absolute_path),
-            sent_keys: Mutex::default(),
+            mismatches: Mismatches::default(),
             saving: Arc::default(),
-            changes: Arc::default(),
+            changes: Arc::new(Mutex::new(Changes::at_start(encryption))),
             rotating: Mutex::default(),
             log_limits: KeyLogLimits::default(),
         }))
@@ -138,6 +183,31 @@ impl Sealing {
             opened: key.opened,
         };
         list.into_iter().map(counts).collect()
+    }
+
+    pub(crate) fn keyring_status(&self) -> Option<KeyringStatus> {
+        self.0.as_ref().map(Keys::status)
+    }
+
+    /// Records that no key opens a packet from this address.
+    pub(crate) fn note_wrong_key(&self, from: SocketAddr) {
+        self.0.iter().for_each(|keys| keys.mismatches.push(Mismatch::Packet(from)));
+    }
+
+    /// Records that no key of the peer opens a stream of this node.
+    pub(crate) fn note_rejected_key(&self, by: &Peer) {
+        self.0.iter().for_each(|keys| keys.mismatches.push(Mismatch::Rejected(by.clone())));
+    }
+
+    /// Describes the latest key mismatch with a peer at an address that `wanted` accepts.
+    pub(crate) fn describe_mismatch(&self, wanted: impl Fn(SocketAddr) -> bool) -> Option<String> {
+        let keys = self.0.as_ref()?;
+        let peer = keys.mismatches.recent().into_iter().find(|addr| wanted(*addr))?;
+        Some(format!(
+            "this node (primary key {}) and {peer} have different keys, so one of them cannot decrypt the other. \
+             Compare `keys list` at both, and copy the current keyring file to the outdated node",
+            keys.keyring.primary()
+        ))
     }
 
     pub(crate) fn has_keys(&self) -> bool {
@@ -262,6 +332,15 @@ impl Sealing {
 }
 
 impl Keys {
+    pub(crate) fn status(&self) -> KeyringStatus {
+        let mut changes = lock(&self.changes);
+        KeyringStatus {
+            primary_age: changes.note_primary(self.keyring.primary()).elapsed().unwrap_or_default(),
+            is_unsaved: changes.made != changes.saved,
+            reload_error: changes.reload_error.clone(),
+        }
+    }
+
     fn allow_plain(&self) -> Result<(), LayerError> {
         match self.verify_incoming.load(Ordering::Relaxed) {
             true => Err(LayerError::PlaintextRefused),

@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::fmt;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use memberlist_protocol::{DropReason, MessageKind, NodeState, PacketKind, Stats};
 use metrics::{Counter, Gauge, Histogram, Key, Label, Level, Metadata, Recorder};
@@ -135,6 +135,22 @@ const LABELLED: &[ByLabel<ReadCount>] = &[
 /// Gauges with one label.
 const GAUGES: &[ByLabel<ReadGauge>] = &[
     (
+        "memberlist.reload.failed",
+        "of",
+        &[
+            ("keyring", |s| f64::from(s.keyring.reload_error.is_some())),
+            ("certificates", |s| f64::from(s.certificates.reload_error.is_some())),
+        ],
+    ),
+    (
+        "memberlist.tls.expiry",
+        "of",
+        &[
+            ("certificate", |s| unix_time(s.certificates.expires_at)),
+            ("ca", |s| unix_time(s.certificates.ca_expires_at)),
+        ],
+    ),
+    (
         "memberlist.queue.items",
         "queue",
         &[
@@ -259,6 +275,8 @@ struct Instruments {
 struct KeySeries {
     /// Counters of the keys in the keyring.
     held: HashMap<String, [(Counter, AtomicU64); 2]>,
+    /// The fingerprint and the gauge of the primary key.
+    primary: Option<(String, Gauge)>,
     /// All labels in use. A recorder never removes a label.
     labels: HashSet<String>,
 }
@@ -389,6 +407,19 @@ impl Instruments {
     fn publish_keys(&self, sample: &Sample<'_>) {
         let mut keys = self.keys.lock().unwrap_or_else(PoisonError::into_inner);
         keys.held.retain(|held, _| sample.keys.iter().any(|key| key.fingerprint == *held));
+        let primary = sample.keys.first().map(|key| &key.fingerprint);
+        if let Some((_, gauge)) = keys.primary.take_if(|(key, _)| Some(&*key) != primary) {
+            gauge.set(0);
+        }
+        if let Some(key) = primary.filter(|_| keys.primary.is_none()) {
+            let label = keys.label(key);
+            let gauge = self.settings.with_recorder_of_node(|recorder: &dyn Recorder| {
+                Registry { recorder, labels: &self.labels }
+                    .gauge("memberlist.key.primary", &[("key", label)])
+            });
+            keys.primary = Some((key.clone(), gauge));
+        }
+        keys.primary.iter().for_each(|(_, gauge)| gauge.set(1));
         for key in &sample.keys {
             if !keys.held.contains_key(&key.fingerprint) {
                 let made = self.key_counters(keys.label(&key.fingerprint));
@@ -512,11 +543,19 @@ fn counted() -> Vec<Series> {
     all.into_iter().map(|(name, labels, counted)| Series { name, labels, counted }).collect()
 }
 
+fn unix_time(time: Option<SystemTime>) -> f64 {
+    time.and_then(|time| time.duration_since(SystemTime::UNIX_EPOCH).ok())
+        .unwrap_or_default()
+        .as_secs_f64()
+}
+
 fn gauges(registry: &Registry<'_>) -> Vec<(Gauge, ReadGauge)> {
-    let plain: [(&'static str, ReadGauge); 3] = [
+    let plain: [(&'static str, ReadGauge); 5] = [
         ("memberlist.health.score", |s| f64::from(s.gauges.health_score)),
         ("memberlist.view.unconfirmed", |s| s.gauges.view_unconfirmed.as_secs_f64()),
         ("memberlist.keys", |s| s.keys.len() as f64),
+        ("memberlist.keyring.primary_age", |s| s.keyring.primary_age.as_secs_f64()),
+        ("memberlist.keyring.unsaved", |s| f64::from(s.keyring.is_unsaved)),
     ];
     let plain = plain.map(|(name, read)| (registry.gauge(name, &[]), read));
     let labelled = GAUGES.iter().flat_map(|(name, label, values)| {

@@ -16,6 +16,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use crate::layers::StreamKeys;
 use crate::layers::{KeyName, LayerError, StreamReader, StreamWriter};
 use crate::meter::{Open, Role};
+use crate::stream::challenge;
 use crate::stream::context::StreamContext;
 use crate::stream::fault::StreamFault;
 use crate::stream::memory::{Excess, Share, StreamMemory};
@@ -50,6 +51,8 @@ pub(crate) struct Channel<S> {
     out: Vec<u8>,
     /// Data that is written together with the next record.
     held_back: Vec<u8>,
+    /// The message that the opener has sent between its request and its answer to the challenge.
+    early: Option<Box<StreamItem>>,
     received: usize,
     sent: usize,
     share: Share,
@@ -71,7 +74,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Channel<S> {
         let inbound = StreamReader::of_answer(Arc::clone(&context.layers));
         let outbound = StreamWriter::of_dialler(Arc::clone(&context.layers), key);
         let open = context.meter.stream(Role::Asked);
-        Self { dialled: Some(dialect), ..Self::new(stream, context, inbound, outbound, open) }
+        let number = match context.layers.sealing.has_keys() {
+            true => FrameNumber::answering_challenge(),
+            false => FrameNumber::default(),
+        };
+        Self {
+            dialled: Some(dialect),
+            number,
+            ..Self::new(stream, context, inbound, outbound, open)
+        }
     }
 
     /// Creates a channel on a stream that a peer opened.
@@ -101,6 +112,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Channel<S> {
             wrote_preamble: false,
             out: Vec::new(),
             held_back: Vec::new(),
+            early: None,
             received: 0,
             sent: 0,
             share: Share::default(),
@@ -229,7 +241,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Channel<S> {
     ///   unencrypted answer is an error as well.
     /// - `Busy` if the peer cannot serve the request now. This may be the answer to any request.
     pub(crate) async fn receive(&mut self) -> Result<StreamItem, StreamFault> {
-        let received = match self.receive_any().await {
+        if let Some(early) = self.early.take() {
+            return Ok(*early);
+        }
+        let is_first_answer = self.dialled.is_some() && self.received == 0;
+        let mut received = self.receive_any().await;
+        if let Ok(StreamItem::Request { topic: challenge::TOPIC, body }) = &received {
+            if is_first_answer && self.inbound.opened_with().is_some() {
+                self.send(MessageFrames::request(challenge::TOPIC, body.clone())).await?;
+                received = self.receive_any().await;
+            }
+        }
+        let received = match received {
             received if self.inbound.is_refusal() => Err(refusal_in(received)),
             Ok(StreamItem::Busy(busy)) if self.dialled.is_some() => Err(StreamFault::Busy(busy)),
             received => received,
@@ -238,6 +261,37 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Channel<S> {
             self.context.layers.warn(addr, "rejected an answer", error);
         }
         received
+    }
+
+    /// Reads the request of a stream that a peer has opened, and checks that it is no recording: see [`challenge`].
+    pub(crate) async fn receive_fresh(&mut self) -> Result<StreamItem, StreamFault> {
+        let request = self.receive().await?;
+        let is_protected =
+            self.messages.answers_challenge() && self.inbound.opened_with().is_some();
+        if !is_protected || !challenge::is_needed_for(&request) {
+            return Ok(request);
+        }
+        let nonce = challenge::random_nonce()?;
+        self.send(MessageFrames::request(challenge::TOPIC, nonce.to_vec().into())).await?;
+        // A state has taken the memory of its bytes along, so they must not count again.
+        let counted = if matches!(request, StreamItem::PushPull(_)) {
+            std::mem::take(&mut self.received)
+        } else {
+            0
+        };
+        let excess = self.excess.clone();
+        loop {
+            match self.receive_any().await? {
+                StreamItem::Request { topic: challenge::TOPIC, body } if *body == nonce => break,
+                payload @ StreamItem::User(_) if self.early.is_none() => {
+                    self.early = Some(payload.into())
+                }
+                _ => return Err(StreamFault::Replayed),
+            }
+        }
+        self.received += counted;
+        self.excess = excess;
+        Ok(request)
     }
 
     async fn receive_any(&mut self) -> Result<StreamItem, StreamFault> {

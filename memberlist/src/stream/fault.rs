@@ -43,6 +43,8 @@ pub(crate) enum StreamFault {
     Content(#[from] StreamError),
     #[error("this node's application panicked in `local_state`")]
     NoState,
+    #[error("the peer has not answered the challenge; the stream may be a recording")]
+    Replayed,
     #[error("the exchange panicked")]
     Panicked,
 }

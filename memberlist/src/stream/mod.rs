@@ -3,6 +3,7 @@
 //! Every exchange has its own task, so that neither a large state nor a slow peer delays the node. The node
 //! that opens a stream chooses the format, and the peer answers in it; see `docs/WIRE.md`.
 
+pub(crate) mod challenge;
 pub(crate) mod channel;
 pub(crate) mod context;
 pub(crate) mod exchange;

@@ -34,7 +34,7 @@ const REMOVE: u8 = 3;
 const LIST: u8 = 4;
 const RETIRE: u8 = 5;
 /// Identifier, length of the key, flags and revision.
-const ENTRY_BYTES: usize = 8 + 1 + 1 + 8;
+pub(super) const ENTRY_BYTES: usize = 8 + 1 + 1 + 8;
 const PRIMARY: u8 = 1;
 const RETIRED: u8 = 2;
 /// The longest reason in an answer, in characters.
@@ -244,7 +244,7 @@ impl Answering {
     }
 }
 
-fn write_keys(keys: &[HeldKey], body: &mut Vec<u8>) {
+pub(super) fn write_keys(keys: &[HeldKey], body: &mut Vec<u8>) {
     body.reserve(keys.len() * ENTRY_BYTES);
     for key in keys {
         body.extend_from_slice(&key.id);
@@ -254,7 +254,7 @@ fn write_keys(keys: &[HeldKey], body: &mut Vec<u8>) {
     }
 }
 
-fn read_keys(body: &[u8]) -> Option<Vec<HeldKey>> {
+pub(super) fn read_keys(body: &[u8]) -> Option<Vec<HeldKey>> {
     let entry = |entry: &[u8]| {
         let (id, rest) = entry.split_first_chunk::<8>()?;
         let (&[len, flags], revision) = rest.split_first_chunk::<2>()?;

@@ -10,6 +10,7 @@
 
 mod message;
 mod rotation;
+pub mod status;
 
 pub use self::message::{
     Answering, Asking, KeyAnswerError, KeyRequest, KeyResult, Nonce, REFUSED, TOPIC,

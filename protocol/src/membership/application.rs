@@ -75,6 +75,12 @@ pub trait Application {
         false
     }
 
+    /// Returns whether the caller authenticates packets with keys. In the native format, this enables
+    /// [replay protection](crate::replay). The state machine calls this once.
+    fn has_keys(&self) -> bool {
+        false
+    }
+
     /// Returns whether this node may ping a member over a stream if its packets are lost. Go has the opposite setting,
     /// `DisableTcpPingsForNode`.
     fn allows_stream_ping(&mut self, node: &Node) -> bool {

@@ -30,10 +30,7 @@ impl Membership {
         let read = reader.read(self.config.wire_format, packet);
         let read = read.map(|content| self.handle_messages(from, packet, content, now));
         match &read {
-            Ok(kind) => {
-                self.history.last_packet = Some(now);
-                self.stats.count_packet_received(*kind, packet.len());
-            }
+            Ok(kind) => self.stats.count_packet_received(*kind, packet.len()),
             Err(error) => {
                 self.count_drop(error.reason());
                 self.stats.count_packet_received(PacketKind::Unreadable, packet.len());
@@ -42,6 +39,7 @@ impl Membership {
         self.reader = reader;
         self.release_packets(now);
         self.check_ring(now);
+        self.limit_sessions(now);
         read.map(drop)
     }
 
@@ -67,9 +65,14 @@ impl Membership {
         &mut self,
         from: &Peer,
         bytes: &[u8],
-        packet: Packet<'_>,
+        mut packet: Packet<'_>,
         now: Instant,
     ) -> PacketKind {
+        let stamp = packet.take_stamp();
+        let Some(packet) = self.check_stamp(from, stamp, packet, now) else {
+            return PacketKind::Unreadable;
+        };
+        self.history.last_packet = Some(now);
         let dialect = packet.dialect();
         self.stats.packets_received_hashicorp += u64::from(dialect == Dialect::Hashicorp);
         let mut answers = self.answers_per_packet(dialect, bytes.len());
@@ -84,6 +87,7 @@ impl Membership {
         self.answer_old_leave_message(&mut answers, now);
         if let Some(sender) = &answers.sender {
             self.note_received(sender.as_str(), now);
+            self.note_session(sender, from.addr, stamp);
             if self.members.position(sender.as_str()).is_some() {
                 self.topology.note_contact(sender, now);
             }
@@ -98,7 +102,7 @@ impl Membership {
             (None, _) => {}
         }
         self.watch_view(now);
-        kind.unwrap_or(PacketKind::Unreadable)
+        kind.or(stamp.map(|_| PacketKind::Ack)).unwrap_or(PacketKind::Unreadable)
     }
 
     fn handle_message(

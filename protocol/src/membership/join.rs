@@ -96,7 +96,8 @@ impl Membership {
         meta: bytes::Bytes,
         now: Instant,
     ) -> Result<OperationId, crate::error::MetaError> {
-        let beside = self.id.as_str().len() + ALIVE_FIXED_BYTES + self.outer_overhead;
+        let beside =
+            self.id.as_str().len() + ALIVE_FIXED_BYTES + self.outer_overhead - self.stamp_bytes();
         let room = self.assured_packet_bytes.saturating_sub(beside);
         let (len, limit) = (meta.len(), self.config.max_meta_bytes.min(room));
         if len > limit {

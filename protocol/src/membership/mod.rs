@@ -8,6 +8,7 @@
 //! | `transition` | the rules for alive and dead messages |
 //! | `suspicion` | the rules and timeouts of suspicions |
 //! | `verify` | this node's own pings before a death |
+//! | `sessions` | replay protection for packets |
 //! | `isolation` | no verdicts while no member answers |
 //! | `probe` | failure detection: direct pings, relays, streams |
 //! | `relay` | pings for other nodes, and answers to pings |
@@ -83,6 +84,7 @@ mod relay;
 mod relocate;
 pub(crate) mod scale;
 mod seeds;
+mod sessions;
 mod sources;
 mod suspicion;
 mod sync;
@@ -142,11 +144,12 @@ use self::timer::{Timer, TimerKey, Timers};
 use self::user_queue::UserQueues;
 use crate::config::Config;
 use crate::error::{MetaError, Refusal, StartError};
-use crate::extensions::Extensions;
 use crate::node::{Node, NodeId, NodeState, Peer, canonical};
 use crate::observe::{AddressNotes, History};
+use crate::replay::Stamp;
 use crate::stats::{DropReason, Stats};
 use crate::wire::PacketReader;
+use crate::wire::WireFormat;
 
 /// The highest incarnation that a peer may report. A member could not refute an update with a higher one.
 pub const MAX_INCARNATION: u32 = (1 << 31) - 1;
@@ -228,6 +231,8 @@ pub struct Membership {
     push_pull_timer: Option<TimerKey>,
     prober: Prober,
     isolation: isolation::Isolation,
+    /// `None` without replay protection.
+    sessions: Option<Box<sessions::Sessions>>,
     pending_pings: BTreeMap<u32, PendingPing>,
     relays: usize,
     next_sequence: u32,
@@ -316,9 +321,10 @@ impl Membership {
         let addr = check_start(&config, addr, &meta)?;
         let mut rng = members::seeded_rng(seed);
         let members = Members::new(config.max_tombstones, &mut rng);
-        let updates = broadcast::BroadcastQueue::new(rng.random());
-        let user = UserQueues::new(rng.random());
+        let has_stamps = app.has_keys() && config.wire_format == WireFormat::Native;
         let mut machine = Self {
+            updates: broadcast::BroadcastQueue::new(rng.random()),
+            user: UserQueues::new(rng.random()),
             awareness: Awareness::new(config.awareness_max_multiplier),
             assured_packet_bytes: config.max_packet_bytes,
             safe_packet_bytes: usize::MAX,
@@ -328,6 +334,7 @@ impl Membership {
             crash: crash::CrashDetection::new(app.supports_idle_streams()),
             topology: peers::Topology::new(app.needs_connections()),
             zones: zones::ZoneState::default(),
+            sessions: has_stamps.then(|| sessions::Sessions::new(rng.random())),
             config,
             app,
             next_sequence: rng.random(),
@@ -351,8 +358,6 @@ impl Membership {
             isolation: isolation::Isolation::default(),
             pending_pings: BTreeMap::new(),
             relays: 0,
-            updates,
-            user,
             broadcasts_made: 0,
             gossip_timer: None,
             gossip_phase: now,
@@ -388,7 +393,7 @@ impl Membership {
     ///
     /// Without the offsets, nodes that start together would send their packets at the same times.
     fn start(&mut self, mut node: Node, now: Instant) {
-        node.extensions = Extensions::own(&[], self.shows_crashes(), &self.config.zone);
+        node.extensions = self.own_extensions();
         self.gossip_phase = now + self.random_part(self.config.gossip_interval);
         self.restart_probing(now);
         self.restart_push_pull(now);
@@ -453,9 +458,13 @@ impl Membership {
     /// node's name, [`ALIVE_FIXED_BYTES`](crate::ALIVE_FIXED_BYTES) and the outer layers. Otherwise this node cannot
     /// refute its own death.
     pub fn set_outer_layers(&mut self, overhead_bytes: usize, authenticate: bool) {
-        self.outer_overhead = overhead_bytes;
+        self.outer_overhead = overhead_bytes + self.stamp_bytes();
         self.checksum = self.config.checksum && !authenticate;
         self.drop_what_fits_no_packet();
+    }
+
+    fn stamp_bytes(&self) -> usize {
+        self.own_session().map_or(0, |_| Stamp::BYTES)
     }
 
     /// Sets the packet size that every peer accepts at any time. Call this if the limit differs between peers.

@@ -15,6 +15,7 @@ use crate::message::{
     Suspect, View,
 };
 use crate::node::{Node, NodeId, NodeState, Peer};
+use crate::replay::SessionId;
 use crate::stats::{DropReason, PacketKind};
 use crate::wire::{Dialect, PacketWriter, Room};
 
@@ -90,6 +91,12 @@ pub(crate) enum Outgoing {
         to: Peer,
         body: Bytes,
     },
+    /// The answer to a packet for another session: a stamp, and the ack if the packet was a ping.
+    Session {
+        to: Peer,
+        receiver: SessionId,
+        ack: Option<(u32, Bytes)>,
+    },
     /// A step of crash detection.
     CrashCheck {
         to: Peer,
@@ -108,7 +115,7 @@ pub(crate) struct Sendable {
 }
 
 impl Outgoing {
-    fn to(&self) -> &Peer {
+    pub(super) fn to(&self) -> &Peer {
         match self {
             Self::Ping { to, .. }
             | Self::IndirectPing { to, .. }
@@ -121,6 +128,7 @@ impl Outgoing {
             | Self::User { to, .. }
             | Self::View { to, .. }
             | Self::Sync { to, .. }
+            | Self::Session { to, .. }
             | Self::CrashCheck { to, .. } => to,
         }
     }
@@ -129,7 +137,7 @@ impl Outgoing {
         match self {
             Self::Ping { .. } => PacketKind::Ping,
             Self::IndirectPing { .. } => PacketKind::IndirectPing,
-            Self::Ack { .. } => PacketKind::Ack,
+            Self::Ack { .. } | Self::Session { .. } => PacketKind::Ack,
             Self::Nack { .. } => PacketKind::Nack,
             Self::Suspicion { .. }
             | Self::OwnAlive { .. }
@@ -239,6 +247,9 @@ impl Membership {
         let dialect = out.dialect().unwrap_or_else(|| self.dialect_for(out.to()));
         let checksum = self.checksum_for(out.to(), dialect);
         let mut writer = PacketWriter::new(buf, dialect, checksum, room);
+        if self.stamp_for(&out).is_some_and(|stamp| !writer.push_stamp(stamp)) {
+            return None;
+        }
         let (recipient, riding) = (self.recipient(out.to()), out.riding());
         if !self.write_content(&mut writer, &out) {
             return None;
@@ -256,7 +267,7 @@ impl Membership {
         if piggyback && recipient != Recipient::NonMember {
             self.fill(&mut writer, out.to(), is_alive, riding);
         }
-        if writer.parts() == beside {
+        if writer.parts() == beside && !matches!(out, Outgoing::Session { .. }) {
             return None;
         }
         self.stats.packets_sent_hashicorp += u64::from(dialect == Dialect::Hashicorp);
@@ -341,7 +352,10 @@ impl Membership {
                 self.write(writer, &Message::View(self.own_view(own.id.as_str(), false)))
                     && self.write(writer, &Message::Sync(body))
             }
-            Outgoing::Gossip { .. } => true,
+            Outgoing::Session { ack: Some((sequence, payload)), .. } => {
+                self.write_ack(writer, *sequence, payload, false)
+            }
+            Outgoing::Gossip { .. } | Outgoing::Session { .. } => true,
         }
     }
 

@@ -401,7 +401,11 @@ impl Membership {
     ///
     /// The answer always uses the IP version of the packet. A node with both versions expects the answer from the
     /// address that it has pinged. This node can send from that address only with the same version.
-    fn answer_address(&self, from: &Peer, source: Option<PingSource<'_>>) -> (Peer, bool) {
+    pub(super) fn answer_address(
+        &self,
+        from: &Peer,
+        source: Option<PingSource<'_>>,
+    ) -> (Peer, bool) {
         let known = source.and_then(|source| {
             let known = self.members.known(source.node)?;
             let (node, is_member) = (known.node, !known.is_reaped);
@@ -410,6 +414,11 @@ impl Membership {
             same.then(|| (Peer::named(node.addr, node.id.clone()), is_member))
         });
         known.unwrap_or_else(|| (from.clone(), false))
+    }
+
+    /// Returns whether a ping is meant for this node, and names its real sender.
+    pub(super) fn may_answer(&self, from: &Peer, ping: &Ping<'_>) -> bool {
+        (ping.node.is_empty() || self.is_self(ping.node)) && !self.impersonates(from, ping.source)
     }
 
     /// Returns whether the name in the ping differs from the verified name of the sender.

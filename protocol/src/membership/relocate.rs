@@ -72,7 +72,6 @@ impl Membership {
     /// Returns this node's record at this address, with one more former address.
     fn moved_to(&mut self, addr: SocketAddr, from: SocketAddr) -> Node {
         let mut node = Node::clone(&self.own_record().node);
-        let is_shown = self.shows_crashes();
         let former = &mut self.relocation.former;
         former.retain(|former| *former != from);
         former.insert(0, from);
@@ -80,11 +79,20 @@ impl Membership {
         former.truncate(MAX_FORMER_ADDRS);
         node.addr = addr;
         node.wide_ipv4 = false;
-        node.extensions = Extensions::own(former, is_shown, &self.config.zone);
+        node.extensions = self.own_extensions();
         node
     }
 
-    fn set_own_node(&mut self, node: Node) {
+    pub(super) fn own_extensions(&self) -> Extensions {
+        Extensions::own(
+            &self.relocation.former,
+            self.shows_crashes(),
+            &self.config.zone,
+            self.own_session(),
+        )
+    }
+
+    pub(super) fn set_own_node(&mut self, node: Node) {
         if let Some(position) = self.members.position(self.id.as_str()) {
             self.members.set_node(position, Arc::new(node));
         }

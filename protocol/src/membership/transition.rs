@@ -205,6 +205,9 @@ impl Membership {
             self.members.set_node(position, share(&mut *self.app, node));
         }
         let node = Arc::clone(&self.members.at(position).node);
+        if let Some(sessions) = &mut self.sessions {
+            sessions.note_announcement(node.addr);
+        }
         self.check_announced(&node.id, node.addr, known.is_some() && was.is_gone());
         if was != NodeState::Alive {
             self.members.set_state(position, NodeState::Alive, now);

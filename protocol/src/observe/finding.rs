@@ -108,11 +108,35 @@ pub enum Finding {
         /// The period of the count.
         within: Duration,
     },
+    /// This node and a member cannot decrypt each other's data. The text names the member's address and the key.
+    WrongKey(Box<str>),
+    /// A certificate is invalid or was rejected. The text has the reason.
+    Certificate(Box<str>),
+}
+
+impl Finding {
+    /// Returns whether the finding blames the network. A wrong key or certificate has the same symptoms.
+    pub fn blames_network(&self) -> bool {
+        matches!(
+            self,
+            Self::NothingArrives { .. }
+                | Self::OnlyOneAsked { .. }
+                | Self::OneWay { .. }
+                | Self::OnlyThroughRelays { .. }
+                | Self::StreamsOnly
+                | Self::PacketsOnly { .. }
+                | Self::CannotSend
+                | Self::Unreachable { .. }
+                | Self::Isolated { .. }
+                | Self::LostAllMembers { .. }
+        )
+    }
 }
 
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::WrongKey(text) | Self::Certificate(text) => Shown(text).fmt(f),
             Self::NothingArrives { last: Some(last) } => write!(
                 f,
                 "no packet has arrived here from any member for {}: this node seems to be cut off. Check its \

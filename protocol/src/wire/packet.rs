@@ -12,6 +12,7 @@ use super::hashicorp::{self, Lzw, PartLengths};
 use super::native::{self, PacketMessages};
 use super::{Dialect, WireFormat};
 use crate::message::Message;
+use crate::replay::Stamp;
 
 /// The capacity that a writer reserves at first. The limit of the packet may be very high.
 const RESERVED_BYTES: usize = 64 * 1024;
@@ -142,6 +143,17 @@ impl<'b> PacketWriter<'b> {
         fits
     }
 
+    /// Writes the stamp of a native packet, before its first message. Returns `false` if it does not fit.
+    ///
+    /// A stamp does not count among the [`parts`](Self::parts).
+    pub fn push_stamp(&mut self, stamp: Stamp) -> bool {
+        let fits = self.dialect == Dialect::Native && self.remaining() >= Stamp::BYTES;
+        if fits {
+            self.buf.extend_from_slice(&stamp.to_part());
+        }
+        fits
+    }
+
     fn count(&mut self, len: usize) {
         self.parts += 1;
         if self.dialect == Dialect::Hashicorp {
@@ -251,6 +263,14 @@ impl Packet<'_> {
     /// Returns the size of the decompressed content in bytes.
     pub fn content_bytes(&self) -> usize {
         self.content_bytes
+    }
+
+    /// Removes and returns the stamp of the packet, if it has one.
+    pub fn take_stamp(&mut self) -> Option<Stamp> {
+        match &mut self.content {
+            Content::Native(messages) => messages.take_stamp(),
+            Content::Hashicorp { .. } => None,
+        }
     }
 
     /// Lets the packet return an announcement with extensions as [`Message::ExtendedAlive`]. Otherwise it is a

@@ -58,6 +58,8 @@ const FRAME_HEADER_BYTES: usize = 6;
 const LAST: u8 = 1;
 /// Bit 1 of the flags of a frame: its body is compressed.
 const COMPRESSED: u8 = 2;
+/// Bit 2 of the flags of a stream's first frame: the opener answers a challenge.
+const ANSWERS_CHALLENGE: u8 = 4;
 /// The longest decompressed body of a frame in bytes.
 const MAX_COMPRESSED_BODY_BYTES: usize = 256 * 1024;
 /// The longest text of an error message in bytes.

@@ -77,6 +77,7 @@ pub fn run_until_stopped(scenario: &Scenario, keep_log: bool, stop: &Stop) -> Ou
 fn attempt(scenario: &Scenario, keep_log: bool, stop: &Stop) -> Outcome {
     let mut world = World::new(scenario.seed, scenario.network(), Checkers::default());
     world.set_stop(stop.clone());
+    world.set_replay_protection(scenario.replay_protection);
     if keep_log {
         world.trace().keep_log();
     }

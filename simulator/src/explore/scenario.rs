@@ -154,6 +154,8 @@ pub struct Scenario {
     pub zones: bool,
     /// The zone of each process, whether it names the zone or not.
     pub placement: Vec<usize>,
+    /// Whether packets in the native format have stamps against replays.
+    pub replay_protection: bool,
 }
 
 impl Scenario {
@@ -209,6 +211,7 @@ impl Scenario {
             connections: features.random(),
             zones: features.random(),
             placement: placement(nodes, &mut features),
+            replay_protection: features.random(),
         }
     }
 
@@ -297,6 +300,7 @@ impl fmt::Display for Scenario {
         let features = [
             (self.connections, "connections"),
             (self.zones, "zones"),
+            (self.replay_protection, "replay protection"),
             (self.config.crash_detection, "crash detection"),
         ];
         features

@@ -50,6 +50,7 @@ pub(super) fn find_merged_clusters(scenario: &Scenario, stop: &Stop) -> Option<V
     let (first, second) = (rng.random_range(2..=5), rng.random_range(2..=4));
     let watch = Separation { first, violation: None };
     let mut world = World::new(scenario.seed, scenario.network(), watch);
+    world.set_replay_protection(scenario.replay_protection);
     world.set_stop(stop.clone());
     for id in 0..first + second {
         world.add(scenario.config_of(id, 1));

@@ -63,6 +63,11 @@ impl<W: Watch> World<W> {
         }
     }
 
+    /// Sets whether processes that start from now on use replay protection, as nodes with keys do.
+    pub fn set_replay_protection(&mut self, is_on: bool) {
+        self.records.has_keys = is_on;
+    }
+
     fn start(&mut self, id: ProcessId) {
         let (seed, now) = (self.rng.random(), self.instant());
         let process = &mut self.processes[id as usize];

@@ -3,6 +3,7 @@
 //! The tests with firewalls create network namespaces. They need root, `ip` and `nft`, so they run only with
 //! `-- --ignored`.
 
+use std::collections::BTreeSet;
 use std::io::Write;
 use std::net::{SocketAddrV4, TcpStream};
 use std::process::Stdio;
@@ -35,7 +36,7 @@ fn until_watched(addr: &str, others: usize, read: impl Fn() -> String) {
     }
 }
 
-/// Waits until a process has this number of open TCP connections.
+/// Waits until a process has this number of lasting TCP connections. Those of a join or a handshake come and go.
 fn until_connected(agent: &Agent, count: usize) {
     let sockets = || -> Vec<String> {
         let files = std::fs::read_dir(format!("/proc/{}/fd", agent.child.id())).unwrap();
@@ -49,16 +50,21 @@ fn until_connected(agent: &Agent, count: usize) {
     };
     let open = || {
         let (own, all) = (sockets(), connections());
-        let is_own = |line: &&str| {
+        let inode = |line: &str| {
             let fields: Vec<&str> = line.split_whitespace().collect();
-            fields[3] == "01" && own.iter().any(|inode| inode == fields[9])
+            let is_idle = fields[3] == "01" && fields[4] == "00000000:00000000";
+            own.iter().find(|inode| is_idle && *inode == fields[9]).cloned()
         };
-        all.lines().filter(is_own).count()
+        all.lines().filter_map(inode).collect::<BTreeSet<_>>()
     };
     let deadline = Instant::now() + BOUND;
-    while open() < count {
-        assert!(Instant::now() < deadline, "the process has {} connections", open());
-        sleep(Duration::from_millis(50));
+    loop {
+        let before = open();
+        sleep(Duration::from_secs(1));
+        if before.len() >= count && open() == before {
+            return;
+        }
+        assert!(Instant::now() < deadline, "the process has {} connections", before.len());
     }
 }
 

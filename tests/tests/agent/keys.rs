@@ -188,3 +188,32 @@ fn a_running_cluster_changes_to_encryption_and_a_label() {
     assert!(error["error"].as_str().unwrap().contains("label"), "{error}");
     assert_eq!(names(&a.ask("members", "members")["members"]), ["a", "b"]);
 }
+
+#[test]
+fn the_key_flag_keeps_the_keyring_file_of_the_settings() {
+    let folder = Folder::new("flag-and-file");
+    let [settings, ring] = ["settings.toml", "ring"].map(|name| folder.file(name));
+    fs::write(&settings, format!("[encryption]\nkeyring_file = {ring:?}\n")).unwrap();
+    let mut agent = Agent::start("a", &["--config", &settings, "--key", &keygen(&[])]);
+    let rotated = agent.ask("keys rotate", "keys");
+    assert_eq!(rotated["key"], KeyringFile::load(&ring).unwrap().keys[0].fingerprint().to_string());
+    assert_eq!(rotated["unsaved"], serde_json::json!([]));
+    assert_eq!(agent.ask("info", "info")["keyring"]["unsaved"], false);
+}
+
+#[test]
+fn an_incomplete_key_step_has_a_failing_exit_status() {
+    let folder = Folder::new("incomplete");
+    let [socket, directory, ring] = ["socket", "keys", "keys/ring"].map(|name| folder.file(name));
+    fs::create_dir(&directory).unwrap();
+    let mut agent =
+        Agent::start("a", &["--socket", &socket, "--keyring", &ring, "--key", &keygen(&[])]);
+    fs::remove_dir_all(&directory).unwrap();
+    let install = run_to_end(&["keys", "install", &keygen(&[]), "--socket", &socket]);
+    assert_eq!(install.status.code(), Some(1));
+    assert!(String::from_utf8_lossy(&install.stdout).contains("0 of 1"), "{install:?}");
+    let list = run_to_end(&["keys", "list", "--socket", &socket]);
+    assert_eq!(list.status.code(), Some(0));
+    assert!(String::from_utf8_lossy(&list.stdout).contains("a: cannot store its keys"), "{list:?}");
+    assert_eq!(agent.ask("info", "info")["keyring"]["unsaved"], true);
+}

@@ -115,7 +115,12 @@ fn a_closed_output_stops_the_agent_with_a_reason() {
     output.read_line(&mut String::new()).unwrap();
     drop(output);
     let mut input = child.stdin.take().unwrap();
-    input.write_all(b"members\n").unwrap();
+    // A process that another test starts holds the pipe until its `exec`. So the first answer may still be written.
+    std::thread::spawn(move || {
+        while input.write_all(b"members\n").is_ok() {
+            std::thread::sleep(Duration::from_millis(50));
+        }
+    });
     assert_eq!(wait_for_end(&mut child).code(), Some(0));
     let mut reported = String::new();
     log_of(&mut child).read_to_string(&mut reported).unwrap();

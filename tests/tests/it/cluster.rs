@@ -136,6 +136,7 @@ macro_rules! every_scenario {
             crashes: [
                 a_crash_is_detected_before_a_suspicion_expires,
                 a_partition_does_not_look_like_a_crash,
+                the_wan_preset_detects_crashes,
             ],
         });
         section!(keys, $setup, $runtime, [$($no_keys)?], {
@@ -154,6 +155,14 @@ macro_rules! every_scenario {
                 plaintext_requests_about_keys_are_rejected,
                 labels_and_key_rotations_work_together,
             ],
+            lockouts: [
+                a_region_returns_after_a_rotation_during_its_cut,
+                a_forced_rotation_locks_out_and_health_names_the_key,
+                a_restart_during_a_rotation_forgets_no_failed_member,
+                edits_of_a_secret_rotate_the_key,
+                a_keyring_file_that_is_broken_or_early_cuts_off_nobody,
+            ],
+            replay: [recorded_traffic_has_no_effect, a_packet_reaches_a_non_member_once],
         });
         section!(certificates, $setup, $runtime, [$($no_certificates)?], {
             certificates: [
@@ -164,6 +173,13 @@ macro_rules! every_scenario {
                 connections_survive_a_certificate_that_peers_reject,
                 the_ca_is_replaced_in_three_steps,
                 a_member_of_a_removed_ca_returns_with_a_new_certificate,
+            ],
+            certificate_files: [
+                unusable_renewals_are_refused,
+                an_early_certificate_takes_effect_at_its_time,
+                a_revoked_member_is_disconnected,
+                a_revocation_ends_open_streams,
+                an_expiry_shows_in_the_status_and_the_health,
             ],
         });
     };

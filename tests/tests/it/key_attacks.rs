@@ -151,7 +151,7 @@ async fn a_removal_that_cannot_be_saved_fails() {
         let removed = keys(&node).remove(fingerprint(1)).await;
         assert!(!removed.is_ok_and(|report| report.is_complete()), "the file still has key 1");
     }
-    assert!(!keys(&node).list().await.is_complete());
+    assert_eq!(keys(&node).list().await.unsaved.len(), 1);
     std::fs::create_dir_all(&folder).unwrap();
     assert!(keys(&node).remove(fingerprint(1)).await.unwrap().is_complete());
     std::fs::remove_dir_all(&folder).unwrap();
@@ -197,7 +197,11 @@ async fn a_rotation_reports_dead_members_that_were_reaped() {
         nodes[0].known_members().iter().all(|m| m.id().as_str() != gone)
     })
     .await;
-    let (_, report) = keys(&nodes[0]).rotate().await.unwrap();
+    assert!(matches!(
+        keys(&nodes[0]).rotate().await,
+        Err(memberlist::KeysError::WouldLockOut { .. })
+    ));
+    let (_, report) = keys(&nodes[0]).forced().rotate().await.unwrap();
     let absent: Vec<_> = report.absent.iter().map(|id| id.as_str()).collect();
     assert_eq!(absent, [gone.as_str()]);
 }

@@ -7,6 +7,7 @@ mod faulty;
 mod join_burst;
 mod key_attacks;
 mod key_rotations;
+mod key_search;
 mod keyring_file;
 mod metrics;
 mod packet_limits;

@@ -68,6 +68,18 @@ tests:
         values: '1+0x120 60+60x60'
       - series: 'memberlist_health_stall_sum{cluster="blue",node="a"}'
         values: '7+0x120 8+1x60'
+      - series: 'memberlist_tls_expiry{cluster="blue",node="a",of="certificate"}'
+        values: '612600+0x180'
+      - series: 'memberlist_tls_expiry{cluster="blue",node="b",of="certificate"}'
+        values: '0+0x180'
+      - series: 'memberlist_reload_failed{cluster="blue",node="a",of="keyring"}'
+        values: '0+0x120 1+0x60'
+      - series: 'memberlist_keyring_unsaved{cluster="blue",node="a"}'
+        values: '0+0x120 1+0x60'
+      - series: 'memberlist_key_primary{cluster="blue",node="a",key="0123456789abcdef"}'
+        values: '1+0x180'
+      - series: 'memberlist_keyring_primary_age{cluster="blue",node="a"}'
+        values: '7768200+60x180'
     promql_expr_test:
       - expr: ALERTS{alertstate="firing"}
         eval_time: 2h
@@ -87,3 +99,7 @@ tests:
           - {labels: '{alertname="MemberlistNoConvergence", node="a"}', value: 1}
           - {labels: '{alertname="MemberlistQueueAge", node="a"}', value: 1}
           - {labels: '{alertname="MemberlistStalls", node="a"}', value: 1}
+          - {labels: '{alertname="MemberlistCertificateExpires", node="a"}', value: 1}
+          - {labels: '{alertname="MemberlistReloadFailed", node="a"}', value: 1}
+          - {labels: '{alertname="MemberlistKeyringUnsaved", node="a"}', value: 1}
+          - {labels: '{alertname="MemberlistKeyIsOld"}', value: 1}

@@ -143,6 +143,9 @@ impl Dial {
         let failure = dialled.as_ref().and_then(|dialled| dialled.as_ref().err()).cloned();
         if let Some(failure) = &failure {
             shared.counters.dials_failed.add_one();
+            if let DialError::Refused(text) = failure {
+                shared.reloader.note_failure(self.addr.ip(), text);
+            }
             // The error is logged here, since packets and streams use the old connection and do not return the error.
             if self.existing_id.is_some() && matches!(failure, DialError::Refused(_)) {
                 shared.warn(self.addr, &failure.to_string());

@@ -38,7 +38,7 @@ use crate::pool::{Limits, Pool};
 use crate::socket::Socket;
 use crate::stats::Counters;
 use crate::stream::QuicStream;
-use crate::{BindError, ConnectionStats, QuicConfig, QuicStats, TlsConfig, TlsError};
+use crate::{BindError, ConnectionStats, QuicConfig, QuicStats, Reloader, TlsConfig, TlsError};
 
 /// The largest packet that fits a datagram on every path: QUIC's minimum UDP payload of 1200 bytes without the
 /// longest headers.
@@ -80,6 +80,7 @@ impl QuicTransport {
     /// Returns [`BindError`] if the configuration is invalid or the system refuses the socket.
     pub fn bind(config: QuicConfig) -> Result<Self, BindError> {
         let transport = Self::open(config)?;
+        transport.shared.reloader.log_warnings();
         tokio::spawn(accept_connections(Arc::clone(&transport.shared)));
         tokio::spawn(close_expired(Arc::downgrade(&transport.shared)));
         if let Some(listener) = transport.shared.idle_listener.clone() {
@@ -107,7 +108,7 @@ impl QuicTransport {
         let idle_listener = tcp.map(|tcp| {
             Arc::new(IdleListener::new(tcp, Arc::clone(&counters), config.handshake_timeout))
         });
-        let shared = Arc::new(Shared {
+        let shared = Arc::new_cyclic(|weak: &std::sync::Weak<Shared>| Shared {
             idle_listener,
             advertised,
             local,
@@ -127,7 +128,7 @@ impl QuicTransport {
             handshaking: Arc::new(()),
             counters,
             closed: watch::Sender::new(false),
-            reloading: Mutex::default(),
+            reloader: Reloader::new(weak.clone(), runtime.clone()),
             warned: Mutex::default(),
             config,
             runtime,
@@ -159,9 +160,6 @@ impl QuicTransport {
     ///   seconds, it accepts no packets and no new streams. It is closed when its streams have ended, or after
     ///   [`stream_timeout`](QuicConfig::stream_timeout).
     ///
-    /// Dates are checked only when a connection is made, and at a reload. So a certificate or CA that expires ends
-    /// no connection before the next reload.
-    ///
     /// The setting of [`bind_names`](TlsConfig::bind_names) is replaced too, so call it on the new configuration.
     /// While names are bound, the new certificate must have the same name.
     ///
@@ -170,14 +168,17 @@ impl QuicTransport {
     /// 2. Give every node its new certificate. Wait ten seconds, so that all connections use the new certificates.
     /// 3. Give every node the new CA alone.
     ///
+    /// A certificate that is not valid yet takes effect when it becomes valid.
+    ///
     /// # Errors
-    /// Returns [`TlsError`] if the certificates are unusable, have expired, or have another name while names are bound.
-    /// The node then keeps its current ones.
+    /// The same as for [`Reloader::reload`]. The node then keeps its current certificates.
     pub fn reload(&self, tls: TlsConfig) -> Result<(), TlsError> {
-        // This method is not asynchronous, so that a thread outside the runtime can call it, for example one that
-        // watches files.
-        let _within = self.shared.runtime.enter();
-        self.shared.reload(tls)
+        self.shared.reloader.reload(tls).map(drop)
+    }
+
+    /// Returns the handle that reloads certificates from files, and [watches](Reloader::watch) the files.
+    pub fn reloader(&self) -> &Reloader {
+        &self.shared.reloader
     }
 
     /// Returns the counts since the transport was bound.
@@ -336,6 +337,10 @@ impl Transport for QuicTransport {
         true
     }
 
+    fn certificate_status(&self) -> Option<memberlist_transport::CertificateStatus> {
+        self.shared.reloader.status()
+    }
+
     fn own_name(&self) -> Option<EcoString> {
         self.shared.certificates.load().tls.bound_name().cloned()
     }
@@ -376,34 +381,39 @@ pub(crate) struct Shared {
     pub(crate) handshaking: Arc<()>,
     pub(crate) counters: Arc<Counters>,
     pub(crate) closed: watch::Sender<bool>,
-    reloading: Mutex<()>,
+    pub(crate) reloader: Reloader,
     warned: Mutex<Option<Instant>>,
 }
 
 impl Shared {
     pub(crate) fn warn(&self, peer: SocketAddr, text: &str) {
+        self.reloader.note_failure(peer.ip(), text);
         let mut warned = lock(&self.warned);
         if warned.is_none_or(|warned| warned.elapsed() >= WARN_EVERY) {
             *warned = Some(Instant::now());
             tracing::warn!(target: "memberlist", %peer, "connection refused: {text}");
         }
     }
+}
 
-    fn reload(self: &Arc<Self>, tls: TlsConfig) -> Result<(), TlsError> {
-        // Two concurrent reloads would mix the certificates of one with the CAs of the other.
-        let _one_at_a_time = lock(&self.reloading);
-        let before = self.certificates.load();
-        // All peers would reject this node under another name.
-        if let (Some(bound), Some(found)) = (before.tls.bound_name(), tls.bound_name()) {
-            if bound != found {
-                return Err(TlsError::OtherName { found: found.clone(), bound: bound.clone() });
-            }
-        }
-        tls.check_expiry()?;
-        let certificates = before.replaced_by(tls)?;
+impl memberlist_transport_tls::TlsUser for Shared {
+    fn tls(&self) -> Option<TlsConfig> {
+        Some(self.certificates.load().tls.clone())
+    }
+
+    fn install(self: Arc<Self>, tls: TlsConfig) -> Result<(), TlsError> {
+        let certificates = self.certificates.load().replaced_by(tls)?;
         let generation = certificates.generation;
         self.certificates.store(Arc::new(certificates));
-        tokio::spawn(retire_before(Arc::downgrade(self), generation));
+        self.runtime.spawn(retire_before(Arc::downgrade(&self), generation));
         Ok(())
+    }
+
+    fn peers(&self) -> Vec<String> {
+        let all: Vec<_> = lock(&self.pool).all().map(|(conn, _)| Arc::clone(conn)).collect();
+        let name = |conn: &Arc<Conn>| {
+            conn.name.as_deref().map_or_else(|| lock(&conn.peer_addr).to_string(), str::to_owned)
+        };
+        all.iter().map(name).collect()
     }
 }

@@ -40,6 +40,7 @@ pub(crate) async fn close_expired(weak: Weak<Shared>) {
     loop {
         sleep(EXPIRY_INTERVAL).await;
         let Some(shared) = weak.upgrade() else { return };
+        shared.reloader.log_warnings();
         for conn in outdated_and(Verdict::Refused, &shared, u64::MAX).await {
             shared.close_untrusted(&conn);
         }

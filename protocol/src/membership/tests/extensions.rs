@@ -175,6 +175,13 @@ fn the_longest_announcement_fits_a_packet() {
         let mut writer = PacketWriter::new(&mut bytes, dialect, true, room);
         assert!(writer.push(&Message::announcement(alive, &longest)), "{dialect:?}");
     }
+    // An encrypted packet has a stamp instead of a checksum.
+    let mut bytes = Vec::new();
+    let room = Room { head: crate::replay::Stamp::BYTES, tail: 0, max_packet_bytes };
+    assert!(
+        PacketWriter::new(&mut bytes, Dialect::Native, false, room)
+            .push(&Message::announcement(alive, &longest))
+    );
 }
 
 // ---- nodes of the release before the extension field --------------------------------------------

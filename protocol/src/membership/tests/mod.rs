@@ -24,6 +24,7 @@ mod reconfigure;
 mod reconnect;
 mod relay;
 mod relocate;
+mod sessions;
 mod soak;
 mod suspicion;
 mod sync;

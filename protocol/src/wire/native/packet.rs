@@ -5,6 +5,7 @@ use super::{
     take_counted,
 };
 use crate::message::{Message, MessageKind};
+use crate::replay::Stamp;
 use crate::wire::checksum::crc32;
 use crate::wire::compress::{Compressor, decompress};
 use crate::wire::error::PacketError;
@@ -132,6 +133,10 @@ impl<'a> PacketMessages<'a> {
     #[must_use]
     pub fn with_extensions(self) -> Self {
         Self { extended: true, ..self }
+    }
+
+    pub(in super::super) fn take_stamp(&mut self) -> Option<Stamp> {
+        Stamp::take(&mut self.rest)
     }
 
     #[inline(always)]

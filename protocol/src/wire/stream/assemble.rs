@@ -5,9 +5,9 @@ use std::borrow::Cow;
 use bytes::{Buf, Bytes};
 
 use super::{
-    COMPRESSED, FRAME_HEADER_BYTES, LAST, MAX_COMPRESSED_BODY_BYTES, MAX_ERROR_BYTES, RemoteRecord,
-    RemoteState, StreamError, StreamItem, StreamLimits, ack_item, bad, extended_record, ping_item,
-    shown,
+    ANSWERS_CHALLENGE, COMPRESSED, FRAME_HEADER_BYTES, LAST, MAX_COMPRESSED_BODY_BYTES,
+    MAX_ERROR_BYTES, RemoteRecord, RemoteState, StreamError, StreamItem, StreamLimits, ack_item,
+    bad, extended_record, ping_item, shown,
 };
 use crate::field_error::BodyError;
 use crate::message::{Message, MessageKind};
@@ -26,6 +26,7 @@ pub struct Assembler {
     expected: u64,
     open: Option<Open>,
     failed: Option<StreamError>,
+    pub(super) answers_challenge: bool,
 }
 
 /// A message whose last frame has not arrived.
@@ -52,6 +53,7 @@ enum Content {
 struct Frame<'a> {
     number: u32,
     last: bool,
+    answers_challenge: bool,
     kind: u8,
     body: Cow<'a, [u8]>,
 }
@@ -70,14 +72,20 @@ impl<'a> Frame<'a> {
                 Cow::Owned(content)
             }
         };
-        Ok(Self { number, last: flags & LAST != 0, kind, body })
+        Ok(Self {
+            number,
+            last: flags & LAST != 0,
+            answers_challenge: flags & ANSWERS_CHALLENGE != 0,
+            kind,
+            body,
+        })
     }
 }
 
 impl Assembler {
     /// Creates an assembler for the start of a stream.
     pub fn new(limits: StreamLimits) -> Self {
-        Self { limits, expected: 0, open: None, failed: None }
+        Self { limits, expected: 0, open: None, failed: None, answers_challenge: false }
     }
 
     /// Processes the next payload. Returns a message if this was its last payload.
@@ -103,6 +111,7 @@ impl Assembler {
             return Err(StreamError::OutOfOrder { expected: self.expected, got: frame.number });
         }
         self.expected += 1;
+        self.answers_challenge |= frame.answers_challenge;
         let mut open = match self.open.take() {
             Some(mut open) => {
                 open.add(&frame, &self.limits)?;

@@ -66,6 +66,11 @@ impl MessageReader {
         }
     }
 
+    /// Returns whether the peer has announced that it answers a challenge against replays.
+    pub fn answers_challenge(&self) -> bool {
+        matches!(&self.reader, Reader::Native(native) if native.1.answers_challenge)
+    }
+
     fn reader_of(&self, first: u8) -> Reader {
         match self.format.dialect_of(first) {
             // The stream is still encrypted, so this node has no key.

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes};
 
 use super::{
-    Busy, COMPRESSED, FRAME_HEADER_BYTES, LAST, MAX_COMPRESSED_BODY_BYTES, MAX_ERROR_BYTES,
-    SnapshotRecord,
+    ANSWERS_CHALLENGE, Busy, COMPRESSED, FRAME_HEADER_BYTES, LAST, MAX_COMPRESSED_BODY_BYTES,
+    MAX_ERROR_BYTES, SnapshotRecord,
 };
 use crate::message::{Ack, Message, Ping};
 use crate::node::NodeId;
@@ -30,12 +30,21 @@ pub fn preamble(dialect: Dialect, out: &mut Vec<u8>) {
 ///
 /// A reader accepts each number once, so a direction ends after 2^32 frames.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct FrameNumber(u32);
+pub struct FrameNumber {
+    next: u32,
+    /// Additional flags of the next frame.
+    flags: u8,
+}
 
 impl FrameNumber {
+    /// Starts a direction whose first frame announces that this node answers a challenge against replays.
+    pub fn answering_challenge() -> Self {
+        Self { next: 0, flags: ANSWERS_CHALLENGE }
+    }
+
     fn take(&mut self) -> u32 {
-        let number = self.0;
-        self.0 = number.wrapping_add(1);
+        let number = self.next;
+        self.next = number.wrapping_add(1);
         number
     }
 }
@@ -252,6 +261,7 @@ impl MessageFrames {
             && out.len() - body <= MAX_COMPRESSED_BODY_BYTES
             && self.lz4.compress(out, body);
         out[at] = if last { LAST } else { 0 } | if compressed { COMPRESSED } else { 0 };
+        out[at] |= std::mem::take(&mut number.flags);
         out[at + 1] = kind;
     }
 }

@@ -27,6 +27,15 @@ pub(crate) async fn a_crash_is_detected_before_a_suspicion_expires(setup: Setup)
     agree(&others).await;
 }
 
+pub(crate) async fn the_wan_preset_detects_crashes(setup: Setup) {
+    let (_cluster, nodes) =
+        watching(setup, |config| config.protocol = Config::wan("").protocol).await;
+    nodes[3].shutdown().await;
+    let others: Vec<_> = nodes[..3].iter().collect();
+    until_state(&others, "n3", NodeState::Dead).await;
+    assert!(others.iter().any(|node| has_crash_evidence(node, "n3")));
+}
+
 pub(crate) async fn a_partition_does_not_look_like_a_crash(setup: Setup) {
     let change =
         |config: &mut Config| config.protocol.reconnect_interval = Duration::from_millis(300);

@@ -336,8 +336,8 @@ pub(crate) async fn a_key_rotation_loses_no_messages(setup: Setup) {
     let all: Vec<&TestNode> = survivors.iter().copied().chain([&newcomer]).collect();
     agree(&all).await;
 
-    // Another member completes the rotation.
-    let report = keys(&nodes[2]).rotate_to(key(2)).await.unwrap();
+    // Another member completes the rotation, without the member that has failed.
+    let report = keys(&nodes[2]).forced().rotate_to(key(2)).await.unwrap();
     assert!(report.is_complete());
     let absent: Vec<_> = report.absent.iter().map(|id| id.as_str()).collect();
     assert_eq!(absent, ["n3"]);
@@ -368,7 +368,7 @@ pub(crate) async fn a_stream_uses_one_key_until_its_end(setup: Setup) {
     let ring = keyring(&[1]);
     let mut config = quick("sender");
     config.encryption = Some(Encryption::new(ring.clone()));
-    // Without probes, the node encrypts only the messages of the test.
+    // The nodes end with different keys, so probes would fail.
     config.protocol.probe_interval = Duration::ZERO;
     let sender = cluster.start(Builder::new(config)).await;
     let mut config = encrypted("receiver", &[1]);
@@ -380,19 +380,26 @@ pub(crate) async fn a_stream_uses_one_key_until_its_end(setup: Setup) {
     join_all(&[sender.clone(), receiver.clone()]).await;
     sender.send_reliable("receiver", "first").await.unwrap();
 
-    let sealed = || ring.list()[0].sealed;
-    let before = sealed();
+    // No other stream or packet is this long, even with compression.
+    let long: String = (0..=u8::MAX)
+        .flat_map(|n| fingerprint(n).to_string().into_bytes())
+        .map(char::from)
+        .collect();
+    cluster.rules().start_recording();
     let second = {
-        let sender = sender.clone();
-        tokio::spawn(async move { sender.send_reliable("receiver", "second").await })
+        let (sender, long) = (sender.clone(), long.clone());
+        tokio::spawn(async move { sender.send_reliable("receiver", long).await })
     };
-    until("the second message is encrypted", || sealed() > before).await;
+    until("the second message is encrypted", || cluster.rules().longest_recording() > 2000).await;
     ring.install(key(2)).unwrap();
     ring.activate(&fingerprint(2)).unwrap();
     ring.remove(&fingerprint(1)).unwrap();
     assert!(!second.is_finished());
-    for text in ["first", "second"] {
-        assert_eq!(messages.next().await.unwrap().payload, text);
+    for text in ["first", &long] {
+        assert_eq!(
+            memberlist_tests::within("a message", messages.next()).await.unwrap().payload,
+            text
+        );
     }
     second.await.unwrap().unwrap();
 }

@@ -3,6 +3,7 @@
 //! A scenario is a function that panics if a check fails. `cluster.rs` makes a test of it for each setup.
 
 pub(crate) mod callbacks;
+pub(crate) mod certificate_files;
 pub(crate) mod certificates;
 pub(crate) mod churn;
 pub(crate) mod crashes;
@@ -11,9 +12,11 @@ pub(crate) mod encryption;
 pub(crate) mod join;
 pub(crate) mod large;
 pub(crate) mod leave;
+pub(crate) mod lockouts;
 pub(crate) mod members;
 pub(crate) mod messages;
 pub(crate) mod partition;
+pub(crate) mod replay;
 pub(crate) mod restart;
 pub(crate) mod shutdown;
 pub(crate) mod streams;

@@ -1,0 +1,186 @@
+//! Applies outside changes of the keyring file, such as a new version of a mounted secret.
+//!
+//! New keys are installed at once. Members get the file at different times, so the other two steps wait:
+//!
+//! - The node activates the file's first key when the members have it.
+//! - The node removes a key when no member encrypts with it.
+//!
+//! Only members that answer can delay a step. An unreachable member gets its keys from the same source.
+
+use std::path::Path;
+use std::time::Duration;
+
+use futures_util::stream::{self, StreamExt};
+use memberlist_protocol::{Peer, Shown};
+use memberlist_security::{Fingerprint, KeyringFile, MAX_KEYS, SecretKey};
+use memberlist_transport::{Transport, lock};
+use tokio::time::{Instant, sleep};
+
+use super::roster::Roster;
+use super::serve::{Origin, ask, change_keyring};
+use super::{CONCURRENCY, HeldKey, KeyRequest, status};
+use crate::layers::{Keys, fingerprints};
+use crate::log_macros::{info, warn};
+use crate::stream::context::StreamContext;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const MAX_BACKOFF: Duration = Duration::from_secs(16);
+/// The number of members that a node asks before a step. All nodes ask, so larger clusters are sampled.
+const MAX_ASKED: usize = 64;
+
+pub(super) struct Watcher<'a, T> {
+    pub(super) transport: &'a T,
+    pub(super) context: &'a StreamContext,
+    pub(super) keys: &'a Keys,
+    pub(super) roster: &'a Roster,
+}
+
+impl<T: Transport> Watcher<'_, T> {
+    /// Follows the file until the future is dropped.
+    pub(super) async fn run(&self) {
+        let Some(path) = &self.keys.file else { return };
+        // The content that waits for members, its backoff, and the time of the next attempt.
+        let mut waiting: Option<(Vec<SecretKey>, Duration, Instant)> = None;
+        loop {
+            sleep(CHECK_INTERVAL).await;
+            let error = match self.read_change(path, waiting.is_some()).await {
+                Ok(None) => None,
+                Ok(Some((wanted, saved))) => {
+                    let backoff = match waiting.as_ref().filter(|(keys, ..)| *keys == wanted) {
+                        Some((.., retry_at)) if Instant::now() < *retry_at => continue,
+                        Some((_, backoff, _)) => (*backoff * 2).min(MAX_BACKOFF),
+                        None => CHECK_INTERVAL,
+                    };
+                    let error = Box::pin(self.apply(&wanted, saved)).await.err();
+                    waiting = error.as_ref().map(|_| (wanted, backoff, Instant::now() + backoff));
+                    error
+                }
+                Err(error) => Some(error),
+            };
+            let before =
+                std::mem::replace(&mut lock(&self.keys.changes).reload_error, error.clone());
+            if let Some(error) = error.filter(|error| Some(error) != before.as_ref()) {
+                warn!("the changed keyring file is not in effect: {}", Shown(&error));
+            }
+        }
+    }
+
+    /// Returns the keys of the file if another process has changed it, and the number of saved changes at that time.
+    async fn read_change(
+        &self,
+        path: &Path,
+        is_pending: bool,
+    ) -> Result<Option<(Vec<SecretKey>, u64)>, String> {
+        let _no_writer = self.keys.saving.lock().await;
+        let copy = path.to_owned();
+        let loaded = tokio::task::spawn_blocking(|| KeyringFile::load(copy)).await;
+        let changes = lock(&self.keys.changes);
+        let keys = match loaded.map_err(|error| error.to_string())? {
+            Ok(file) if file.keys.len() > MAX_KEYS => {
+                return Err(format!("{} has more than {MAX_KEYS} keys", path.display()));
+            }
+            Ok(file) => file.keys,
+            // The node creates the file with its first change.
+            Err(_) if changes.in_file.is_none() => return Ok(None),
+            Err(error) => return Err(error.to_string()),
+        };
+        let has_changed = is_pending || changes.in_file != Some(fingerprints(&keys));
+        Ok(has_changed.then_some((keys, changes.saved)))
+    }
+
+    async fn apply(&self, wanted: &[SecretKey], saved: u64) -> Result<(), String> {
+        let ring = &self.keys.keyring;
+        let names = fingerprints(wanted);
+        let primary = names[0];
+        let old: Vec<_> =
+            fingerprints(&ring.keys()).into_iter().filter(|key| !names.contains(key)).collect();
+        for key in wanted {
+            self.change(&KeyRequest::Install(key.clone()), saved)?;
+        }
+        if ring.primary() != primary {
+            let lacks_it = |held: &[HeldKey]| held.iter().all(|key| key.fingerprint != primary);
+            self.check_members("activate", primary, lacks_it).await?;
+            self.change(&KeyRequest::Activate(primary.to_bytes(), None), saved)?;
+        }
+        for key in old {
+            let uses_it =
+                |held: &[HeldKey]| held.iter().any(|it| it.primary && it.fingerprint == key);
+            self.check_members("remove", key, uses_it).await?;
+            let failed = status::own(self.keys, self.roster).await.failed;
+            if !failed.is_empty() {
+                let members = super::report::names(&failed);
+                warn!(%key, members = %Shown(members), "the keyring file removes a key; these failed members need the new file to return");
+            }
+            // Messages under the old key may still be on their way.
+            sleep(CHECK_INTERVAL).await;
+            self.change(&KeyRequest::Remove(key.to_bytes(), None), saved)?;
+        }
+        let mut changes = lock(&self.keys.changes);
+        if changes.saved == saved {
+            if ring.primary() == primary
+                && ring.list().iter().all(|key| names.contains(&key.fingerprint))
+            {
+                changes.saved = changes.made;
+            }
+            changes.in_file = Some(names);
+        }
+        info!(%primary, keys = wanted.len(), "reloaded the keyring file");
+        Ok(())
+    }
+
+    /// Takes a step, unless a key request has rewritten the file in the meantime.
+    fn change(&self, request: &KeyRequest, saved: u64) -> Result<(), String> {
+        if lock(&self.keys.changes).saved != saved {
+            return Err("a key request has overwritten it".to_owned());
+        }
+        change_keyring(self.keys, request, Origin::File).map_err(|error| error.to_string())
+    }
+
+    /// Fails with the names of the members that a step would cut off.
+    async fn check_members(
+        &self,
+        step: &str,
+        key: Fingerprint,
+        is_cut_off: impl Fn(&[HeldKey]) -> bool,
+    ) -> Result<(), String> {
+        let own = &self.context.own;
+        let mut others = self.roster.all().await;
+        others.retain(|known| known.state.is_live() && known.name != *own);
+        others.sort_by_key(|known| (known.name < *own, known.name.clone()));
+        let stride = others.len().div_ceil(MAX_ASKED).max(1);
+        let list = |known: crate::command::KnownMember| async move {
+            let peer = Peer::named(known.addr, known.name.clone());
+            self.roster.is_native(&peer).await.then_some(())?;
+            let primary = self.keys.keyring.primary();
+            let held = match status::ask(self.transport, self.context, &peer, primary, false)
+                .await
+                .ok()?
+            {
+                Some(status) => status.keys.iter().filter_map(HeldKey::from_reported).collect(),
+                None => ask(self.transport, self.context, &peer, None, None, &KeyRequest::List)
+                    .await
+                    .ok()?,
+            };
+            Some((known.name, held))
+        };
+        let answers: Vec<_> = stream::iter(others.into_iter().step_by(stride))
+            .map(list)
+            .buffered(CONCURRENCY)
+            .collect()
+            .await;
+        let cut_off: Vec<_> = answers
+            .iter()
+            .flatten()
+            .filter(|(_, held)| is_cut_off(held))
+            .map(|(name, _)| name.as_str())
+            .collect();
+        if cut_off.is_empty() {
+            return Ok(());
+        }
+        Err(format!(
+            "this node waits to {step} key {key}, which would cut off {}; update their files, or force the step with \
+             `keys {step} {key} --here`",
+            cut_off.join(", ")
+        ))
+    }
+}

@@ -1,0 +1,26 @@
+//! Replay protection for encrypted streams.
+//!
+//! The first frame announces that the opener answers a challenge. The acceptor then sends random bytes, and acts on the
+//! request only after the opener has returned them. Earlier releases ignore the announcement, and make none.
+
+use memberlist_protocol::keys::{self, Nonce};
+use memberlist_protocol::wire::stream::StreamItem;
+use rand::TryRng;
+
+use super::fault::StreamFault;
+
+/// The topic of a challenge, and of its answer.
+pub(crate) const TOPIC: u16 = 7;
+
+/// Returns whether a request needs a challenge. A ping has no effect, and a key request has its own challenge.
+pub(crate) fn is_needed_for(request: &StreamItem) -> bool {
+    !matches!(request, StreamItem::Ping { .. } | StreamItem::Request { topic: keys::TOPIC, .. })
+}
+
+pub(crate) fn random_nonce() -> Result<Nonce, StreamFault> {
+    let mut bytes = Nonce::default();
+    match rand::rngs::SysRng.try_fill_bytes(&mut bytes) {
+        Ok(()) => Ok(bytes),
+        Err(error) => Err(std::io::Error::other(error.to_string()).into()),
+    }
+}

@@ -1,0 +1,70 @@
+//! Replay protection at one node.
+
+use super::*;
+use crate::replay::{ReplayGuard, SessionId, Stamp};
+use crate::wire::{PacketReader, WireFormat};
+
+struct WithKeys;
+
+impl Application for WithKeys {
+    fn has_keys(&self) -> bool {
+        true
+    }
+}
+
+fn receive(one: &mut SingleNode, stamp: Stamp, messages: &[Message<'_>]) {
+    let mut bytes = Vec::new();
+    let mut writer =
+        PacketWriter::new(&mut bytes, Dialect::Native, false, Room { head: 0, ..ROOM });
+    assert!(writer.push_stamp(stamp) && messages.iter().all(|message| writer.push(message)));
+    writer.finish();
+    one.machine.handle_packet(&peer(1), &bytes, one.now).unwrap();
+}
+
+/// Returns the receiver in the stamp of the next packet, and its messages.
+fn next_packet(one: &mut SingleNode) -> Option<(Option<SessionId>, Vec<MessageKind>)> {
+    let mut bytes = Vec::new();
+    one.machine.poll_transmit(&mut bytes, &mut |_| ROOM)?;
+    let mut reader = PacketReader::default();
+    let mut packet = reader.read(WireFormat::Native, &bytes[ROOM.head..]).unwrap();
+    let receiver = packet.take_stamp().map(|stamp| stamp.receiver);
+    let mut kinds = Vec::new();
+    packet.for_each(|message| kinds.push(message.unwrap().kind()));
+    Some((receiver, kinds))
+}
+
+#[test]
+fn a_packet_for_another_session_gets_an_answer_and_has_no_effect() {
+    let mut one = SingleNode::with_app(quiet(), WithKeys);
+    one.add_members(1..=2);
+    let mut sender = ReplayGuard::new(SessionId::new(u64::MAX));
+    let stale = sender.stamp(SessionId::new(0));
+    receive(&mut one, stale, &[ping(1, "n1", 1), dead("n2", 1, "n2"), suspect("n0", 1, "n1")]);
+    assert_eq!(next_packet(&mut one), Some((Some(sender.session()), vec![MessageKind::Ack])));
+    receive(&mut one, stale, &[Message::User(b"again")]);
+    assert_eq!(next_packet(&mut one), Some((Some(sender.session()), Vec::new())));
+    receive(&mut one, stale, &[]);
+    assert_eq!(next_packet(&mut one), None);
+    assert_eq!((one.events().len(), one.drops(DropReason::OtherSession)), (0, 3));
+}
+
+#[test]
+fn members_of_earlier_releases_need_no_stamps() {
+    let mut one = SingleNode::with_app(quiet(), WithKeys);
+    one.add_members([1]);
+    one.machine.handle_packet(&peer(1), &packet(&[ping(1, "n1", 1)]), one.now).unwrap();
+    assert_eq!(next_packet(&mut one), Some((None, vec![MessageKind::Ack])));
+}
+
+#[test]
+fn a_full_guard_is_replaced_without_accepting_old_packets() {
+    let mut one = SingleNode::with_app(quiet(), WithKeys);
+    let first = one.machine.own_session().unwrap();
+    let stamp = |sender: u64| ReplayGuard::new(SessionId::new(sender << 32)).stamp(first);
+    (1..20_000).for_each(|sender| receive(&mut one, stamp(sender), &[]));
+    assert_ne!(one.machine.own_session(), Some(first));
+    assert_eq!(one.machine.own().node.extensions.session(), one.machine.own_session());
+    one.events();
+    receive(&mut one, stamp(1), &[Message::User(b"again")]);
+    assert!(one.events().is_empty());
+}

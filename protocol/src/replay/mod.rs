@@ -1,0 +1,166 @@
+//! Replay protection for authenticated packets, without clocks.
+//!
+//! Each node draws a random [`SessionId`] at its start. Inside the encryption, each packet has a [`Stamp`] with the
+//! sessions of its sender and its receiver, and a counter for this pair. A node accepts a stamp only if it names the
+//! node's own session, and only once. So a recorded packet is useless at other members, and after a restart.
+//!
+//! A [`ReplayGuard`] never evicts the counters of a peer. If it is full, its owner replaces it and draws a new session.
+
+mod window;
+
+use std::collections::HashMap;
+use std::net::SocketAddr;
+use std::time::Instant;
+
+use foldhash::fast::RandomState;
+
+use self::window::Window;
+
+const SESSION_BYTES: usize = 5;
+/// The kind and the length of the part that holds a stamp.
+const STAMP_HEADER: [u8; 2] = [13, Stamp::BYTES as u8 - 2];
+
+/// The random number, of 40 bits, under which a node accepts packets.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub struct SessionId(u64);
+
+impl SessionId {
+    /// Stands for a receiver whose session the sender does not have. No node has this session.
+    pub const UNKNOWN: Self = Self(0);
+
+    /// Creates a session from a random number.
+    pub fn new(random: u64) -> Self {
+        Self((random >> (64 - 8 * SESSION_BYTES)).max(1))
+    }
+
+    pub(crate) fn to_bytes(self) -> [u8; SESSION_BYTES] {
+        let [_, _, _, bytes @ ..] = self.0.to_be_bytes();
+        bytes
+    }
+
+    pub(crate) fn from_bytes([a, b, c, d, e]: [u8; SESSION_BYTES]) -> Self {
+        Self(u64::from_be_bytes([0, 0, 0, a, b, c, d, e]))
+    }
+}
+
+/// The first part of a protected packet.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Stamp {
+    pub(crate) sender: SessionId,
+    pub(crate) receiver: SessionId,
+    counter: u32,
+}
+
+impl Stamp {
+    /// The size of a stamp in a packet.
+    pub const BYTES: usize = 16;
+
+    pub(crate) fn to_part(self) -> [u8; Self::BYTES] {
+        let mut part = [0; Self::BYTES];
+        part[..2].copy_from_slice(&STAMP_HEADER);
+        part[2..7].copy_from_slice(&self.sender.to_bytes());
+        part[7..12].copy_from_slice(&self.receiver.to_bytes());
+        part[12..].copy_from_slice(&self.counter.to_be_bytes());
+        part
+    }
+
+    /// Removes the first of these parts if it is a stamp.
+    pub(crate) fn take(parts: &mut &[u8]) -> Option<Self> {
+        let (sender, rest) = parts.strip_prefix(&STAMP_HEADER)?.split_first_chunk()?;
+        let (receiver, rest) = rest.split_first_chunk()?;
+        let (counter, rest) = rest.split_first_chunk()?;
+        *parts = rest;
+        Some(Self {
+            sender: SessionId::from_bytes(*sender),
+            receiver: SessionId::from_bytes(*receiver),
+            counter: u32::from_be_bytes(*counter),
+        })
+    }
+}
+
+/// The verdict about a received stamp.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Freshness {
+    /// The packet is new.
+    Fresh,
+    /// The packet is new, and the first one of this session from its source address.
+    NewPeer,
+    /// The packet has arrived before, or later ones have overtaken it by more than 10 s.
+    Repeated,
+    /// The packet names another session. It is recorded, or its sender has missed a restart of this node.
+    OtherSession,
+}
+
+/// The counters between this node and one session of a peer.
+#[derive(Debug, Default)]
+struct Link {
+    sent: u32,
+    received: Window,
+}
+
+/// Writes and checks the stamps of one session.
+#[derive(Debug)]
+pub struct ReplayGuard {
+    own: SessionId,
+    links: HashMap<SessionId, Link, RandomState>,
+    /// The session of the last fresh packet from each address.
+    peers: HashMap<SocketAddr, SessionId, RandomState>,
+    has_used_up_a_counter: bool,
+}
+
+impl ReplayGuard {
+    /// Creates the guard of a session that was never used before.
+    pub fn new(own: SessionId) -> Self {
+        Self {
+            own,
+            links: HashMap::default(),
+            peers: HashMap::default(),
+            has_used_up_a_counter: false,
+        }
+    }
+
+    /// Returns this node's session.
+    pub fn session(&self) -> SessionId {
+        self.own
+    }
+
+    /// Returns the session of the last fresh packet from this address.
+    pub fn session_at(&self, addr: SocketAddr) -> Option<SessionId> {
+        self.peers.get(&addr).copied()
+    }
+
+    /// Stores the session at an address, and returns whether it has changed.
+    pub(crate) fn set_session_at(&mut self, addr: SocketAddr, session: SessionId) -> bool {
+        self.peers.insert(addr, session) != Some(session)
+    }
+
+    pub(crate) fn clear_session_at(&mut self, addr: SocketAddr) {
+        self.peers.remove(&addr);
+    }
+
+    /// Returns the stamp for the next packet to this session.
+    pub fn stamp(&mut self, receiver: SessionId) -> Stamp {
+        let link = self.links.entry(receiver).or_default();
+        link.sent = link.sent.saturating_add(1);
+        self.has_used_up_a_counter |= link.sent == u32::MAX;
+        Stamp { sender: self.own, receiver, counter: link.sent }
+    }
+
+    /// Checks the stamp of an authenticated packet. Only a fresh packet changes the guard.
+    pub fn check(&mut self, stamp: Stamp, from: SocketAddr, now: Instant) -> Freshness {
+        if stamp.receiver != self.own {
+            Freshness::OtherSession
+        } else if !self.links.entry(stamp.sender).or_default().received.insert(stamp.counter, now) {
+            Freshness::Repeated
+        } else if self.set_session_at(from, stamp.sender) {
+            Freshness::NewPeer
+        } else {
+            Freshness::Fresh
+        }
+    }
+
+    /// Returns whether the guard must be replaced: it has more sessions or addresses than this, or a counter has ended.
+    pub fn is_full(&self, max_peers: usize) -> bool {
+        self.has_used_up_a_counter || self.links.len().max(self.peers.len()) > max_peers
+    }
+}

@@ -1,0 +1,200 @@
+//! Watched certificate files: renewals, revocation lists and expiry.
+
+use std::fs;
+use std::time::{Duration, SystemTime};
+
+use memberlist::quic::{ClusterCa, Reload, TlsConfig, TlsError, TlsFiles};
+use memberlist::{Builder, Finding, NodeState, Transport};
+use memberlist_tests::cluster::{join_all, until_state};
+use memberlist_tests::wait::{MAX_WAIT, until_async, within};
+use memberlist_tests::{Cluster, Setup, TestNode, quick, until};
+use rcgen::{
+    CertificateParams, CertificateRevocationListParams, Issuer, KeyPair, RevokedCertParams,
+};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::sync::mpsc;
+
+const DAY: Duration = Duration::from_secs(86_400);
+
+fn issuer(ca: &ClusterCa) -> Issuer<'static, KeyPair> {
+    Issuer::from_ca_cert_pem(ca.cert_pem(), KeyPair::from_pem(ca.key_pem()).unwrap()).unwrap()
+}
+
+/// Returns a list that revokes the certificates of these nodes. A serial number is the name of its node.
+fn revoking(ca: &ClusterCa, nodes: &[&str]) -> rcgen::CertificateRevocationList {
+    let now = SystemTime::now();
+    let entry = |node: &&str| RevokedCertParams {
+        serial_number: node.as_bytes().to_vec().into(),
+        revocation_time: now.into(),
+        reason_code: None,
+        invalidity_date: None,
+    };
+    let list = CertificateRevocationListParams {
+        this_update: now.into(),
+        next_update: (now + DAY).into(),
+        crl_number: 1.into(),
+        issuing_distribution_point: None,
+        revoked_certs: nodes.iter().map(entry).collect(),
+        key_identifier_method: rcgen::KeyIdMethod::Sha256,
+    };
+    list.signed_by(&issuer(ca)).unwrap()
+}
+
+/// The files of one node.
+struct Files {
+    name: &'static str,
+    directory: tempfile::TempDir,
+}
+
+impl Files {
+    fn new(name: &'static str, ca: &ClusterCa) -> Self {
+        let files = Self { name, directory: tempfile::tempdir().unwrap() };
+        files.write("ca", ca.cert_pem());
+        files.write("crl", revoking(ca, &[]).der());
+        files.renew(ca, |_| {});
+        files
+    }
+
+    fn write(&self, file: &str, content: impl AsRef<[u8]>) {
+        fs::write(self.directory.path().join(file), content).unwrap();
+    }
+
+    fn renew(&self, ca: &ClusterCa, change: impl FnOnce(&mut CertificateParams)) {
+        let mut params = CertificateParams::new([self.name.to_owned()]).unwrap();
+        params.serial_number = Some(self.name.as_bytes().to_vec().into());
+        change(&mut params);
+        let key = KeyPair::generate().unwrap();
+        self.write(
+            "node",
+            params.signed_by(&key, &issuer(ca)).unwrap().pem() + &key.serialize_pem(),
+        );
+    }
+
+    fn tls(&self) -> TlsFiles {
+        let [node, ca, crl] = ["node", "ca", "crl"].map(|file| self.directory.path().join(file));
+        TlsFiles::new(&node, &node, ca).with_crl(crl).bind_names(true)
+    }
+
+    /// Starts a node that watches the files. Returns it with the results of its reloads.
+    async fn start(
+        &self,
+        cluster: &Cluster,
+    ) -> (TestNode, mpsc::UnboundedReceiver<Result<Reload, TlsError>>) {
+        let files = self.tls();
+        let node = cluster
+            .start_with_tls(Builder::new(quick(self.name)), files.load().unwrap())
+            .await
+            .unwrap();
+        let (sender, results) = mpsc::unbounded_channel();
+        node.transport().reloader().watch_with(files, move |result| drop(sender.send(result)));
+        (node, results)
+    }
+}
+
+pub(crate) async fn unusable_renewals_are_refused(setup: Setup) {
+    let cluster = Cluster::new(setup);
+    let [ca, other] = [(); 2].map(|()| TlsConfig::cluster_ca().unwrap());
+    let files = ["a", "b"].map(|name| Files::new(name, &ca));
+    let (a, mut reloads) = files[0].start(&cluster).await;
+    let (b, _) = files[1].start(&cluster).await;
+    join_all(&[a.clone(), b.clone()]).await;
+    let mut assert_refused = async |cause: &str| {
+        let error = within("a reload", reloads.recv()).await.unwrap().unwrap_err().to_string();
+        assert!(error.contains(cause), "{error}");
+        assert_eq!(a.transport().certificate_status().unwrap().reload_error, Some(error));
+        a.send_reliable("b", "still a member").await.unwrap();
+    };
+    files[0]
+        .renew(&ca, |it| it.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ServerAuth]);
+    assert_refused("clientAuth").await;
+    files[0].renew(&other, |_| {});
+    assert_refused("its issuer is not in").await;
+    files[0].write("ca", other.cert_pem());
+    assert_refused("would cut off b").await;
+    assert_eq!(a.transport().reloader().reload_files(&files[0].tls()).await.unwrap(), Reload::Now);
+    assert_eq!(a.transport().certificate_status().unwrap().reload_error, None);
+}
+
+pub(crate) async fn an_early_certificate_takes_effect_at_its_time(setup: Setup) {
+    let cluster = Cluster::new(setup);
+    let ca = TlsConfig::cluster_ca().unwrap();
+    let files = Files::new("a", &ca);
+    let (a, _) = files.start(&cluster).await;
+    let status = || a.transport().certificate_status().unwrap();
+    let first = status();
+    let renew = async |delay: Duration| {
+        let start = SystemTime::now() + delay;
+        files.renew(&ca, |it| {
+            it.not_before = start.into();
+            it.not_after = (start + DAY).into();
+        });
+        a.transport().reloader().reload_files(&files.tls()).await.unwrap()
+    };
+    assert!(matches!(renew(DAY).await, Reload::At(_)));
+    assert_eq!(status(), first);
+    renew(Duration::from_secs(2)).await;
+    until("the certificate is in use", || status().expires_at != first.expires_at).await;
+    assert_eq!(status().problem, None);
+}
+
+pub(crate) async fn a_revoked_member_is_disconnected(setup: Setup) {
+    let cluster = Cluster::new(setup);
+    let ca = TlsConfig::cluster_ca().unwrap();
+    let files = ["a", "b", "c"].map(|name| Files::new(name, &ca));
+    let (a, mut reloads) = files[0].start(&cluster).await;
+    let (b, _) = files[1].start(&cluster).await;
+    join_all(&[a.clone(), b.clone()]).await;
+    // The file `crl` has another list of the same CA.
+    files[0].write("ca", ca.cert_pem().to_owned() + &revoking(&ca, &["b"]).pem().unwrap());
+    within("a reload", reloads.recv()).await.unwrap().unwrap();
+    until_state(&[&a], "b", NodeState::Dead).await;
+    let error = a.join(b.addr()).await.unwrap_err().to_string();
+    assert!(
+        error.contains("this node rejected the peer's certificate: it has been revoked"),
+        "{error}"
+    );
+    b.join(a.addr()).await.unwrap_err();
+    until_async("both sides name the revocation", async || {
+        let texts = [
+            b.health().await.unwrap().to_string(),
+            a.explain("b").await.unwrap().unwrap().to_string(),
+        ];
+        texts.iter().all(|text| text.contains("it has been revoked") && !text.contains("firewall"))
+    })
+    .await;
+    files[2].start(&cluster).await.0.join(a.addr()).await.unwrap();
+}
+
+pub(crate) async fn a_revocation_ends_open_streams(setup: Setup) {
+    let cluster = Cluster::new(setup);
+    let ca = TlsConfig::cluster_ca().unwrap();
+    let files = ["a", "b"].map(|name| Files::new(name, &ca));
+    let [a, b] = [cluster.transport(), cluster.transport()];
+    a.reload(files[0].tls().load().unwrap()).unwrap();
+    b.reload(files[1].tls().load().unwrap()).unwrap();
+    let mut opened = b.open_stream(&a.advertise_addr().into(), MAX_WAIT).await.unwrap();
+    opened.write_all(b"x").await.unwrap();
+    opened.flush().await.unwrap();
+    let (mut accepted, _) = within("a stream", a.accept_stream()).await.unwrap();
+    accepted.read_u8().await.unwrap();
+    a.reloader().watch(files[0].tls());
+    files[0].write("crl", revoking(&ca, &["b"]).der());
+    let error = within("the end of the stream", accepted.read_u8()).await.unwrap_err();
+    assert_ne!(error.kind(), std::io::ErrorKind::TimedOut);
+}
+
+pub(crate) async fn an_expiry_shows_in_the_status_and_the_health(setup: Setup) {
+    let cluster = Cluster::new(setup);
+    let ca = TlsConfig::cluster_ca().unwrap();
+    let files = Files::new("a", &ca);
+    let end = SystemTime::now() + Duration::from_secs(1);
+    files.renew(&ca, |it| it.not_after = end.into());
+    let (a, _) = files.start(&cluster).await;
+    let status = a.transport().certificate_status().unwrap();
+    assert!(end.duration_since(status.expires_at.unwrap()).unwrap() < Duration::from_secs(1));
+    assert!(status.ca_expires_at.unwrap() > end + DAY * 800);
+    until_async("the health names the expiry", async || {
+        matches!(&a.health().await.unwrap().findings[..], [Finding::Certificate(text)] if text.ends_with("has expired"))
+    })
+    .await;
+}

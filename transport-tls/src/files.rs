@@ -1,0 +1,79 @@
+//! The certificate files of a node.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use crate::{TlsConfig, TlsError};
+
+/// For each file, its path without symbolic links, its modification time and its length. `None` if it is missing.
+pub(crate) type Versions = Vec<Option<(PathBuf, SystemTime, u64)>>;
+
+/// The certificate files of a node. [`Reloader::watch`](crate::Reloader::watch) follows their changes.
+#[derive(Clone, Debug)]
+pub struct TlsFiles {
+    /// The certificate, the key, the CAs, and optionally the revocation lists.
+    paths: Vec<PathBuf>,
+    binds_names: bool,
+    /// The versions from before the first [`load`](Self::load), so that a watcher misses no change.
+    pub(crate) at_start: Versions,
+}
+
+impl TlsFiles {
+    /// Names the files. [`TlsConfig::from_pem_files`] describes their content.
+    pub fn new(cert: impl Into<PathBuf>, key: impl Into<PathBuf>, ca: impl Into<PathBuf>) -> Self {
+        let files = Self {
+            paths: vec![cert.into(), key.into(), ca.into()],
+            binds_names: false,
+            at_start: Vec::new(),
+        };
+        Self { at_start: files.versions(), ..files }
+    }
+
+    /// Names a file with revocation lists of the CAs: one in DER, or any number in PEM.
+    ///
+    /// A CA without a list has revoked nothing. A list stays in force after its `nextUpdate`.
+    #[must_use]
+    pub fn with_crl(mut self, crl: impl Into<PathBuf>) -> Self {
+        self.paths.truncate(3);
+        self.paths.push(crl.into());
+        Self { at_start: self.versions(), ..self }
+    }
+
+    /// Sets [`TlsConfig::bind_names`] for each load. Default off.
+    #[must_use]
+    pub fn bind_names(self, on: bool) -> Self {
+        Self { binds_names: on, ..self }
+    }
+
+    /// Returns the paths of the certificate, the key, the CAs and the revocation lists, in this order.
+    pub fn paths(&self) -> &[PathBuf] {
+        &self.paths
+    }
+
+    /// Reads the files.
+    ///
+    /// # Errors
+    /// The same as for [`TlsConfig::from_pem_files`] and [`TlsConfig::bind_names`].
+    pub fn load(&self) -> Result<TlsConfig, TlsError> {
+        let files: Vec<_> = self.paths.iter().map(|path| read(path)).collect::<Result<_, _>>()?;
+        let inputs: Vec<_> =
+            files.iter().map(|(name, bytes)| (name.as_str(), bytes.as_slice())).collect();
+        let tls = TlsConfig::from_inputs(inputs[0], inputs[1], inputs[2], inputs.get(3).copied())?;
+        tls.check_form()?.bind_names(self.binds_names)
+    }
+
+    pub(crate) fn versions(&self) -> Versions {
+        let version = |path: &PathBuf| {
+            let metadata = fs::metadata(path).ok()?;
+            Some((fs::canonicalize(path).ok()?, metadata.modified().ok()?, metadata.len()))
+        };
+        self.paths.iter().map(version).collect()
+    }
+}
+
+fn read(path: &Path) -> Result<(String, Vec<u8>), TlsError> {
+    let bytes =
+        fs::read(path).map_err(|source| TlsError::Read { path: path.to_owned(), source })?;
+    Ok((path.display().to_string(), bytes))
+}

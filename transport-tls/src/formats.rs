@@ -1,0 +1,116 @@
+//! Reads certificates, private keys and revocation lists in PEM or DER.
+
+use rustls::pki_types::pem::{self, PemObject};
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
+
+use crate::TlsError;
+use crate::roots::take;
+
+/// The name of an input for errors, and its bytes.
+pub(crate) type Input<'a> = (&'a str, &'a [u8]);
+
+const SEQUENCE: u8 = 0x30;
+/// The first field of a PKCS #12 archive: version 3.
+const PKCS_12: &[u8] = &[2, 1, 3];
+const BYTE_ORDER_MARK: &[u8] = b"\xEF\xBB\xBF";
+
+enum Format<'a> {
+    Pem(&'a [u8]),
+    /// The fields of the outer sequence.
+    Der(&'a [u8]),
+}
+
+fn format<'a>((what, bytes): Input<'a>) -> Result<Format<'a>, TlsError> {
+    let mut rest = bytes;
+    let why = match take(&mut rest) {
+        Some((SEQUENCE, fields))
+            if fields.starts_with(PKCS_12) || fields.is_empty() && rest.starts_with(PKCS_12) =>
+        {
+            "it is a PKCS#12 archive; convert it with `openssl pkcs12 -nodes -in FILE`"
+        }
+        Some((SEQUENCE, fields)) if rest.is_empty() => return Ok(Format::Der(fields)),
+        _ if bytes.starts_with(b"\xFF\xFE") || bytes.starts_with(b"\xFE\xFF") => {
+            "it is saved as UTF-16; save it as UTF-8"
+        }
+        _ => return Ok(Format::Pem(bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(bytes))),
+    };
+    Err(TlsError::NotPem { what: what.to_owned(), why })
+}
+
+fn count(text: &[u8], part: &[u8]) -> usize {
+    text.windows(part.len()).filter(|window| *window == part).count()
+}
+
+fn missing(kind: &'static str, what: &str) -> TlsError {
+    TlsError::Missing { kind, what: what.to_owned() }
+}
+
+pub(crate) fn certificates(
+    input @ (what, bytes): Input<'_>,
+) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    let Format::Pem(text) = format(input)? else { return Ok(vec![bytes.to_vec().into()]) };
+    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text).collect();
+    let found = found.map_err(|error| not_pem(what, &error))?;
+    let begun = count(text, b"-----BEGIN CERTIFICATE-----");
+    match found.len() {
+        read if read < begun => Err(TlsError::Unread { what: what.to_owned(), begun, read }),
+        0 => Err(missing("certificate", what)),
+        _ => Ok(found),
+    }
+}
+
+pub(crate) fn private_key(
+    input @ (what, bytes): Input<'_>,
+) -> Result<PrivateKeyDer<'static>, TlsError> {
+    let encrypted = || TlsError::EncryptedKey { what: what.to_owned() };
+    match format(input)? {
+        // An encrypted key begins with the identifier of its algorithm, and any other key with a version.
+        Format::Der([SEQUENCE, _, 6, ..]) => Err(encrypted()),
+        Format::Der(_) => bytes.to_vec().try_into().map_err(|_| missing("private key", what)),
+        Format::Pem(text) => PrivateKeyDer::from_pem_slice(text).map_err(|error| match error {
+            _ if count(text, b"BEGIN ENCRYPTED") + count(text, b"4,ENCRYPTED") > 0 => encrypted(),
+            pem::Error::NoItemsFound => missing("private key", what),
+            error => not_pem(what, &error),
+        }),
+    }
+}
+
+/// Returns the revocation lists beside the certificates of a CA file.
+pub(crate) fn bundled_revocation_lists(
+    input @ (what, _): Input<'_>,
+) -> Result<Vec<CertificateRevocationListDer<'static>>, TlsError> {
+    let Format::Pem(text) = format(input)? else { return Ok(Vec::new()) };
+    let found: Result<Vec<_>, _> = CertificateRevocationListDer::pem_slice_iter(text).collect();
+    let found = found.map_err(|error| not_pem(what, &error))?;
+    if found.len() < count(text, b"-----BEGIN X509 CRL-----") {
+        let why = "a revocation list does not start at the beginning of a line";
+        return Err(TlsError::NotPem { what: what.to_owned(), why });
+    }
+    Ok(found)
+}
+
+/// Returns the content of a file of revocation lists. An empty file is an error, since it would end all revocations.
+pub(crate) fn revocation_lists(
+    input @ (what, bytes): Input<'_>,
+) -> Result<Vec<CertificateRevocationListDer<'static>>, TlsError> {
+    let Format::Pem(_) = format(input)? else { return Ok(vec![bytes.to_vec().into()]) };
+    let found = bundled_revocation_lists(input)?;
+    if found.is_empty() { Err(missing("revocation list", what)) } else { Ok(found) }
+}
+
+/// Describes the error without its text. The text may contain a private key whose line breaks are lost.
+fn not_pem(what: &str, error: &pem::Error) -> TlsError {
+    let why = match error {
+        pem::Error::MissingSectionEnd { .. } => {
+            "there is no line \"-----END ...-----\"; the line breaks may be lost"
+        }
+        pem::Error::IllegalSectionStart { .. } => {
+            "a line that begins with \"-----BEGIN\" does not end with \"-----\""
+        }
+        pem::Error::Base64Decode(_) => "its content is not base64",
+        _ => "it is malformed",
+    };
+    TlsError::NotPem { what: what.to_owned(), why }
+}
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,119 @@
+//! Checks this node's own certificate as its peers will.
+
+use std::sync::Arc;
+
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use rustls::sign::CertifiedKey;
+use rustls::{AlertDescription, CertificateError, Error};
+
+use crate::roots::Validity;
+use crate::verify::ClusterVerifier;
+use crate::{TlsError, alerts};
+
+/// This node's certificate chain, and a verifier that judges it as peers with the same CAs do.
+pub(crate) struct Own {
+    /// The source of the chain, as in [`TlsError::Expired`].
+    pub(crate) what: String,
+    pub(crate) chain: Vec<CertificateDer<'static>>,
+    /// The source of the CAs, as in [`TlsError::Expired`].
+    pub(crate) ca: String,
+    pub(crate) verifier: ClusterVerifier,
+}
+
+impl Own {
+    /// Returns the dates of the certificate, and the period in which all its issuers are valid.
+    pub(crate) fn dates(&self) -> [Validity; 2] {
+        let mut dates = self.chain.iter().filter_map(Validity::of);
+        let own = dates.next().unwrap_or(Validity::ALWAYS);
+        [own, dates.fold(self.verifier.roots().dates_for(&self.chain), Validity::overlap)]
+    }
+
+    pub(crate) fn check(&self, now: UnixTime) -> Result<(), TlsError> {
+        if self.verifier.roots().all_expired(now) {
+            return Err(TlsError::Expired { what: self.ca.clone() });
+        }
+        let verify = |dialled| self.verifier.verify(&self.chain, dialled, now);
+        verify(true).and_then(|()| verify(false)).map_err(|error| self.explain(error, now))
+    }
+
+    /// Returns whether these CAs have issued the certificate of the other configuration.
+    pub(crate) fn has_issuer_of(&self, other: &Self) -> bool {
+        use CertificateError::{BadSignature, UnknownIssuer};
+        let verified = self.verifier.verify(&other.chain, true, UnixTime::now());
+        !matches!(verified, Err(Error::InvalidCertificate(UnknownIssuer | BadSignature)))
+    }
+
+    fn explain(&self, error: Error, now: UnixTime) -> TlsError {
+        use CertificateError::{Expired, ExpiredContext, NotValidYet, NotValidYetContext};
+        let what = self.what.clone();
+        let [own, issuers] = self.dates();
+        if let Some(why) = unsupported_form(&error) {
+            return TlsError::Unsupported { what, why };
+        }
+        match error {
+            Error::InvalidCertificate(_) if own.has_expired(now) => TlsError::Expired { what },
+            Error::InvalidCertificate(Expired | ExpiredContext { .. }) => {
+                TlsError::Expired { what: format!("the issuer of {what}") }
+            }
+            Error::InvalidCertificate(NotValidYet | NotValidYetContext { .. }) => {
+                TlsError::NotValidYet { what, from: own.overlap(issuers).start() }
+            }
+            Error::InvalidCertificate(CertificateError::UnknownIssuer) => {
+                TlsError::UnknownIssuer { what, ca: self.ca.clone() }
+            }
+            Error::InvalidCertificate(error) => {
+                let why = alerts::reason(AlertDescription::from(error).into());
+                TlsError::Rejected { what, why: why.unwrap_or("it is invalid") }
+            }
+            Error::InvalidCertRevocationList(_) => TlsError::Unsupported {
+                what: format!("the revocation list for {what}"),
+                why: "it has no valid signature of the CA; create it again with the CA's key",
+            },
+            source => TlsError::Certificate { what: format!("{what} and {}", self.ca), source },
+        }
+    }
+}
+
+/// Returns the cause and the fix if the error is about a form of certificate that no peer supports.
+pub(crate) fn unsupported_form(error: &Error) -> Option<&'static str> {
+    let Error::InvalidCertificate(error) = error else { return None };
+    Some(match error {
+        CertificateError::UnsupportedSignatureAlgorithmContext { .. }
+        | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
+            "its signature algorithm or the curve of its CA is not supported; sign it with SHA-256 or SHA-384 by a CA \
+             with P-256, P-384 or RSA, or with Ed25519"
+        }
+        CertificateError::Other(other) => match other.0.downcast_ref()? {
+            webpki::Error::UnsupportedCertVersion => {
+                "it is an X.509 v1 certificate; issue one of v3, for example by adding a subjectAltName"
+            }
+            webpki::Error::CaUsedAsEndEntity => {
+                "it is a CA certificate; issue a certificate with CA:FALSE for the node"
+            }
+            _ => return None,
+        },
+        _ => return None,
+    })
+}
+
+/// Moves the certificate of this key to the front, where TLS needs it.
+pub(crate) fn put_own_certificate_first(
+    chain: &mut [CertificateDer<'static>],
+    key: &PrivateKeyDer<'static>,
+    key_name: &str,
+    provider: &CryptoProvider,
+) -> Result<(), TlsError> {
+    let key = provider.key_provider.load_private_key(key.clone_key()).map_err(|_| TlsError::Unsupported {
+        what: key_name.to_owned(),
+        why: "its curve or size is not supported, or it is damaged; create a key with P-256, P-384, Ed25519, or RSA \
+              of 2048, 3072 or 4096 bits",
+    })?;
+    let matches = |cert: &CertificateDer<'static>| {
+        CertifiedKey::new(vec![cert.clone()], Arc::clone(&key)).keys_match().is_ok()
+    };
+    if let Some(at) = chain.iter().position(matches) {
+        chain[..=at].rotate_right(1);
+    }
+    Ok(())
+}

@@ -1,0 +1,290 @@
+//! Replaces the certificates of a running transport, and reports their state.
+//!
+//! A transport gets only certificates that its peers can accept. After any error, it keeps the current ones.
+
+use std::collections::VecDeque;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, Weak};
+use std::time::{Duration, SystemTime};
+
+use humantime::format_rfc3339_seconds;
+use memberlist_transport::{CertificateStatus, lock};
+use rustls::pki_types::UnixTime;
+use tokio::runtime::Handle;
+use tokio::time::{Instant, sleep};
+use tracing::warn;
+
+use crate::files::Versions;
+use crate::{TlsConfig, TlsError, TlsFiles, alerts};
+
+/// The time between two checks of watched files, and of the clock for a certificate that is not valid yet.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const WARN_INTERVAL: Duration = Duration::from_secs(3600);
+const MAX_REJECTIONS: usize = 16;
+const MAX_REJECTION_AGE: Duration = Duration::from_secs(120);
+
+/// The transport's side of a [`Reloader`].
+pub trait TlsUser: Send + Sync {
+    /// Returns the certificates in use.
+    fn tls(&self) -> Option<TlsConfig>;
+
+    /// Uses checked certificates from now on. The call runs within the transport's runtime.
+    ///
+    /// # Errors
+    /// Fails if the transport cannot use them.
+    fn install(self: Arc<Self>, tls: TlsConfig) -> Result<(), TlsError>;
+
+    /// Returns the names or addresses of the connected peers.
+    fn peers(&self) -> Vec<String>;
+}
+
+/// When reloaded certificates take effect.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Reload {
+    /// They are in use.
+    Now,
+    /// They become valid at this time, and take effect then unless another reload succeeds first.
+    At(SystemTime),
+}
+
+/// Replaces the certificates of one transport. Clones share their state, and do not keep the transport open.
+#[derive(Clone, Debug)]
+pub struct Reloader(Arc<Inner>);
+
+#[derive(Debug)]
+struct Inner {
+    transport: Weak<dyn TlsUser>,
+    runtime: Handle,
+    /// The number of successful reloads. A reload holds the lock.
+    reloads: Mutex<u64>,
+    /// The versions of the files that were read last. A reader holds the lock.
+    loaded: tokio::sync::Mutex<Option<Versions>>,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    reload_error: Option<String>,
+    /// The result of the last check of the own certificate, and whether its dates were valid then.
+    checked: Option<(Option<String>, bool)>,
+    warned_at: Option<Instant>,
+    rejections: VecDeque<(IpAddr, String, Instant)>,
+}
+
+impl Reloader {
+    /// Creates the reloader of a transport. Applications get it from their transport.
+    pub fn new(transport: Weak<dyn TlsUser>, runtime: Handle) -> Self {
+        let loaded = tokio::sync::Mutex::default();
+        Self(Arc::new(Inner {
+            transport,
+            runtime,
+            reloads: Mutex::default(),
+            loaded,
+            state: Mutex::default(),
+        }))
+    }
+
+    fn current(&self) -> Option<TlsConfig> {
+        self.0.transport.upgrade()?.tls()
+    }
+
+    /// Replaces the certificates. A transport without TLS ignores the call. Any thread may call this.
+    ///
+    /// # Errors
+    /// Fails if the new certificate does not pass [`TlsConfig::check`], or has another name while names are bound.
+    pub fn reload(&self, tls: TlsConfig) -> Result<Reload, TlsError> {
+        self.record(self.replace(tls, &mut lock(&self.0.reloads)))
+    }
+
+    /// Reads the files, and [reloads](Self::reload) them.
+    ///
+    /// # Errors
+    /// Also fails if a file is unusable.
+    pub async fn reload_files(&self, files: &TlsFiles) -> Result<Reload, TlsError> {
+        self.load(files, false).await
+    }
+
+    /// Reloads the files whenever they change, until the transport is dropped. Call this once.
+    ///
+    /// A change counts when the files have been stable for a second. Errors go to the log and the metrics. Files that
+    /// would [cut off all peers](TlsError::WouldCutOff) wait until no peer is connected.
+    pub fn watch(&self, files: TlsFiles) {
+        self.watch_with(files, drop);
+    }
+
+    /// Works like [`watch`](Self::watch), and passes the result of each change to `report`.
+    pub fn watch_with(
+        &self,
+        files: TlsFiles,
+        mut report: impl FnMut(Result<Reload, TlsError>) + Send + 'static,
+    ) {
+        let reloader = self.clone();
+        self.0.runtime.spawn(async move {
+            let mut before = files.at_start.clone();
+            let mut waits_for_peers = false;
+            while let Some(transport) = reloader.0.transport.upgrade() {
+                let is_due = waits_for_peers && transport.peers().is_empty();
+                drop(transport);
+                let Ok(now) = reloader.read(&files, TlsFiles::versions).await else { return };
+                let has_changed =
+                    now != *reloader.0.loaded.lock().await.as_ref().unwrap_or(&files.at_start);
+                if (has_changed || is_due) && now == before {
+                    let result = reloader.load(&files, true).await;
+                    waits_for_peers = matches!(result, Err(TlsError::WouldCutOff { .. }));
+                    report(result);
+                }
+                before = now;
+                sleep(CHECK_INTERVAL).await;
+            }
+        });
+    }
+
+    /// Reads on a blocking thread, since the files may be on a network file system.
+    async fn read<R: Send + 'static>(
+        &self,
+        files: &TlsFiles,
+        read: fn(&TlsFiles) -> R,
+    ) -> Result<R, TlsError> {
+        let copy = files.clone();
+        let result = self.0.runtime.spawn_blocking(move || read(&copy)).await;
+        result.map_err(|error| TlsError::Read {
+            path: files.paths()[0].clone(),
+            source: error.into(),
+        })
+    }
+
+    async fn load(&self, files: &TlsFiles, keeps_peers: bool) -> Result<Reload, TlsError> {
+        let mut loaded = self.0.loaded.lock().await;
+        let (versions, tls) = self.read(files, |files| (files.versions(), files.load())).await?;
+        *loaded = Some(versions);
+        match tls.and_then(|tls| if keeps_peers { self.check_overlap(tls) } else { Ok(tls) }) {
+            Ok(tls) => self.reload(tls),
+            Err(error) => self.record(Err(error)),
+        }
+    }
+
+    /// Fails if the certificate and the CA change in one step, while peers use the current CA.
+    fn check_overlap(&self, tls: TlsConfig) -> Result<TlsConfig, TlsError> {
+        let (Some(old), Some(new)) = (self.current().and_then(|old| old.own), &tls.own) else {
+            return Ok(tls);
+        };
+        let is_jump = new.has_issuer_of(new) && !new.has_issuer_of(&old) && !old.has_issuer_of(new);
+        let mut peers = self.0.transport.upgrade().map(|it| it.peers()).unwrap_or_default();
+        peers.sort();
+        peers.dedup();
+        if is_jump && !peers.is_empty() { Err(TlsError::WouldCutOff { peers }) } else { Ok(tls) }
+    }
+
+    fn replace(&self, tls: TlsConfig, reloads: &mut u64) -> Result<Reload, TlsError> {
+        let (Some(transport), Some(old)) = (self.0.transport.upgrade(), self.current()) else {
+            return Ok(Reload::Now);
+        };
+        let reload = judge(&old, &tls)?;
+        let _within = self.0.runtime.enter();
+        match reload {
+            Reload::Now => {
+                transport.install(tls)?;
+                *lock(&self.0.state) = State::default();
+                self.log_warnings();
+            }
+            Reload::At(from) => {
+                drop(tokio::spawn(self.clone().replace_at(from, tls, *reloads + 1)))
+            }
+        }
+        *reloads += 1;
+        Ok(reload)
+    }
+
+    async fn replace_at(self, from: SystemTime, tls: TlsConfig, number: u64) {
+        while self.0.transport.strong_count() > 0 {
+            sleep(CHECK_INTERVAL).await;
+            let mut reloads = lock(&self.0.reloads);
+            if *reloads != number {
+                return;
+            }
+            if SystemTime::now() >= from {
+                // `record` logs an error.
+                return drop(self.record(self.replace(tls, &mut reloads)));
+            }
+        }
+    }
+
+    fn record(&self, result: Result<Reload, TlsError>) -> Result<Reload, TlsError> {
+        lock(&self.0.state).reload_error = result.as_ref().err().map(ToString::to_string);
+        if let Err(error) = &result {
+            warn!(target: "memberlist", "certificates not reloaded, the current ones stay in use: {error}");
+        }
+        result
+    }
+
+    /// Stores the error of a connection for [`status`](Self::status), if it is a text of [`alerts`].
+    pub fn note_failure(&self, peer: IpAddr, text: &str) {
+        if alerts::is_rejection(text) {
+            let rejections = &mut lock(&self.0.state).rejections;
+            rejections.retain(|(other, ..)| *other != peer);
+            if rejections.len() == MAX_REJECTIONS {
+                rejections.pop_front();
+            }
+            rejections.push_back((peer, text.to_owned(), Instant::now()));
+        }
+    }
+
+    /// Returns the state of the certificates, or `None` without TLS.
+    pub fn status(&self) -> Option<CertificateStatus> {
+        let mut state = lock(&self.0.state);
+        let tls = self.current()?;
+        let mut status = CertificateStatus::default();
+        if let Some([own, issuers]) = tls.own.as_ref().map(|own| own.dates()) {
+            status.expires_at = own.end();
+            status.ca_expires_at = issuers.end();
+            let is_valid = own.overlap(issuers).contains(UnixTime::now());
+            state.checked.take_if(|(_, was_valid)| *was_valid != is_valid);
+            let check = || (tls.check().err().map(|error| error.to_string()), is_valid);
+            status.problem = state.checked.get_or_insert_with(check).0.clone();
+        }
+        status.reload_error = state.reload_error.clone();
+        state.rejections.retain(|(.., at)| at.elapsed() < MAX_REJECTION_AGE);
+        status.rejections =
+            state.rejections.iter().map(|(peer, text, _)| (*peer, text.clone())).collect();
+        Some(status)
+    }
+
+    /// Warns, at most once an hour, if the certificate is invalid or expires soon. Transports call this periodically.
+    pub fn log_warnings(&self) {
+        let Some(own) = self.current().and_then(|tls| tls.own) else { return };
+        let mut dates = own.dates().into_iter().zip(["the certificate", "the CA"]);
+        let expiry = dates.find_map(|(dates, what)| {
+            let end = dates.end().filter(|_| dates.ends_soon(UnixTime::now()))?;
+            Some(format!(
+                "{what} of this node expires at {}; renew it",
+                format_rfc3339_seconds(end)
+            ))
+        });
+        let Some(text) = self.status().and_then(|status| status.problem).or(expiry) else { return };
+        let warned_at = &mut lock(&self.0.state).warned_at;
+        if warned_at.is_none_or(|at| at.elapsed() >= WARN_INTERVAL) {
+            *warned_at = Some(Instant::now());
+            warn!(target: "memberlist", "{text}");
+        }
+    }
+}
+
+/// Decides whether and when the new certificates can replace the old ones.
+fn judge(old: &TlsConfig, new: &TlsConfig) -> Result<Reload, TlsError> {
+    if let Some((bound, found)) = old.bound_name().zip(new.bound_name()).filter(|(a, b)| a != b) {
+        return Err(TlsError::OtherName { found: found.clone(), bound: bound.clone() });
+    }
+    match (new.check(), &new.own) {
+        (Err(TlsError::NotValidYet { from, .. }), Some(own)) => {
+            let then = from.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+            own.check(UnixTime::since_unix_epoch(then)).map(|()| Reload::At(from))
+        }
+        // This node's CAs are only those of its peers, so they cannot judge its certificate.
+        (Err(TlsError::UnknownIssuer { .. }), _)
+            if matches!(old.check(), Err(TlsError::UnknownIssuer { .. })) =>
+        {
+            Ok(Reload::Now)
+        }
+        (checked, _) => checked.map(|()| Reload::Now),
+    }
+}

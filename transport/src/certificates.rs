@@ -1,0 +1,20 @@
+//! The state of a transport's certificates.
+
+use std::net::IpAddr;
+use std::time::SystemTime;
+
+/// The state of a transport's certificates, for metrics and health reports.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub struct CertificateStatus {
+    /// When this node's certificate expires, if the transport has its dates.
+    pub expires_at: Option<SystemTime>,
+    /// When the first of its issuers expires.
+    pub ca_expires_at: Option<SystemTime>,
+    /// Why peers with the same CAs reject this node's certificate.
+    pub problem: Option<String>,
+    /// Why the last reload failed. A successful reload clears the error.
+    pub reload_error: Option<String>,
+    /// Peers whose handshakes have recently failed because of a certificate, with the reasons. The latest is last.
+    pub rejections: Vec<(IpAddr, String)>,
+}
