@@ -209,7 +209,8 @@ impl Wire {
                 tls.reader().read_exact(&mut self.partial[start..])?;
             }
             arrived.is_end |= state.peer_has_closed();
-            if received.is_empty() {
+            // rustls takes no bytes after `close_notify`, and TLS requires that they are ignored.
+            if received.is_empty() || arrived.is_end {
                 return Ok(());
             }
         }

@@ -105,3 +105,25 @@ async fn peers_without_tls_are_rejected_by_nodes_with_it() {
     plain.send_packet(&to(&node), b"hello").await.unwrap();
     until("the plain peer is rejected", || node.stats().handshakes_failed > 0).await;
 }
+
+#[tokio::test]
+async fn bytes_after_close_notify_end_the_connection() {
+    let ca = TlsConfig::cluster_ca().unwrap();
+    let node = with_tls(ca.tls("node").unwrap());
+    let (addr, tls) = (node.advertise_addr(), ca.tls("peer").unwrap());
+    let name = tls.server_name(None, addr.ip()).try_into().unwrap();
+    let tcp = TcpStream::connect(addr).await.unwrap();
+    let mut peer =
+        tokio_rustls::TlsConnector::from(tls.client().clone()).connect(name, tcp).await.unwrap();
+    peer.write_all(&hello(([127, 0, 0, 1], 9).into())).await.unwrap();
+    until("the connection is open", || node.connection_count() == 1).await;
+
+    let (mut tcp, mut session) = peer.into_inner();
+    let mut bytes = Vec::new();
+    session.send_close_notify();
+    session.write_tls(&mut bytes).unwrap();
+    // More than rustls reads at once.
+    bytes.extend([0; 6000]);
+    tcp.write_all(&bytes).await.unwrap();
+    until("the connection is closed", || node.connection_count() == 0).await;
+}
