@@ -244,7 +244,8 @@ impl Network {
         let is_reliable = packets.loss == 0.0
             && packets.delay.longest() <= max_delay
             && !self.is_blocked(from, to);
-        is_reliable.then(|| self.free_at(from, to, now))
+        let handshake = self.held_handshake(from, to, now + max_delay * HANDSHAKE_DELAYS);
+        is_reliable.then(|| self.free_at(from, to, handshake.unwrap_or(now)))
     }
 
     fn model(&self, from: ProcessId, to: ProcessId) -> LinkModel {

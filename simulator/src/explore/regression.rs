@@ -10,12 +10,13 @@ use super::scenario::{Fault, Scenario};
 
 /// Returns the longest usual time from the last fault until all views agree.
 ///
-/// Returns `None` if addresses can change. Two groups may then be linked by one current address among many old ones.
+/// Returns `None` if addresses can change, or if tombstones run out. Two groups may then be linked by one address.
 pub(super) fn agreement(scenario: &Scenario) -> Option<Duration> {
     let Scenario { config, nodes, .. } = scenario;
     let repair = config.reconnect_interval + push_pull_interval(config.push_pull_interval, *nodes);
     let bound = bounds::longest_probe(config) + removal(scenario) + repair;
-    (!scenario.has(Fault::Move) && !scenario.has(Fault::Relocate)).then_some(bound)
+    let keeps_addresses = !scenario.has(Fault::Move) && !scenario.has(Fault::Relocate);
+    (keeps_addresses && config.max_tombstones >= *nodes).then_some(bound)
 }
 
 /// Returns the longest usual time from a crash in a calm cluster until no member lists the crashed one.

@@ -84,6 +84,17 @@ impl Network {
         Some(ready_at)
     }
 
+    /// Returns the end of a handshake that an earlier fault delays beyond its usual end.
+    pub(super) fn held_handshake(
+        &self,
+        from: ProcessId,
+        to: ProcessId,
+        usual_end: Time,
+    ) -> Option<Time> {
+        let connection = self.connections.as_ref()?.open.get(&(from.min(to), from.max(to)))?;
+        Some(connection.ready_at).filter(|ready_at| *ready_at > usual_end)
+    }
+
     /// Closes all connections of a process.
     pub(crate) fn close_connections_of(&mut self, id: ProcessId) {
         if let Some(connections) = &mut self.connections {

@@ -21,7 +21,13 @@ impl Check for Limits {
 
     fn stepped(&mut self, context: &CheckContext<'_>, process: &Process) -> Verdict {
         let Some(machine) = process.machine() else { return Ok(()) };
-        let over = Held::by(machine).over(process.config(), context.actual.names());
+        let mut held = Held::by(machine);
+        // The simulator fires no ping timer of a blocked process, until the process has resumed.
+        if process.is_stuck() || process.running_since == context.at {
+            let pings = std::mem::take(&mut held.pending.pings);
+            held.pending.timers = held.pending.timers.saturating_sub(2 * pings);
+        }
+        let over = held.over(process.config(), context.actual.names());
         over.map_or(Ok(()), |what| Err(format!("n{} has {what}", process.id)))
     }
 }
