@@ -266,8 +266,12 @@ impl Membership {
     ) {
         let Some(position) = self.dying_member(dead, now) else { return };
         let id = self.members.at(position).id.clone();
+        let is_own_proof = evidence.is_some();
         if self.record_death(position, dead, evidence, now) {
-            self.queue_update(id, &Message::ProvenDead(*dead), None, now);
+            // At the last member, the update waits for a join. A new process may have the name by then.
+            let must_wait = is_own_proof && self.members.live() == 1;
+            let update = if must_wait { Message::Dead(*dead) } else { Message::ProvenDead(*dead) };
+            self.queue_update(id, &update, None, now);
         }
     }
 

@@ -55,3 +55,16 @@ fn members_can_leave_and_return() {
         12487, 12641, 14281, 14294, 14311, 15205, 16461, 18691, 19328,
     ]);
 }
+
+/// The last member kept the proof of a crash until others joined. It then hit a new process with the same name.
+#[test]
+fn an_old_proof_of_a_crash_kills_no_new_process() {
+    all_hold(&[2744]);
+}
+
+/// Both predecessors of a member in its zone's ring had no zone.
+#[test]
+#[ignore = "200 nodes; `.ci/full simulate` includes this seed"]
+fn members_without_a_zone_interrupt_no_broadcast() {
+    all_hold(&[2581]);
+}

@@ -58,7 +58,7 @@ impl Selector<'_> {
             true => self.gossip_partners(config.gossip_nodes, is_other),
             false => self.members.random(config.gossip_nodes, self.rng, is_other),
         });
-        for position in self.successors_in_other_zones(SUCCESSORS) {
+        for position in self.successors_across_zones(SUCCESSORS) {
             if reads(self.members.at(position)) && !chosen.contains(&position) {
                 chosen.push(position);
             }

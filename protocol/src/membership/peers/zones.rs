@@ -108,8 +108,21 @@ impl Selector<'_> {
         }
     }
 
+    /// Returns the members of the probe ring that must get each broadcast.
+    ///
+    /// A member without a zone does not forward along the ring of a zone. So the whole probe ring replaces these rings.
+    pub(super) fn successors_across_zones(&mut self, count: usize) -> Vec<usize> {
+        let zones = self.members.zones();
+        let with_zone: usize = zones.with_live().map(|zone| zones.live(zone)).sum();
+        if with_zone == 0 || with_zone == self.members.live() {
+            return self.successors_in_other_zones(count);
+        }
+        let ring = self.probe_ring(count, true);
+        self.positions(ring.iter().take(count))
+    }
+
     /// Returns those of the next members on the probe ring that are in another zone. These links reach every zone.
-    pub(super) fn successors_in_other_zones(&mut self, count: usize) -> Vec<usize> {
+    fn successors_in_other_zones(&mut self, count: usize) -> Vec<usize> {
         if self.members.zones().with_live().next().is_none() {
             return Vec::new();
         }
