@@ -52,6 +52,8 @@ const CANDIDATES: [Candidate; 6] = [
 impl Candidate {
     fn config(&self) -> Config {
         let mut config = Config::wan();
+        // The experiment measures the loss of a host, which only probes find.
+        config.crash_detection = false;
         config.probe_interval = Duration::from_secs(self.probe_interval);
         config.probe_timeout = Duration::from_millis(self.probe_timeout_ms);
         config.suspicion_mult = self.suspicion_mult;
