@@ -5,6 +5,10 @@ use std::time::Duration;
 /// The state of this node's keyring.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
+#[cfg_attr(
+    not(feature = "encryption"),
+    allow(unreachable_pub, reason = "only this feature exports it")
+)]
 pub struct KeyringStatus {
     /// How long the primary key has been primary. For the key of the start, the time counts from the last change of the
     /// keyring file, or else from the start.
