@@ -128,6 +128,8 @@ pub(crate) async fn packets_carry_messages_to_one_member(setup: Setup) {
     let a = cluster.node("a").await;
     let (b, mut messages) = node_with_messages(&cluster, "b", 16).await;
     a.join([b.addr().to_string()]).await.unwrap();
+    // A seed answers a join before it has merged the joiner's state. Until then, it cannot name the origin.
+    agree(&[&a, &b]).await;
     a.send("b", "hello").await.unwrap();
     let message = next(&mut messages).await;
     assert_eq!((&message.payload[..], message.from), (&b"hello"[..], a.addr()));
