@@ -259,6 +259,9 @@ impl StreamWriter {
                 Dialect::Native => Place::Answer(asked.name),
                 Dialect::Hashicorp => Place::First,
             };
+        } else {
+            // The primary key may have changed since the request, so the dialler keeps the key of the answer.
+            self.key = self.key.or(asked.opened_with());
         }
     }
 
