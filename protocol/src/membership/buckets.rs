@@ -17,6 +17,8 @@ use std::sync::Arc;
 
 use super::Membership;
 use super::digest::hash;
+use crate::message::Alive;
+use crate::node::NodeState;
 use crate::wire::stream::{RemoteRecord, SnapshotRecord};
 use crate::wire::sync::{self, Digests, Listing, MAX_MARK, MAX_ORDER, Mark, Partitioning};
 
@@ -146,17 +148,38 @@ impl Membership {
     }
 
     /// Returns this node's records that override the received ones. The peer lists these members as live, but here they
-    /// are dead or left, or have a higher incarnation.
+    /// are dead, left or reaped, or have a higher incarnation.
     pub(crate) fn newer_records(&self, records: &[RemoteRecord]) -> Vec<SnapshotRecord> {
+        let live = || records.iter().filter(|theirs| theirs.state.is_live());
         let newer = |theirs: &RemoteRecord| {
             let position = self.members.position(theirs.node.id.as_str())?;
             let ours = self.members.at(position);
             let known_gone = ours.state().is_gone() && ours.incarnation() >= theirs.incarnation;
-            let newer = known_gone || ours.incarnation() > theirs.incarnation;
-            (theirs.state.is_live() && newer).then_some(position)
+            (known_gone || ours.incarnation() > theirs.incarnation).then_some(position)
         };
-        let positions: BTreeSet<usize> = records.iter().filter_map(newer).collect();
-        positions.into_iter().map(|position| self.snapshot(position)).collect()
+        let positions: BTreeSet<usize> = live().filter_map(newer).collect();
+        let reaped: BTreeMap<_, _> =
+            live().filter_map(|theirs| Some((&theirs.node.id, self.reaped(theirs)?))).collect();
+        let newer = positions.into_iter().map(|position| self.snapshot(position));
+        newer.chain(reaped.into_values()).collect()
+    }
+
+    /// Returns the death of a reaped member whose record this node rejects, and which has not refuted when asked.
+    ///
+    /// With a mesh, the peer may never probe this member. A leave is reported as a death too, so that the peer verifies
+    /// it: the record may belong to a restarted process.
+    fn reaped(&self, theirs: &RemoteRecord) -> Option<SnapshotRecord> {
+        let tombstones = &self.members.tombstones;
+        let tombstone = tombstones.get(theirs.node.id.as_str())?;
+        let alive = Alive::of(&theirs.node, theirs.incarnation);
+        let is_silent = tombstone.asked_at? + self.config.probe_timeout <= self.clock;
+        let is_rejected =
+            tombstones.rejects(&alive, self.config.gossip_to_the_dead_time, self.clock);
+        (is_silent && is_rejected).then(|| SnapshotRecord {
+            node: Arc::clone(&tombstone.node),
+            incarnation: tombstone.incarnation,
+            state: NodeState::Dead,
+        })
     }
 
     /// Writes as many records as fit `most` bytes.

@@ -6,8 +6,8 @@
 //! 3. Each node sends the records that the other one lacks, or has at a lower incarnation.
 //!
 //! Each step goes by packet if it fits, and over a stream otherwise. Afterwards, both nodes have the same live members,
-//! except for records that a node rejects. If a node lists a received member as dead, it answers with the death. The
-//! other node treats this as a suspicion, as in a push/pull.
+//! except for records that a node rejects. If a received member is dead or reaped at a node, the node answers with
+//! the death. The other node treats this as a suspicion, as in a push/pull.
 //!
 //! The cost depends on the difference, and hardly on the size of the cluster. Let `D` be the records that differ, `n`
 //! the number of members, and `b = 2^⌈log₂ n/4⌉ ≤ 2048` the number of buckets. Both nodes together send about

@@ -62,9 +62,16 @@ fn an_old_proof_of_a_crash_kills_no_new_process() {
     all_hold(&[2744]);
 }
 
+/// Two members with a mesh had missed a leave, and the others had reaped the member.
+#[test]
+#[ignore = "a long run; `.ci/full simulate` includes it"]
+fn a_missed_leave_is_repaired_after_the_member_is_reaped() {
+    all_hold(&[4456]);
+}
+
 /// Both predecessors of a member in its zone's ring had no zone.
 #[test]
-#[ignore = "200 nodes; `.ci/full simulate` includes this seed"]
+#[ignore = "200 nodes; `.ci/full simulate` includes it"]
 fn members_without_a_zone_interrupt_no_broadcast() {
     all_hold(&[2581]);
 }

@@ -102,6 +102,22 @@ fn a_sync_turns_a_missed_death_into_a_suspicion() {
     }
 }
 
+/// Two nodes that have missed the leave confirm each other's view, and no probe goes to the member.
+#[test]
+fn a_sync_reports_a_member_that_the_others_have_reaped() {
+    let mut net = Net::cluster(6, syncing(), 4);
+    net.crash(5);
+    for i in 0..3 {
+        net.call(i, |machine, now| {
+            machine.dead(&Dead { incarnation: 1, node: "n5", from: "n5" }, now);
+            machine.members.reap(|record| record.state().is_gone(), now);
+            machine.testing_clear();
+        });
+    }
+    let is_known = |net: &Net| (0..5).all(|i| net.state(i, 5) != Some(NodeState::Alive));
+    assert!(net.until(secs(20), is_known).is_some(), "{:?}", views(&net));
+}
+
 #[test]
 fn periodic_exchanges_are_rare_with_members_that_show_their_view() {
     let exchanges = |delta_sync: bool| {
