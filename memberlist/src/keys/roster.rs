@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use memberlist_protocol::wire::Dialect;
 use memberlist_protocol::{NodeId, NodeState, Peer};
@@ -29,6 +30,12 @@ impl Roster {
         let (reply, answer) = oneshot::channel();
         self.send(Command::KnownMembers { reply }).await;
         answer.await.unwrap_or_default()
+    }
+
+    pub(super) async fn reconnect_timeout(&self) -> Option<Duration> {
+        let (reply, answer) = oneshot::channel();
+        self.send(Command::Settings { reply }).await;
+        answer.await.ok().map(|settings| settings.reconnect_timeout)
     }
 
     /// Returns the member at this address, unless it has left.

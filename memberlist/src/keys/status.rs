@@ -1,14 +1,16 @@
 //! Requests and serves the key status of a member.
 
 use std::collections::BTreeSet;
+use std::io::ErrorKind::{PermissionDenied, ReadOnlyFilesystem};
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use memberlist_protocol::keys::status::{Question, Status, TOPIC};
 use memberlist_protocol::wire::Dialect;
 use memberlist_protocol::wire::stream::{MessageFrames, StreamError};
 use memberlist_protocol::{NodeId, Peer};
 use memberlist_security::Fingerprint;
-use memberlist_transport::{Transport, lock};
+use memberlist_transport::Transport;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::newcomer::Newcomer;
@@ -17,7 +19,7 @@ use super::serve::exchange;
 use super::{HeldKey, KeyFailure};
 use crate::command::Command;
 use crate::layers::Keys;
-use crate::log_macros::warn;
+use crate::log_macros::{debug, warn};
 use crate::stream::channel::Channel;
 use crate::stream::context::StreamContext;
 use crate::stream::exchange::{DONE, open};
@@ -56,26 +58,31 @@ pub(super) async fn own(keys: &Keys, roster: &Roster) -> Status {
     }
 }
 
-/// Returns the members that may return. During a rotation, the node stores them, so that a restart forgets none.
-async fn failed_members(keys: &Keys, roster: &Roster) -> BTreeSet<NodeId> {
-    let turn = Arc::clone(&keys.saving).lock_owned().await;
-    let mut failed = lock(&keys.changes).successors.failed().clone();
-    for known in roster.all().await {
-        if known.may_return {
-            failed.insert(known.name);
-        } else {
-            failed.remove(&known.name);
-        }
+/// Returns the members that may return, and stores all members for the next run of this node.
+pub(super) async fn failed_members(keys: &Keys, roster: &Roster) -> BTreeSet<NodeId> {
+    let mut expected = Arc::clone(&keys.expected).lock_owned().await;
+    let before = expected.clone();
+    let mut known = roster.all().await;
+    known.retain(|member| member.name != roster.shared.id);
+    // After a shutdown, the roster is empty and has no settings.
+    if let Some(timeout) = roster.reconnect_timeout().await {
+        expected.update(&known, SystemTime::now(), timeout);
     }
-    let has_changed = lock(&keys.changes).successors.set_failed(&failed);
-    if let Some(path) = keys.file.clone().filter(|_| has_changed) {
-        let successors = lock(&keys.changes).successors.clone();
-        let saving = tokio::task::spawn_blocking(move || {
-            let _turn = turn;
-            successors.save(&path);
-        });
-        if let Err(error) = saving.await {
-            warn!(%error, "could not store the failed members");
+    let failed = expected.absent();
+    if let Some(path) = keys.file.clone().filter(|_| *expected != before) {
+        let saved = tokio::task::spawn_blocking(move || expected.save(&path)).await;
+        match saved.unwrap_or_else(|error| Err(error.into())) {
+            Ok(()) => {}
+            // The keys come from a secret store, so no rotation depends on the file.
+            Err(error) if matches!(error.kind(), ReadOnlyFilesystem | PermissionDenied) => {
+                debug!(%error, "could not store the members beside the keyring file");
+            }
+            Err(error) => {
+                if let Some(more) = keys.log_limits.unsaved.allow() {
+                    warn!(%error, more, "could not store the members beside the keyring file; after a restart, \
+                        a rotation may lock out absent members");
+                }
+            }
         }
     }
     failed

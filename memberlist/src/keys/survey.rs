@@ -1,6 +1,7 @@
 //! Finds the members that a key change can lock out: failed ones, and those that cannot store their keys.
 //!
-//! A restarted node has forgotten the failed members. So all members report theirs, and seeds must answer too.
+//! A new node, or one without a keyring file, lacks the failed members. So all members report theirs, and seeds must
+//! answer too.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -8,6 +8,7 @@
 //! Only members that answer can delay a step. An unreachable member gets its keys from the same source.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt};
@@ -36,13 +37,19 @@ pub(super) struct Watcher<'a, T> {
 }
 
 impl<T: Transport> Watcher<'_, T> {
-    /// Follows the file until the future is dropped.
+    /// Follows the file, and stores the members beside it, until the future is dropped.
     pub(super) async fn run(&self) {
         let Some(path) = &self.keys.file else { return };
         // The content that waits for members, its backoff, and the time of the next attempt.
         let mut waiting: Option<(Vec<SecretKey>, Duration, Instant)> = None;
+        let mut stored = None;
         loop {
             sleep(CHECK_INTERVAL).await;
+            // Each change of the members makes a new list.
+            let members = Arc::downgrade(&self.roster.shared.hub.members());
+            if !stored.replace(members.clone()).is_some_and(|stored| stored.ptr_eq(&members)) {
+                Box::pin(status::failed_members(self.keys, self.roster)).await;
+            }
             let error = match self.read_change(path, waiting.is_some()).await {
                 Ok(None) => None,
                 Ok(Some((wanted, saved))) => {

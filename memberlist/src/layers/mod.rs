@@ -8,6 +8,8 @@
 //! to decrypt and verify it.
 
 #[cfg(feature = "encryption")]
+mod expected;
+#[cfg(feature = "encryption")]
 pub(crate) mod mismatches;
 #[cfg(feature = "encryption")]
 mod sealing;

@@ -20,6 +20,7 @@ use memberlist_security::{
 };
 use memberlist_transport::lock;
 
+use super::expected::ExpectedMembers;
 use super::mismatches::{Mismatch, Mismatches};
 use super::status::KeyringStatus;
 use super::successors::Successors;
@@ -61,6 +62,8 @@ pub(crate) struct Keys {
     pub(crate) mismatches: Mismatches,
     /// This lock is held while the file is written.
     pub(crate) saving: Arc<tokio::sync::Mutex<()>>,
+    /// This lock is held while the file of these members is written.
+    pub(crate) expected: Arc<tokio::sync::Mutex<ExpectedMembers>>,
     /// This lock is held while the keyring is changed.
     pub(crate) changes: Arc<Mutex<Changes>>,
     /// An unfinished rotation that this node started.
@@ -147,18 +150,28 @@ impl Sealing {
     pub(crate) const FRAME_ROOM: usize = FRAME_HEAD;
 
     pub(crate) fn new(encryption: Option<&Encryption>, version: Version) -> Self {
-        Self(encryption.map(|encryption| Keys {
-            keyring: encryption.keyring.clone(),
-            version,
-            encrypt_outgoing: AtomicBool::new(encryption.encrypt_outgoing),
-            verify_incoming: AtomicBool::new(encryption.verify_incoming),
-            accept_v0: encryption.accept_v0,
-            file: encryption.keyring_file.as_deref().map(absolute_path),
-            mismatches: Mismatches::default(),
-            saving: Arc::default(),
-            changes: Arc::new(Mutex::new(Changes::at_start(encryption))),
-            rotating: Mutex::default(),
-            log_limits: KeyLogLimits::default(),
+        Self(encryption.map(|encryption| {
+            Keys {
+                keyring: encryption.keyring.clone(),
+                version,
+                encrypt_outgoing: AtomicBool::new(encryption.encrypt_outgoing),
+                verify_incoming: AtomicBool::new(encryption.verify_incoming),
+                accept_v0: encryption.accept_v0,
+                file: encryption.keyring_file.as_deref().map(absolute_path),
+                mismatches: Mismatches::default(),
+                saving: Arc::default(),
+                expected: Arc::new(
+                    encryption
+                        .keyring_file
+                        .as_deref()
+                        .map(ExpectedMembers::load)
+                        .unwrap_or_default()
+                        .into(),
+                ),
+                changes: Arc::new(Mutex::new(Changes::at_start(encryption))),
+                rotating: Mutex::default(),
+                log_limits: KeyLogLimits::default(),
+            }
         }))
     }
 

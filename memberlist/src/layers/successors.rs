@@ -4,14 +4,12 @@
 //! A key that an operator installed by hand is never sent, because the older keys may be exposed.
 //!
 //! A file beside the keyring file keeps these facts across restarts. Each line has the fingerprint of a sent key, and
-//! those of the older keys. Without the file, this node sends no key. A line `failed` has the name of a member that has
-//! missed the rotation, as hexadecimal bytes.
+//! those of the older keys. Without the file, this node sends no key.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use memberlist_protocol::NodeId;
 use memberlist_security::{Fingerprint, KeyInfo};
 
 use crate::log_macros::warn;
@@ -21,8 +19,6 @@ use crate::log_macros::warn;
 pub(crate) struct Successors {
     /// For each key that has arrived over the network, the keys that it succeeds.
     older: BTreeMap<Fingerprint, BTreeSet<Fingerprint>>,
-    /// The members that may still need an older key.
-    failed: BTreeSet<NodeId>,
 }
 
 impl Successors {
@@ -36,26 +32,6 @@ impl Successors {
     pub(crate) fn remove(&mut self, key: &Fingerprint) {
         self.older.remove(key);
         self.older.values_mut().for_each(|older| older.retain(|older| older != key));
-        if self.is_finished() {
-            self.failed.clear();
-        }
-    }
-
-    fn is_finished(&self) -> bool {
-        self.older.values().all(BTreeSet::is_empty)
-    }
-
-    pub(crate) fn failed(&self) -> &BTreeSet<NodeId> {
-        &self.failed
-    }
-
-    /// Stores the failed members until the rotation ends. Returns whether the file must be written.
-    pub(crate) fn set_failed(&mut self, failed: &BTreeSet<NodeId>) -> bool {
-        let has_changed = !self.is_finished() && self.failed != *failed;
-        if has_changed {
-            self.failed.clone_from(failed);
-        }
-        has_changed
     }
 
     /// Returns the keys that this key succeeds, or `None` if it must not be sent.
@@ -70,18 +46,7 @@ impl Successors {
             let mut keys = line.split_whitespace().map(|word| word.parse().ok());
             Some((keys.next()??, keys.collect::<Option<_>>()?))
         };
-        let failed = |line: &str| {
-            let bytes = line
-                .strip_prefix("failed")?
-                .split_whitespace()
-                .map(|word| u8::from_str_radix(word, 16).ok());
-            NodeId::new(String::from_utf8(bytes.collect::<Option<_>>()?).ok()?.as_str()).ok()
-        };
-        let lines = || text.trim_start_matches('\u{feff}').lines();
-        Self {
-            older: lines().filter_map(entry).collect(),
-            failed: lines().filter_map(failed).collect(),
-        }
+        Self { older: text.trim_start_matches('\u{feff}').lines().filter_map(entry).collect() }
     }
 
     /// Writes the file. After a complete rotation, no key has an older one, and the file is removed.
@@ -90,10 +55,6 @@ impl Successors {
         for (key, older) in self.older.iter().filter(|(_, older)| !older.is_empty()) {
             let words: Vec<_> = [key].into_iter().chain(older).map(ToString::to_string).collect();
             text += &(words.join(" ") + "\n");
-        }
-        for name in &self.failed {
-            let bytes: Vec<_> = name.as_str().bytes().map(|byte| format!("{byte:02x}")).collect();
-            text += &format!("failed {}\n", bytes.join(" "));
         }
         let path = path(keyring_file);
         warn_of_error(

@@ -180,6 +180,7 @@ macro_rules! every_scenario {
                 a_revoked_member_is_disconnected,
                 a_revocation_ends_open_streams,
                 an_expiry_shows_in_the_status_and_the_health,
+                metrics_show_expiries_and_a_failed_reload,
             ],
         });
     };

@@ -6,20 +6,26 @@ use std::time::Duration;
 
 use memberlist::metrics::{CATALOGUE, MetricKind, Metrics};
 use memberlist::security::{KeySize, Keyring, SecretKey};
-use memberlist::{Builder, Encryption, NodeState};
+use memberlist::{Builder, Config, Encryption, NodeState};
+use memberlist_tests::keys::{fingerprint, key, keys};
 use memberlist_tests::{Cluster, Setup, TestNode, agree, quick, until};
 use metrics_util::debugging::{DebugValue, DebuggingRecorder, Snapshotter};
 
 /// Starts a node with its own recorder. The node writes its metrics without a delay.
 async fn start(cluster: &Cluster, name: &str, key: &SecretKey) -> (TestNode, Reader) {
+    let (mut config, reader) = recorded(name);
+    config.encryption = Some(Encryption::new(Keyring::new(key.clone())));
+    (cluster.start(Builder::new(config)).await, reader)
+}
+
+pub(crate) fn recorded(name: &str) -> (Config, Reader) {
     let recorder = DebuggingRecorder::new();
     let reader = Reader(recorder.snapshotter(), RefCell::default());
     let mut config = quick(name);
-    config.encryption = Some(Encryption::new(Keyring::new(key.clone())));
     config.metrics =
         Metrics::labelled([("node", name), ("cluster", "blue")]).with_recorder(recorder);
     config.metrics.interval = Duration::ZERO;
-    (cluster.start(Builder::new(config)).await, reader)
+    (config, reader)
 }
 
 /// Starts two nodes that know each other. Also returns the metrics of the first one.
@@ -37,7 +43,7 @@ async fn two() -> (TestNode, Reader, TestNode) {
 type Key = (String, BTreeMap<String, String>);
 
 /// Reads a recorder. Earlier values are stored, because the recorder returns each value only once.
-struct Reader(Snapshotter, RefCell<BTreeMap<Key, f64>>);
+pub(crate) struct Reader(Snapshotter, RefCell<BTreeMap<Key, f64>>);
 
 impl Reader {
     /// Returns all values. The value of a histogram is the number of its samples.
@@ -58,6 +64,18 @@ impl Reader {
             }
         }
         all.clone()
+    }
+
+    /// Waits until a gauge has a value that `fits` accepts.
+    pub(crate) async fn until(
+        &self,
+        name: &str,
+        labels: &[(&str, &str)],
+        fits: impl Fn(f64) -> bool,
+    ) {
+        let labels = labels.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
+        let key = (name.to_owned(), labels);
+        until(name, || self.read().get(&key).is_some_and(|value| fits(*value))).await;
     }
 
     /// Returns one value.
@@ -211,4 +229,27 @@ async fn gauges_of_a_stopped_node_are_zero() {
             assert_eq!(value, 0.0, "{name} {labels:?}");
         }
     }
+}
+
+#[tokio::test]
+async fn gauges_show_the_state_of_the_keyring() {
+    let directory = tempfile::tempdir().unwrap();
+    let keys_directory = directory.path().join("keys");
+    std::fs::create_dir(&keys_directory).unwrap();
+    let path = keys_directory.join("keyring");
+    let (mut config, metrics) = recorded("a");
+    config.encryption = Some(Encryption::from_file(&path, vec![key(1)]).unwrap());
+    let node = Cluster::new(Setup::Memory).start(Builder::new(config)).await;
+    metrics.until("memberlist.keyring.primary_age", &[], |age| (0.5..60.0).contains(&age)).await;
+    keys(&node).rotate_to(key(2)).await.unwrap();
+    let primary = fingerprint(2).to_string();
+    metrics.until("memberlist.key.primary", &[("key", &primary)], |it| it == 1.0).await;
+    assert_eq!(metrics.value("memberlist.keyring.unsaved", &[]), 0.0);
+    assert_eq!(metrics.value("memberlist.reload.failed", &[("of", "keyring")]), 0.0);
+
+    std::fs::write(&path, "broken").unwrap();
+    metrics.until("memberlist.reload.failed", &[("of", "keyring")], |it| it == 1.0).await;
+    std::fs::rename(&keys_directory, directory.path().join("moved")).unwrap();
+    keys(&node).install_here(key(3)).await.unwrap_err();
+    metrics.until("memberlist.keyring.unsaved", &[], |it| it == 1.0).await;
 }

@@ -198,3 +198,20 @@ pub(crate) async fn an_expiry_shows_in_the_status_and_the_health(setup: Setup) {
     })
     .await;
 }
+
+pub(crate) async fn metrics_show_expiries_and_a_failed_reload(setup: Setup) {
+    let ca = TlsConfig::cluster_ca().unwrap();
+    let files = Files::new("a", &ca);
+    let end = SystemTime::now() + DAY;
+    files.renew(&ca, |it| it.not_after = end.into());
+    let end = end.duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs() as f64;
+    let (config, metrics) = crate::metrics::recorded("a");
+    let tls = files.tls().load().unwrap();
+    let node = Cluster::new(setup).start_with_tls(Builder::new(config), tls).await.unwrap();
+    metrics.until("memberlist.tls.expiry", &[("of", "certificate")], |at| at == end).await;
+    metrics.until("memberlist.tls.expiry", &[("of", "ca")], |at| at > end).await;
+    metrics.until("memberlist.reload.failed", &[("of", "certificates")], |it| it == 0.0).await;
+    files.write("node", "broken");
+    node.transport().reloader().reload_files(&files.tls()).await.unwrap_err();
+    metrics.until("memberlist.reload.failed", &[("of", "certificates")], |it| it == 1.0).await;
+}

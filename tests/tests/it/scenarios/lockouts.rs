@@ -154,15 +154,18 @@ pub(crate) async fn a_restart_during_a_rotation_forgets_no_failed_member(setup: 
     let (mut a, b) = (start("a").await, start("b").await);
     join_all(&[a.clone(), b.clone()]).await;
     b.shutdown().await;
-    agree(&[&a]).await;
+    let file = directory.path().join("a.members");
+    let is_stored = || std::fs::read_to_string(&file).is_ok_and(|text| text.starts_with("62"));
+    until("the member is stored", is_stored).await;
+    // The first restart precedes the rotation, and the second one interrupts it.
     for _ in 0..2 {
+        a.shutdown().await;
+        a = start("a").await;
         let error = keys(&a).rotate_to(key(2)).await.unwrap_err();
         assert!(
             matches!(&error, KeysError::WouldLockOut { report, .. } if names(&report.failed) == ["b"]),
             "{error}"
         );
-        a.shutdown().await;
-        a = start("a").await;
     }
     let b = start("b").await;
     b.join(a.addr()).await.unwrap();
