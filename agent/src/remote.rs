@@ -198,15 +198,17 @@ mod unix {
     ) -> Result<(), String> {
         let say = |error: io::Error| format!("the connection to the agent failed: {error}");
         let form = if json { "json" } else { "text" };
-        writeln!(stream, "{form}\n{line}").map_err(say)?;
+        // The agent closes the connection before the end of a line that is too long. Its answer says so.
+        let mut sent = stream.write_all(format!("{form}\n{line}\n").as_bytes());
         for answer in BufReader::new(stream).lines() {
+            sent = Ok(());
             let answer = serde_json::from_str(&answer.map_err(say)?);
             let answer = answer.map_err(|error| format!("the agent's answer is invalid: {error}"));
             if !print(answer?) {
                 break;
             }
         }
-        Ok(())
+        sent.map_err(say)
     }
 
     impl Remote {

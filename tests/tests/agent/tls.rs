@@ -155,8 +155,11 @@ fn a_wrong_ca_is_reported() {
     let reported = error["error"].as_str().unwrap();
     assert!(reported.contains("certificate") && reported.contains("CA"), "{reported}");
     assert!(b.event("error")["error"].as_str().unwrap().contains("retries"));
-    let stats = a.ask("stats", "stats");
-    assert!(stats["drops"]["handshakes_failed"].as_u64().unwrap() >= 1, "{stats}");
+    // The seed counts the failure when the alert of `b` has arrived.
+    let began = Instant::now();
+    while a.ask("stats", "stats")["drops"]["handshakes_failed"].is_null() {
+        assert!(began.elapsed() < BOUND, "the failed handshake is not counted");
+    }
     assert_eq!(a.members(), ["a"]);
 
     // With the right files, the agent can join without a restart.
