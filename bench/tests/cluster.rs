@@ -45,6 +45,7 @@ fn a_missing_library_is_reported_and_the_others_are_measured() {
         .env("PATH", "/nonexistent")
         .env_remove("CARGO")
         .args(["cluster", "--nodes", "4", "--runs", "1", "--parts", "broadcast", "--limit-s", "60"])
+        .args(["--only", "net,go,al8n,kinship", "--settle-s", "0"])
         .output()
         .expect("it starts");
     let (tables, lines) = (text(&output.stdout), text(&output.stderr));
@@ -103,7 +104,8 @@ fn an_existing_report_stays_until_there_are_new_results() {
 #[test]
 fn parts_without_nodes_have_no_figures() {
     let args = ["cluster", "--nodes", "2", "--runs", "1", "--only", "net", "--parts"];
-    let output = bench().args(args).arg("leave,restart").output().expect("it starts");
+    let output =
+        bench().args(args).args(["leave,restart", "--settle-s", "0"]).output().expect("it starts");
     let (tables, lines) = (text(&output.stdout), text(&output.stderr));
     assert!(output.status.success() && tables.contains("mass join"), "{tables}\n{lines}");
     assert!(!tables.contains("10 % leave") && !tables.contains("return"), "{tables}");

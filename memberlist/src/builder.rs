@@ -166,19 +166,17 @@ impl Builder {
         span.in_scope(|| driver.publish_events());
         tokio::spawn(Box::new(driver).run().instrument(span));
         let join_permits = Semaphore::new(config.join_concurrency.min(Semaphore::MAX_PERMITS));
-        let resolver = Resolver::new(
-            #[cfg(feature = "dns")]
-            config.dns.clone(),
-        );
+        let resolver = resolver(&config);
         let inner = Arc::new(Inner {
             transport,
             shared,
             commands,
             config,
             context,
+            lanes: Lanes::new(),
             join_permits,
             broadcast_turn: Default::default(),
-            resolver: Arc::new(resolver),
+            resolver,
             seed_results: watch::Sender::new(None),
             seed_tasks: crate::bootstrap::SeedTasks::new(random_number()?).into(),
         });
@@ -226,8 +224,25 @@ impl Memberlist {
                 break;
             }
         }
-        Self::start(bound?, config).await
+        start_net(bound?, config).await
     }
+}
+
+/// This function is not generic, so this crate compiles the node. Debug builds of programs then reuse that code.
+#[cfg(feature = "net")]
+fn start_net(
+    transport: NetTransport,
+    config: Config,
+) -> futures_util::future::BoxFuture<'static, Result<Memberlist, StartError>> {
+    Box::pin(Memberlist::start(transport, config))
+}
+
+#[cfg_attr(not(feature = "dns"), allow(unused_variables))]
+fn resolver(config: &Config) -> Arc<Resolver> {
+    Arc::new(Resolver::new(
+        #[cfg(feature = "dns")]
+        config.dns.clone(),
+    ))
 }
 
 /// Starts the task that reports everything except messages to the delegate.

@@ -3,7 +3,7 @@
 //! | test binary | purpose |
 //! |---|---|
 //! | `it` | The cluster scenarios, Go's recorded behaviour in `vectors/`, and all other tests that can share a process. |
-//! | `agent`, `observability` | Run the program `memberlist-agent`. The ignored tests need root or Chromium. |
+//! | `agent` | Runs the program `memberlist-agent`. The ignored tests need root or Chromium. |
 //! | `interop` | Runs Go `memberlist` through the program in `go-peer/`. Needs Go and `-- --ignored`. |
 //! | `prometheus` | Checks the names of metrics, the dashboard and the alerts. The ignored tests need `promtool`. |
 //! | `allocations`, `extremes`, `hostile`, `logging`, `metrics_*` | Each measures or changes state of the whole process. |

@@ -49,6 +49,7 @@ fn a_restarted_process_that_is_only_suspected_returns() {
 
 /// These seeds were found with the others, and the same fixes made them pass.
 #[test]
+#[ignore = "a long run; `.ci/full simulate` includes it"]
 fn members_can_leave_and_return() {
     all_hold(&[
         322, 1039, 2606, 2975, 3023, 3272, 3515, 4001, 7763, 7833, 8838, 9079, 9179, 10735, 12392,

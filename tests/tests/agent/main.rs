@@ -12,6 +12,7 @@ mod keys;
 mod names;
 mod namespaces;
 mod narrow_path;
+mod observability;
 mod only_tcp;
 mod output;
 mod serf;

@@ -47,16 +47,23 @@ fn an_outage_of_any_length_costs_no_member() {
     }
 }
 
-#[test]
-fn a_partition_of_any_length_costs_no_member_of_the_own_side() {
-    let sides: [fn(usize) -> bool; 2] = [|i| i % 3 == 0, |i| i == 1];
-    for (seconds, side) in LENGTHS.into_iter().flat_map(|seconds| sides.map(|side| (seconds, side)))
-    {
+fn assert_partitions_heal(side: fn(usize) -> bool) {
+    for seconds in LENGTHS {
         for mut net in [6, 21].into_iter().flat_map(|n| clusters(n, seconds)) {
             net.lose(move |from, to, _| side(from) != side(to));
             assert_heals(net, seconds, side);
         }
     }
+}
+
+#[test]
+fn a_partition_of_any_length_costs_no_member_of_the_own_side() {
+    assert_partitions_heal(|i| i % 3 == 0);
+}
+
+#[test]
+fn a_cut_of_one_node_costs_no_other_member() {
+    assert_partitions_heal(|i| i == 1);
 }
 
 #[test]

@@ -8,7 +8,7 @@ use memberlist_tests::process::{BOUND, names, wait_for_end};
 use memberlist_tests::program::{program, run_to_end};
 use serde_json::Value;
 
-use crate::http::{Events, connect, get, request, start, until};
+use super::http::{Events, connect, get, request, start, until};
 
 /// The number of event streams that an agent serves at the same time.
 const MAX_EVENT_STREAMS: usize = 32;

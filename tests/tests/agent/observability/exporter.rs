@@ -7,7 +7,7 @@ use memberlist_tests::process::know_each_other;
 use memberlist_tests::program::{Folder, KEY, run_to_end};
 use memberlist_tests::prometheus::Naming;
 
-use crate::http::{start, until};
+use super::http::{start, until};
 
 /// The content of a page: the kind of each metric, and all samples.
 struct Page {

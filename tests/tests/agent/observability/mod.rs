@@ -1,5 +1,4 @@
 //! The HTTP server of an agent: its metrics, its state, and its page in a real browser.
-#![cfg(unix)]
 
 mod browser;
 mod devtools;

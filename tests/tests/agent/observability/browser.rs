@@ -1,7 +1,7 @@
 //! The agent's page in a real browser.
 
-use crate::devtools::{Browser, browser};
-use crate::http::start;
+use super::devtools::{Browser, browser};
+use super::http::start;
 
 const HOSTILE_NAME: &str = "<img/src=x/onerror=window.hacked=1>";
 const HOSTILE_META: &str = "<script>window.hacked=1</script>";
@@ -29,7 +29,7 @@ fn points(line: &str) -> String {
 }
 
 #[test]
-#[ignore = "needs Chromium: cargo test -p memberlist-tests --test observability -- --ignored"]
+#[ignore = "needs Chromium: cargo test -p memberlist-tests --test agent -- --ignored browser"]
 fn the_page_shows_the_state_of_a_running_agent() {
     let program = browser().expect("chromium or chromium-browser must be installed");
     let (a, http) = start("a", &["--label", "blue", "--meta", "zone=east rack=12"]);
