@@ -49,3 +49,31 @@ async fn several_addresses_pass_the_suite_with_the_largest_packets() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn a_low_stream_limit_recovers_from_exhaustion() {
+    conformance::exhausted_streams_recover(async |addr: Option<SocketAddr>| {
+        let mut config = NetConfig::new(addr.unwrap_or(v4(0)));
+        config.max_inbound_streams = 8;
+        NetTransport::bind(config).unwrap()
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn ipv4_passes_the_middlebox_checks() {
+    conformance::check_middleboxes(async |addr| {
+        NetTransport::bind_addr(addr.unwrap_or(v4(0))).unwrap()
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn ipv6_passes_the_middlebox_checks() {
+    if has_ipv6() {
+        conformance::check_middleboxes(async |addr| {
+            NetTransport::bind_addr(addr.unwrap_or(v6(0))).unwrap()
+        })
+        .await;
+    }
+}

@@ -7,15 +7,23 @@ use memberlist_transport_quic::{QuicConfig, QuicTransport};
 
 use crate::common::ca;
 
-async fn check(fresh: &str, shows_crashes: bool) {
-    let (ca, fresh): (_, SocketAddr) = (ca(), fresh.parse().unwrap());
-    conformance::check(async |addr| {
+/// Returns the closure that creates the transports of a check.
+fn transports(
+    fresh: &str,
+    shows_crashes: bool,
+) -> impl AsyncFn(Option<SocketAddr>) -> QuicTransport {
+    let ca = ca();
+    let fresh: SocketAddr = fresh.parse().unwrap();
+    async move |addr| {
         let tls = ca.tls("node").unwrap();
         let mut config = QuicConfig::new(addr.unwrap_or(fresh), tls);
         config.shows_crashes = shows_crashes;
         QuicTransport::bind(config).unwrap()
-    })
-    .await;
+    }
+}
+
+async fn check(fresh: &str, shows_crashes: bool) {
+    conformance::check(transports(fresh, shows_crashes)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -26,4 +34,9 @@ async fn ipv4_passes_the_suite_with_threads() {
 #[tokio::test]
 async fn ipv6_passes_the_suite() {
     check("[::1]:0", true).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn ipv4_passes_the_middlebox_checks() {
+    conformance::check_middleboxes(transports("127.0.0.1:0", false)).await;
 }

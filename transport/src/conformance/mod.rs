@@ -1,7 +1,8 @@
 //! A suite that checks an implementation against the [contract](crate::Transport#contract).
 //!
-//! [`check`] runs all checks. Each check is also public, to run it alone while it fails. A check panics with a
-//! message that says which rule was broken.
+//! [`check`] runs the checks for all transports. [`check_middleboxes`] runs further checks for transports over IP
+//! sockets. Each check is also public, to run it alone while it fails. A check panics with a message that says which
+//! rule was broken.
 //!
 //! The caller passes a closure that creates transports. With `None`, the closure chooses a fresh address that the
 //! earlier transports can reach. Otherwise it binds the given address, which a closed transport had before.
@@ -28,8 +29,12 @@
 //! right.
 
 mod close;
+mod exhaustion;
 mod idle;
+mod middlebox;
 mod packets;
+mod paths;
+mod retry;
 mod streams;
 mod support;
 
@@ -38,11 +43,16 @@ use std::net::SocketAddr;
 use crate::Transport;
 
 pub use self::close::{close_ends_all_calls, close_frees_the_address};
+pub use self::exhaustion::exhausted_streams_recover;
 pub use self::idle::idle_streams_show_their_end;
+pub use self::middlebox::Middlebox;
 pub use self::packets::{
     addresses_are_usable, cancelled_receives_lose_nothing, concurrent_packets_arrive_whole,
     empty_packets_are_not_delivered, oversize_packets_are_refused, packets_arrive_whole,
     packets_pass_a_busy_stream, sources_can_be_answered, unfit_packets_are_dropped,
+};
+pub use self::paths::{
+    changed_sources_recover, half_open_connections_recover, trailing_bytes_are_harmless,
 };
 pub use self::streams::{
     cancelled_accepts_lose_nothing, cancelled_dials_leave_nothing, dials_to_nobody_fail,
@@ -50,7 +60,7 @@ pub use self::streams::{
     streams_run_side_by_side,
 };
 
-/// Runs all checks in sequence.
+/// Runs the checks for all transports, in sequence.
 ///
 /// # Panics
 /// Panics if the transport breaks the contract.
@@ -77,9 +87,29 @@ where
     cancelled_dials_leave_nothing(&make).await;
     cancelled_accepts_lose_nothing(&make).await;
     idle_streams_show_their_end(&make).await;
+    exhausted_streams_recover(&make).await;
 
     close_ends_all_calls(&make).await;
     close_frees_the_address(&make).await;
+}
+
+/// Runs the checks that put a [`Middlebox`] between two transports, concurrently.
+///
+/// The transports must use TCP or UDP, on the port of an advertised loopback address. The runtime needs I/O, and its
+/// clock must not be paused.
+///
+/// # Panics
+/// Panics if the transport fails a check, or advertises another address than a loopback address.
+pub async fn check_middleboxes<T, F>(make: F)
+where
+    T: Transport,
+    F: AsyncFn(Option<SocketAddr>) -> T,
+{
+    tokio::join!(
+        changed_sources_recover(&make),
+        half_open_connections_recover(&make),
+        trailing_bytes_are_harmless(&make),
+    );
 }
 
 /// Creates two transports.

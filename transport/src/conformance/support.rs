@@ -14,7 +14,7 @@ use crate::{Destination, RecvError, Source, Transport};
 pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The time after which a packet is sent again.
-const RESEND_AFTER: Duration = Duration::from_millis(200);
+pub(super) const RESEND_AFTER: Duration = Duration::from_millis(200);
 
 /// The size of a receive buffer that the contract requires.
 pub(super) const BUFFER_BYTES: usize = 65_536;
@@ -112,8 +112,12 @@ pub(super) async fn send_until_arrived<T: Transport>(
 
 /// Opens a stream and writes a first byte. Some transports announce a stream only with its first byte.
 pub(super) async fn open<T: Transport>(from: &T, to: &T) -> T::Stream {
-    let to = destination(to);
-    let mut stream = match within("opening a stream", from.open_stream(&to, TIMEOUT)).await {
+    open_at(from, &destination(to)).await
+}
+
+/// Works like [`open`], with an explicit destination.
+pub(super) async fn open_at<T: Transport>(from: &T, to: &Destination) -> T::Stream {
+    let mut stream = match within("opening a stream", from.open_stream(to, TIMEOUT)).await {
         Ok(stream) => stream,
         Err(error) => panic!("opening a stream to {to} failed: {error}"),
     };

@@ -1,0 +1,79 @@
+//! The check of a transport that has no free streams.
+
+use std::future::pending;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use tokio::io::AsyncWriteExt;
+use tokio::time::timeout;
+
+use super::pair;
+use super::retry::{until_packet_passes, until_stream_passes, while_accepting};
+use super::support::{HELLO, TIMEOUT, destination, open, within};
+use crate::{Destination, Transport};
+
+/// The number of streams at which the check stops opening more. Each may need two file descriptors, and several tests
+/// may run in one process.
+const MAX_STREAMS: usize = 80;
+/// A dial or first write that takes longer counts as waiting for a free stream.
+const WAITING_AFTER: Duration = Duration::from_millis(500);
+
+/// Checks that packets pass while no stream is free, and that new streams work after the open ones are dropped.
+///
+/// The check opens streams that the peer never answers, until a dial fails or waits. It stops at 80 streams. If the
+/// transport has a higher limit, run the check with a lower one too.
+///
+/// # Panics
+/// Panics if the transport breaks the contract.
+pub async fn exhausted_streams_recover<T: Transport>(make: impl AsyncFn(Option<SocketAddr>) -> T) {
+    let (a, b) = pair(&make).await;
+    let to = destination(&b);
+    let exhausting = async {
+        let mut dialled = vec![open(&a, &b).await];
+        while dialled.len() < MAX_STREAMS {
+            let Some(stream) = try_open(&a, &to).await else { break };
+            dialled.push(stream);
+        }
+        tokio::select! {
+            biased;
+            () = keep_dialling(&a, &to) => {}
+            () = exchange_both_ways(&a, &b) => {}
+        }
+    };
+    let mut accepted = Vec::new();
+    while_accepting(&b, |stream| accepted.push(stream), exhausting).await;
+    drop(accepted);
+
+    until_stream_passes("a stream after exhausted streams were dropped", &a, &to, &b).await;
+    a.close().await;
+    b.close().await;
+}
+
+/// Opens a stream and writes a first byte. Returns `None` if either step fails or waits.
+async fn try_open<T: Transport>(from: &T, to: &Destination) -> Option<T::Stream> {
+    let dial = from.open_stream(to, WAITING_AFTER);
+    let mut stream = within("a dial while many streams are open", dial).await.ok()?;
+    let writing = async {
+        stream.write_all(&[HELLO]).await?;
+        stream.flush().await
+    };
+    timeout(WAITING_AFTER, writing).await.ok()?.ok()?;
+    Some(stream)
+}
+
+/// Starts a dial that can wait longer than any packet, and never returns.
+async fn keep_dialling<T: Transport>(from: &T, to: &Destination) {
+    let _outcome = from.open_stream(to, TIMEOUT * 2).await;
+    pending().await
+}
+
+async fn exchange_both_ways<T: Transport>(a: &T, b: &T) {
+    for (from, to) in [(a, b), (b, a)] {
+        let receiver = destination(to);
+        // A transport may send large packets in another way than small ones.
+        for len in [1, from.max_packet_bytes(&receiver)] {
+            until_packet_passes("a packet while streams are exhausted", from, &receiver, to, len)
+                .await;
+        }
+    }
+}

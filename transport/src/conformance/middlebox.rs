@@ -1,0 +1,344 @@
+//! A TCP proxy and UDP relay on one loopback port.
+
+use std::collections::HashMap;
+use std::future::pending;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::tcp::{ReadHalf, WriteHalf};
+use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::support::{BUFFER_BYTES, pattern};
+use crate::lock;
+
+/// The number of ports to try if a TCP port is free and the UDP port of the same number is not.
+const PORT_ATTEMPTS: u32 = 20;
+/// The pause after a failed accept, for example without a free file descriptor.
+const ERROR_PAUSE: Duration = Duration::from_millis(10);
+/// How long TCP data waits for the end of its connection, if trailing bytes are enabled.
+const END_WAIT: Duration = Duration::from_millis(20);
+
+/// A TCP proxy and UDP relay on one loopback port. In tests, it stands for a NAT, a load balancer or a sidecar.
+///
+/// A *flow* is one TCP connection, or the datagrams of one client address. Each flow reaches the target from a source
+/// socket of its own, and answers to this socket go back to the client.
+///
+/// As a sidecar does, the middlebox accepts a TCP connection first, and closes it if the target refuses. Dropping the
+/// middlebox closes all its sockets.
+///
+/// ```
+/// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+/// use memberlist_transport::conformance::Middlebox;
+/// use tokio::net::{TcpListener, TcpStream};
+///
+/// let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
+/// let target = server.local_addr().unwrap();
+/// let middlebox = Middlebox::bind(target.ip()).unwrap();
+/// middlebox.forward_to(target);
+///
+/// let _client = TcpStream::connect(middlebox.addr()).await.unwrap();
+/// server.accept().await.unwrap();
+/// assert_eq!(middlebox.accepted_connections(), 1);
+/// # });
+/// ```
+#[derive(Debug)]
+pub struct Middlebox {
+    addr: SocketAddr,
+    shared: Arc<Shared>,
+    /// Aborts the tasks when it is dropped.
+    _tasks: JoinSet<()>,
+}
+
+#[derive(Debug, Default)]
+struct Shared {
+    settings: Mutex<Settings>,
+    /// Flows of earlier generations are silent.
+    generation: AtomicU64,
+    accepted_connections: AtomicUsize,
+    open_connections: watch::Sender<usize>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Settings {
+    target: Option<SocketAddr>,
+    source_ip: Option<IpAddr>,
+    idle_timeout: Option<Duration>,
+    trailing_bytes: usize,
+}
+
+impl Middlebox {
+    /// Binds a free port of a loopback address, for TCP and UDP.
+    ///
+    /// The middlebox has no target yet, so that a node can be bound with [`addr`](Self::addr) as its advertised
+    /// address. Until [`forward_to`](Self::forward_to) is called, it closes connections and drops datagrams.
+    ///
+    /// # Errors
+    /// Fails if `ip` is not a loopback address, or if the system refuses a socket.
+    ///
+    /// # Panics
+    /// Panics outside a tokio runtime that has I/O enabled.
+    pub fn bind(ip: IpAddr) -> io::Result<Self> {
+        if !ip.is_loopback() {
+            let text = format!("a middlebox needs a loopback address such as 127.0.0.1, not {ip}");
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
+        }
+        let (listener, udp) = bind_port(ip)?;
+        let addr = listener.local_addr()?;
+        let shared = Arc::<Shared>::default();
+        let mut tasks = JoinSet::new();
+        tasks.spawn(accept_connections(Arc::clone(&shared), listener));
+        tasks.spawn(relay_datagrams(Arc::clone(&shared), Arc::new(udp)));
+        Ok(Self { addr, shared, _tasks: tasks })
+    }
+
+    /// Returns the address that clients use in place of the target's.
+    pub fn addr(&self) -> SocketAddr {
+        self.addr
+    }
+
+    /// Sets the target of all datagrams and of new TCP connections, an address of this machine.
+    pub fn forward_to(&self, target: SocketAddr) {
+        lock(&self.shared.settings).target = Some(target);
+    }
+
+    /// Stops forwarding on all existing flows, without a signal to either end.
+    ///
+    /// Their sockets stay open until the middlebox is dropped. New TCP connections work. The next datagram of a client
+    /// starts a new flow, with another source port.
+    pub fn silence_flows(&self) {
+        self.shared.generation.fetch_add(1, Ordering::SeqCst);
+    }
+
+    /// Sets the IP address from which new flows reach the target.
+    ///
+    /// # Errors
+    /// Fails if the system cannot bind `ip`. Linux has all of `127.0.0.0/8`; macOS has only `127.0.0.1` by default.
+    pub fn set_source_ip(&self, ip: IpAddr) -> io::Result<()> {
+        std::net::UdpSocket::bind((ip, 0))?;
+        lock(&self.shared.settings).source_ip = Some(ip);
+        Ok(())
+    }
+
+    /// Sets the time without data in either direction after which a TCP connection is closed. Default `None`: no limit.
+    ///
+    /// It applies to new connections. Silenced connections stay open.
+    pub fn set_idle_timeout(&self, idle_timeout: Option<Duration>) {
+        lock(&self.shared.settings).idle_timeout = idle_timeout;
+    }
+
+    /// Sets the number of meaningless bytes to append, in both directions of all flows. Default 0.
+    ///
+    /// - On a TCP connection, they follow the last data in the same write. For this, all data waits up to 20 ms.
+    /// - Each datagram is sent twice: first with the bytes, then unchanged. So encrypted traffic still passes.
+    pub fn set_trailing_bytes(&self, len: usize) {
+        lock(&self.shared.settings).trailing_bytes = len;
+    }
+
+    /// Returns the number of TCP connections that the middlebox has accepted, also those that the target refused.
+    pub fn accepted_connections(&self) -> usize {
+        self.shared.accepted_connections.load(Ordering::SeqCst)
+    }
+
+    /// Waits until all TCP connections have ended in both directions. Silenced connections never end.
+    pub(super) async fn until_connections_end(&self) {
+        // This cannot fail, since the sender lives as long as `self`.
+        let _ = self.shared.open_connections.subscribe().wait_for(|open| *open == 0).await;
+    }
+}
+
+fn bind_port(ip: IpAddr) -> io::Result<(TcpListener, UdpSocket)> {
+    let mut attempts = 0;
+    loop {
+        attempts += 1;
+        let listener = tcp_socket(ip, Some(ip))?.listen(1024)?;
+        match udp_socket(listener.local_addr()?) {
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse && attempts < PORT_ATTEMPTS => {}
+            udp => return Ok((listener, udp?)),
+        }
+    }
+}
+
+/// Creates a socket of the same IP version as `peer_ip`.
+fn tcp_socket(peer_ip: IpAddr, local_ip: Option<IpAddr>) -> io::Result<TcpSocket> {
+    let socket = if peer_ip.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+    if let Some(ip) = local_ip {
+        socket.bind((ip, 0).into())?;
+    }
+    Ok(socket)
+}
+
+fn udp_socket(addr: SocketAddr) -> io::Result<UdpSocket> {
+    let socket = std::net::UdpSocket::bind(addr)?;
+    socket.set_nonblocking(true)?;
+    UdpSocket::from_std(socket)
+}
+
+impl Shared {
+    fn settings(&self) -> Settings {
+        *lock(&self.settings)
+    }
+}
+
+/// The view that one flow has of the middlebox.
+#[derive(Clone)]
+struct Flow {
+    shared: Arc<Shared>,
+    generation: u64,
+}
+
+impl Flow {
+    fn new(shared: &Arc<Shared>) -> Self {
+        Self { shared: Arc::clone(shared), generation: shared.generation.load(Ordering::SeqCst) }
+    }
+
+    fn is_silenced(&self) -> bool {
+        self.generation != self.shared.generation.load(Ordering::SeqCst)
+    }
+
+    /// Never returns if the flow is silenced, so that the caller's sockets stay open.
+    async fn stall_if_silenced(&self) {
+        if self.is_silenced() {
+            pending().await
+        }
+    }
+}
+
+async fn accept_connections(shared: Arc<Shared>, listener: TcpListener) {
+    let mut connections = JoinSet::new();
+    loop {
+        let Ok((mut client, _)) = listener.accept().await else {
+            sleep(ERROR_PAUSE).await;
+            continue;
+        };
+        while connections.try_join_next().is_some() {}
+        let flow = Flow::new(&shared);
+        shared.open_connections.send_modify(|open| *open += 1);
+        shared.accepted_connections.fetch_add(1, Ordering::SeqCst);
+        connections.spawn(async move {
+            if let Ok(mut server) = dial_target(flow.shared.settings()).await {
+                proxy(&flow, &mut client, &mut server).await;
+            }
+            flow.shared.open_connections.send_modify(|open| *open -= 1);
+        });
+    }
+}
+
+async fn dial_target(settings: Settings) -> io::Result<TcpStream> {
+    let target = settings.target.ok_or(io::ErrorKind::NotConnected)?;
+    let server = tcp_socket(target.ip(), settings.source_ip)?.connect(target).await?;
+    // A dial to a local port without a listener can get that very port as its source, and connect to itself.
+    if server.local_addr()? == target {
+        return Err(io::ErrorKind::ConnectionRefused.into());
+    }
+    Ok(server)
+}
+
+/// Forwards data until both directions have ended, one has failed, or the connection is idle.
+async fn proxy(flow: &Flow, client: &mut TcpStream, server: &mut TcpStream) {
+    // These calls fail only on a broken connection, which the first read reports.
+    let _ = client.set_nodelay(true);
+    let _ = server.set_nodelay(true);
+    let (from_client, to_client) = client.split();
+    let (from_server, to_server) = server.split();
+    let last_data = Mutex::new(Instant::now());
+    let forwarding = async {
+        tokio::try_join!(
+            forward(flow, from_client, to_server, &last_data),
+            forward(flow, from_server, to_client, &last_data),
+        )
+    };
+    tokio::select! {
+        _ = forwarding => {}
+        () = until_idle(&last_data, flow.shared.settings().idle_timeout) => {}
+    }
+    flow.stall_if_silenced().await;
+}
+
+async fn until_idle(last_data: &Mutex<Instant>, idle_timeout: Option<Duration>) {
+    let Some(idle_timeout) = idle_timeout else { return pending().await };
+    loop {
+        let idle_time = lock(last_data).elapsed();
+        if idle_time >= idle_timeout {
+            return;
+        }
+        sleep(idle_timeout - idle_time).await;
+    }
+}
+
+/// Forwards one direction of a connection, including its end.
+async fn forward(
+    flow: &Flow,
+    mut from: ReadHalf<'_>,
+    mut to: WriteHalf<'_>,
+    last_data: &Mutex<Instant>,
+) -> io::Result<()> {
+    let mut data = Vec::with_capacity(16 << 10);
+    loop {
+        data.clear();
+        let mut has_ended = from.read_buf(&mut data).await? == 0;
+        *lock(last_data) = Instant::now();
+        let trailing_bytes = flow.shared.settings().trailing_bytes;
+        if trailing_bytes > 0 && !has_ended {
+            let next = timeout(END_WAIT, from.peek(&mut [0])).await;
+            has_ended = matches!(next, Ok(Ok(0) | Err(_)));
+        }
+        if has_ended {
+            data.extend(pattern(trailing_bytes));
+        }
+        flow.stall_if_silenced().await;
+        to.write_all(&data).await?;
+        if has_ended {
+            return to.shutdown().await;
+        }
+    }
+}
+
+async fn relay_datagrams(shared: Arc<Shared>, front: Arc<UdpSocket>) {
+    let mut flows: HashMap<SocketAddr, (Flow, Arc<UdpSocket>)> = HashMap::new();
+    let mut answer_tasks = JoinSet::new();
+    let mut buf = vec![0; BUFFER_BYTES];
+    loop {
+        let Ok((len, client)) = front.recv_from(&mut buf).await else { continue };
+        let settings = shared.settings();
+        let Some(target) = settings.target else { continue };
+        if flows.get(&client).is_none_or(|(flow, _)| flow.is_silenced()) {
+            let source_ip = settings.source_ip.unwrap_or(target.ip());
+            let Ok(source) = udp_socket((source_ip, 0).into()).map(Arc::new) else { continue };
+            let flow = Flow::new(&shared);
+            let answers = relay_answers(flow.clone(), source.clone(), front.clone(), client);
+            answer_tasks.spawn(answers);
+            flows.insert(client, (flow, source));
+        }
+        let (_, source) = &flows[&client];
+        send_datagram(source, &buf[..len], target, settings.trailing_bytes).await;
+    }
+}
+
+async fn relay_answers(
+    flow: Flow,
+    source: Arc<UdpSocket>,
+    front: Arc<UdpSocket>,
+    client: SocketAddr,
+) {
+    let mut buf = vec![0; BUFFER_BYTES];
+    loop {
+        let Ok((len, _)) = source.recv_from(&mut buf).await else { continue };
+        flow.stall_if_silenced().await;
+        send_datagram(&front, &buf[..len], client, flow.shared.settings().trailing_bytes).await;
+    }
+}
+
+/// Sends a datagram. If the system refuses it, the datagram is lost.
+async fn send_datagram(socket: &UdpSocket, data: &[u8], to: SocketAddr, trailing_bytes: usize) {
+    if trailing_bytes > 0 {
+        let _ = socket.send_to(&[data, &pattern(trailing_bytes)].concat(), to).await;
+    }
+    let _ = socket.send_to(data, to).await;
+}
