@@ -62,7 +62,7 @@ impl RateLimitedLog {
             return;
         }
         if let Some(more) = self.names.allow() {
-            info!(reason = %Shown(refusal), more, "the join waits until this node's name is free");
+            info!(reason = %Shown(refusal), more, "the join waits until this node's name and address are free");
         }
     }
 

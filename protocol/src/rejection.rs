@@ -11,10 +11,10 @@ named_enum! {
     pub enum Rejection {
         /// A live member at another address has the name. Choose another name, or stop that process.
         NameInUse => "name-in-use",
-        /// The former process of that name was at another address and may still run. The join retries for a while.
-        /// If it fails, join again later.
+        /// The former process with this name or this address may still run. The join retries for a while. If it fails,
+        /// join again later.
         NameNotFree => "name-not-free",
-        /// The node advertises the address of the peer. Set its advertise address.
+        /// The node advertises the address of a live member. Set its advertise address.
         AddressInUse => "address-in-use",
         /// The peer's application rejected the node or the merge.
         Application => "not-admitted",

@@ -166,12 +166,14 @@ impl Membership {
         }
     }
 
-    /// Waits until the seed has determined whether the former owner of this node's name is dead. Only time limits these
-    /// attempts.
+    /// Waits until the seed has determined whether the former owner of this node's name or address is dead. Only time
+    /// limits these attempts.
     fn wait_for_name(&mut self, id: OperationId, retry: Retry, error: ExchangeError, now: Instant) {
         let Config { probe_interval, probe_timeout, .. } = self.config;
         let checked = probe_timeout * (OWNER_PINGS + 1);
-        let wait = self.jittered(checked.clamp(MIN_RETRY_AFTER, MAX_NAME_PAUSE));
+        // An answer at the old address ends the check after one round trip, so the first attempts follow soon.
+        let backoff = now.saturating_duration_since(retry.began).min(checked);
+        let wait = self.jittered(backoff.clamp(MIN_RETRY_AFTER, MAX_NAME_PAUSE));
         let until_death = probe_interval.saturating_mul(DEATH_KNOWN_INTERVALS);
         let until =
             retry.began.checked_add(until_death).map_or(retry.until, |at| at.max(retry.until));

@@ -6,6 +6,9 @@
 //! announcement without pings of their own.
 //!
 //! The name of a live member never moves. A conflict is reported only after the owner has answered.
+//!
+//! Over connections, the address of a live member is checked in the same way. Two nodes behind different NATs can have
+//! the same private address. Each would get packets for the other one, and its answers would prove a death.
 
 use std::time::Instant;
 
@@ -76,6 +79,7 @@ impl Membership {
             );
             return Err((Rejection::AddressInUse, message));
         }
+        self.judge_address(node, now)?;
         let Some(position) = self.members.position(name) else {
             if self.members.len() >= self.config.max_members {
                 let message = format!("the member table is full ({} members)", self.members.len());
@@ -145,22 +149,50 @@ impl Membership {
         if is_free {
             return Ok(());
         }
-        match tenancy {
-            Tenancy::Occupied => {
-                // The next claim starts a new check.
-                self.members.at_mut(position).tenancy = Tenancy::Unchecked;
-                return Err(in_use(node, addr));
-            }
-            // The address does not answer. A probe decides whether the owner is dead.
-            Tenancy::Vacant => self.prober.prefer(Some(node.id.clone())),
-            Tenancy::Unchecked => self.check_owner(position, Some(node.clone()), now),
-            Tenancy::Checking => {}
+        if self.owner_has_answered(position, Some(node), now) {
+            return Err(in_use(node, addr));
         }
         let message = format!(
             "{} was last at {addr}, and that process may still run; retry in a few seconds",
             node.id
         );
         Err((Rejection::NameNotFree, message))
+    }
+
+    /// Checks that no other live member has the address of a new member.
+    ///
+    /// Datagrams reach only the real owner of an address, so they need no check. Go nodes would not retry the join.
+    fn judge_address(&mut self, node: &Node, now: Instant) -> Result<(), Rejected> {
+        let addr = node.addr;
+        let live = || self.members.at_addr(addr).filter(|record| record.state().is_live());
+        if !self.app.needs_connections() || live().any(|record| record.id == node.id) {
+            return Ok(());
+        }
+        let owner = live().filter_map(|record| self.members.position(record.id.as_str())).min();
+        let Some(position) = owner else { return Ok(()) };
+        let owner = self.members.at(position).id.clone();
+        let clash = format!("{} advertises {addr}, which is the address of {owner}", node.id);
+        Err(match self.owner_has_answered(position, None, now) {
+            true => {
+                (Rejection::AddressInUse, format!("{clash}; set an advertise address of its own"))
+            }
+            false => (Rejection::NameNotFree, format!("{clash}, and that process may still run")),
+        })
+    }
+
+    /// Returns whether a member has answered at its address since the last call. Otherwise, its check continues.
+    fn owner_has_answered(&mut self, position: usize, claim: Option<&Node>, now: Instant) -> bool {
+        let record = self.members.at_mut(position);
+        let tenancy = record.tenancy;
+        match tenancy {
+            // The next claim starts a new check.
+            Tenancy::Occupied => record.tenancy = Tenancy::Unchecked,
+            // The address does not answer. A probe decides whether the owner is dead.
+            Tenancy::Vacant => self.prober.prefer(Some(record.id.clone())),
+            Tenancy::Unchecked => self.check_owner(position, claim.cloned(), now),
+            Tenancy::Checking => {}
+        }
+        tenancy == Tenancy::Occupied
     }
 
     /// Checks a claim to the name of a live member. A conflict is reported if the owner answers.

@@ -25,22 +25,33 @@ impl Membership {
         packet: &[u8],
         now: Instant,
     ) -> Result<(), PacketError> {
+        self.accept_packet(from, packet, now).map(drop)
+    }
+
+    /// Works like [`handle_packet`](Self::handle_packet), and returns `false` if replay protection has dropped the packet.
+    ///
+    /// # Errors
+    /// The same as for `handle_packet`.
+    pub fn accept_packet(
+        &mut self,
+        from: &Peer,
+        packet: &[u8],
+        now: Instant,
+    ) -> Result<bool, PacketError> {
         self.clock = now;
         let mut reader = std::mem::take(&mut self.reader);
         let read = reader.read(self.config.wire_format, packet);
         let read = read.map(|content| self.handle_messages(from, packet, content, now));
-        match &read {
-            Ok(kind) => self.stats.count_packet_received(*kind, packet.len()),
-            Err(error) => {
-                self.count_drop(error.reason());
-                self.stats.count_packet_received(PacketKind::Unreadable, packet.len());
-            }
+        if let Err(error) = &read {
+            self.count_drop(error.reason());
         }
+        let kind = read.as_ref().ok().copied().flatten();
+        self.stats.count_packet_received(kind.unwrap_or(PacketKind::Unreadable), packet.len());
         self.reader = reader;
         self.release_packets(now);
         self.check_ring(now);
         self.limit_sessions(now);
-        read.map(drop)
+        Ok(read?.is_some())
     }
 
     /// Applies the updates of a packet that was stored until its sender became known.
@@ -61,17 +72,16 @@ impl Membership {
         self.watch_view(now);
     }
 
+    /// Returns the kind of the packet, or `None` if it is not fresh.
     fn handle_messages(
         &mut self,
         from: &Peer,
         bytes: &[u8],
         mut packet: Packet<'_>,
         now: Instant,
-    ) -> PacketKind {
+    ) -> Option<PacketKind> {
         let stamp = packet.take_stamp();
-        let Some(packet) = self.check_stamp(from, stamp, packet, now) else {
-            return PacketKind::Unreadable;
-        };
+        let packet = self.check_stamp(from, stamp, packet, now)?;
         self.history.last_packet = Some(now);
         let dialect = packet.dialect();
         self.stats.packets_received_hashicorp += u64::from(dialect == Dialect::Hashicorp);
@@ -102,7 +112,7 @@ impl Membership {
             (None, _) => {}
         }
         self.watch_view(now);
-        kind.or(stamp.map(|_| PacketKind::Ack)).unwrap_or(PacketKind::Unreadable)
+        kind.or(stamp.map(|_| PacketKind::Ack)).or(Some(PacketKind::Unreadable))
     }
 
     fn handle_message(

@@ -19,8 +19,8 @@ const MAX_SETTLING: Duration = Duration::from_secs(30);
 /// The pause after a stream has ended. It doubles with each further stream that ends early.
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 const MAX_DOUBLINGS: u32 = 8;
-/// A stream that ends sooner has ended early.
-const STABLE: Duration = Duration::from_secs(60);
+/// A stream that ends sooner has ended early. Proxies close idle streams later, and the pause must not grow for these.
+const STABLE: Duration = Duration::from_secs(5);
 
 /// The idle stream to one member.
 #[derive(Debug)]
@@ -147,7 +147,7 @@ impl Membership {
         let Some((name, watch)) = watches.find(|(_, watch)| watch.stream == Some(id)) else {
             return false;
         };
-        let ended_early = now.saturating_duration_since(watch.since) < STABLE;
+        let ended_early = end.is_none() || now.saturating_duration_since(watch.since) < STABLE;
         watch.failures = if ended_early { (watch.failures + 1).min(MAX_DOUBLINGS) } else { 0 };
         watch.stream = None;
         watch.since = now + FIRST_PAUSE * (1 << watch.failures);

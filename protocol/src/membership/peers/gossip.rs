@@ -54,11 +54,13 @@ impl Selector<'_> {
             let is_new = record.id != *id && !successors.contains(&record.id);
             record.state().is_live() && is_new && reads(record) && is_in(zone, record)
         };
+        // Until a join burst has settled, the partners form no ring. Then each open connection gets the broadcast.
+        let fanout = if self.is_settled() { config.gossip_nodes } else { usize::MAX };
         chosen.extend(match self.has_mesh() {
-            true => self.gossip_partners(config.gossip_nodes, is_other),
+            true => self.gossip_partners(fanout, is_other),
             false => self.members.random(config.gossip_nodes, self.rng, is_other),
         });
-        for position in self.successors_across_zones(SUCCESSORS) {
+        for position in self.successors_in_any_zone(SUCCESSORS) {
             if reads(self.members.at(position)) && !chosen.contains(&position) {
                 chosen.push(position);
             }

@@ -111,7 +111,7 @@ impl Selector<'_> {
     /// Returns the members of the probe ring that must get each broadcast.
     ///
     /// A member without a zone does not forward along the ring of a zone. So the whole probe ring replaces these rings.
-    pub(super) fn successors_across_zones(&mut self, count: usize) -> Vec<usize> {
+    pub(super) fn successors_in_any_zone(&mut self, count: usize) -> Vec<usize> {
         let zones = self.members.zones();
         let with_zone: usize = zones.with_live().map(|zone| zones.live(zone)).sum();
         if with_zone == 0 || with_zone == self.members.live() {

@@ -82,6 +82,27 @@ fn a_live_owner_keeps_its_name() {
 }
 
 #[test]
+fn over_connections_a_live_member_keeps_its_address() {
+    let mut one = SingleNode::with_app(quiet(), mesh::Connected);
+    one.add_members([1, 2]);
+    one.healthy = true;
+    assert_eq!(rejection(join_of(&mut one, alive("n9", 1, 1))), Rejection::NameNotFree);
+    let second = join_of(&mut one, alive("n9", 1, 1));
+    assert!(second.as_ref().unwrap_err().to_string().contains("address of n1"), "{second:?}");
+    assert_eq!(rejection(second), Rejection::AddressInUse);
+    assert_eq!((one.state(1), one.state(9)), (Some(NodeState::Alive), None));
+}
+
+#[test]
+fn over_connections_an_address_is_free_once_its_owner_is_dead() {
+    let mut one = SingleNode::with_app(quiet(), mesh::Connected);
+    one.add_members([1, 2]);
+    assert_eq!(rejection(join_of(&mut one, alive("n9", 1, 1))), Rejection::NameNotFree);
+    one.receive(2, &[crashed("n1", 1, "n2")]);
+    join_of(&mut one, alive("n9", 1, 1)).unwrap();
+}
+
+#[test]
 fn a_node_reports_who_claims_its_own_name() {
     let mut one = SingleNode::with_members(quiet(), 3);
     assert_eq!(rejection(join_of(&mut one, alive("n0", 9, 1))), Rejection::NameInUse);

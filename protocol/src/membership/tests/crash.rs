@@ -311,6 +311,20 @@ fn a_stream_that_ends_early_is_opened_again_after_a_pause() {
 }
 
 #[test]
+fn the_idle_timeout_of_a_proxy_does_not_lengthen_the_pause() {
+    let (mut one, watched) = watching(1);
+    let mut stream = watched[0].1;
+    one.healthy = true;
+    for idle_timeout in [50, 50, 30, 10, 10] {
+        one.advance(secs(idle_timeout));
+        let failed = StreamResponse::Ended(StreamEnd::Failed);
+        one.machine.handle_stream_response(stream, failed, one.now);
+        one.advance(secs(1));
+        stream = requests(&mut one).pop().expect("a new stream").id;
+    }
+}
+
+#[test]
 fn a_member_that_is_gone_is_not_watched_again() {
     let (mut one, watched) = watching(1);
     let failed = StreamResponse::Ended(StreamEnd::Failed);

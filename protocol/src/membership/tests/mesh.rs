@@ -257,3 +257,18 @@ fn a_crashed_partner_is_detected_and_replaced() {
     assert!(pinged.iter().all(|receivers| !receivers.contains("n5")));
     assert!(others.iter().all(|i| pinged[*i].len() >= 6), "{pinged:?}");
 }
+
+/// The first partners form no ring, so a member may have no other way to get the broadcast soon.
+#[test]
+fn in_a_join_burst_a_broadcast_uses_all_open_connections() {
+    let now = Instant::now();
+    let mut machine = member_of(0, 100, now);
+    (1..=8).for_each(|i| machine.topology.note_contact(&id(i), now));
+    let mut receivers = |now| -> BTreeSet<NodeId> {
+        let chosen = machine.select(now).broadcast();
+        chosen.into_iter().map(|at| machine.members.at(at).id.clone()).collect()
+    };
+    let in_burst = receivers(now);
+    assert!((1..=8).all(|i| in_burst.contains(&id(i))) && in_burst.len() <= 11, "{in_burst:?}");
+    assert!(receivers(now + secs(5)).len() <= 6);
+}
