@@ -28,7 +28,7 @@ use crate::limit::{Backoff, RateLimit};
 use crate::log_macros::{debug, warn};
 use crate::messages::Delivery;
 use crate::push_pull_queue::{QueuedPushPull, Served};
-use crate::reliable;
+use crate::reliable::{self, MessageSlots};
 use crate::shared::{Shared, peer_of};
 use crate::stream::channel::Channel;
 use crate::stream::context::StreamContext;
@@ -56,6 +56,7 @@ struct Server {
     context: StreamContext,
     commands: mpsc::WeakSender<Box<Command>>,
     messages: mpsc::Sender<Box<Delivery>>,
+    message_slots: MessageSlots,
     shared: Arc<Shared>,
 }
 
@@ -78,7 +79,11 @@ pub(crate) async fn accept_streams<T: Transport>(
     max_streams: usize,
     shared: Arc<Shared>,
 ) {
-    let server = Arc::new(Server { context, commands, messages, shared });
+    let message_slots = MessageSlots::new(max_streams);
+    let server = Arc::new(Server { context, commands, messages, message_slots, shared });
+    let has_room = |serving: &JoinSet<()>| {
+        serving.len().saturating_sub(server.message_slots.used()) < max_streams
+    };
     let mut serving = JoinSet::new();
     let mut answering_busy = JoinSet::new();
     let max_busy = max_streams.saturating_mul(BUSY_PER_SERVED);
@@ -91,7 +96,7 @@ pub(crate) async fn accept_streams<T: Transport>(
         }
         while serving.try_join_next().is_some() {}
         while answering_busy.try_join_next().is_some() {}
-        if accepted.is_ok() && serving.len() >= max_streams && answering_busy.len() >= max_busy {
+        if accepted.is_ok() && !has_room(&serving) && answering_busy.len() >= max_busy {
             let any_end = async {
                 tokio::select! {
                     Some(_) = serving.join_next() => {}
@@ -102,7 +107,7 @@ pub(crate) async fn accept_streams<T: Transport>(
             let _ = tokio::time::timeout(MAX_QUEUE_TIME, any_end).await;
         }
         match accepted {
-            Ok((stream, source)) if serving.len() < max_streams => {
+            Ok((stream, source)) if has_room(&serving) => {
                 let span = debug_span!("stream", from = %source.addr);
                 let task = serve(
                     stream,
@@ -172,6 +177,9 @@ async fn serve<T: Transport>(
     // stream is closed.
     let is_message_head =
         matches!(received, Ok(StreamItem::Request { topic: reliable::TOPIC, .. }));
+    let is_message = is_message_head || matches!(received, Ok(StreamItem::User(_)));
+    let slot = (is_message && !is_busy).then(|| server.message_slots.take());
+    let is_busy = is_busy || matches!(slot, Some(None));
     let has_unread_bytes = is_too_long || (is_busy && is_message_head);
     if is_busy && received.is_err() && !is_too_long {
         server.count_limited_stream();
@@ -269,7 +277,9 @@ impl Server {
             }
             StreamItem::Request { topic: reliable::TOPIC, body } => {
                 let (context, application) = (&self.context, &self.messages);
-                let served = reliable::serve(channel, context, peer, &body, application).await;
+                let slots = &self.message_slots;
+                let served =
+                    reliable::serve(channel, context, peer, body, application, slots).await;
                 self.count_rejection(channel, served).await
             }
             #[cfg(feature = "encryption")]

@@ -32,6 +32,7 @@ use crate::messages::{Delivery, Messages};
 use crate::meter::{Meter, transport_labels};
 use crate::observe::{drop_messages, notify_messages, notify_rest};
 use crate::own_address::follow_address;
+use crate::reliable::lanes::Lanes;
 use crate::reliable::state::Reliable;
 use crate::resolve::Resolver;
 use crate::shared::Shared;

@@ -62,6 +62,8 @@ pub struct Config {
     /// Up to twice as many further streams are rejected with a request to retry. The node reads at most 72 KiB of a
     /// rejected stream, for at most 2 s or a third of `stream_timeout`, whichever is shorter. Streams above both limits
     /// are closed at once and counted.
+    ///
+    /// Streams with reliable messages have a limit of the same size for themselves, since they can wait for the application.
     pub max_inbound_streams: usize,
     /// The bytes of stream messages that are held at the same time, over all streams. Default: 64 MiB.
     ///

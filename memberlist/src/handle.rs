@@ -23,6 +23,7 @@ use crate::error::{
 };
 use crate::events::{Capacity, Subscription};
 use crate::reliable::MessageId;
+use crate::reliable::lanes::Lanes;
 use crate::resolve::Resolver;
 use crate::seeds::Seeds;
 use crate::shared::Shared;
@@ -79,6 +80,7 @@ pub(crate) struct Inner<T: Transport> {
     pub(crate) commands: mpsc::Sender<Box<Command>>,
     pub(crate) config: Config,
     pub(crate) context: StreamContext,
+    pub(crate) lanes: Lanes<T::Stream>,
     pub(crate) join_permits: Semaphore,
     /// The caller whose broadcast is next holds this lock. So a broadcast cannot overtake an earlier one that waits for
     /// room.
@@ -446,6 +448,7 @@ impl<T: Transport> Memberlist<T> {
     pub async fn shutdown(&self) {
         // An error means that the node is shut down already.
         let _ = self.ask(|reply| Command::Shutdown { reply }).await;
+        self.inner.lanes.clear();
         self.inner.transport.close().await;
     }
 
@@ -580,7 +583,7 @@ impl<T: Transport> Memberlist<T> {
     /// Sends a message of at most 20 MiB to one member over a stream.
     ///
     /// This method waits until the message is in the queue of the member's application. So a slow application
-    /// slows the sender down.
+    /// slows the sender down. At most 32 messages to one member are on their way, and further calls wait.
     ///
     /// The receiver gets the sender's name, and delivers the message once: see
     /// [`UserMessage::origin`](crate::UserMessage::origin). If a stream breaks without a receipt, the message

@@ -1,10 +1,9 @@
 //! Idle streams, which show that the peer's process has ended. The state machine decides what follows from their end.
 //!
-//! A stream begins with a request and its response. After that, it carries single bytes: a keepalive each minute, and a
+//! A stream begins with a request and its response. After that, it carries single bytes: keepalives, and a
 //! goodbye before it is closed on purpose. Each stream has a task of its own, which needs little memory.
 
 use std::collections::HashMap;
-use std::future::pending;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -25,8 +24,10 @@ use crate::stream::context::StreamContext;
 use crate::stream::exchange::{DONE, destination, open, unexpected};
 use crate::stream::fault::StreamFault;
 
-/// The time between two keepalives. Without them, firewalls close idle connections.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(60);
+/// The time between two keepalives of the opener. Many proxies close a connection after 30 s without data.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(25);
+/// The time without a keepalive after which the opener's host counts as lost. Earlier releases send one each minute.
+const MAX_SILENCE: Duration = Duration::from_secs(130);
 const KEEPALIVE: u8 = 0;
 const GOODBYE: u8 = 1;
 /// The longest time to send a goodbye.
@@ -72,7 +73,7 @@ impl Watchers {
     ) {
         let watchers = Arc::clone(self);
         let task = async move {
-            let end = keep_open(stream, None, watchers.closing.notified()).await;
+            let end = keep_open(stream, Side::Acceptor, watchers.closing.notified()).await;
             // The task must not keep itself alive after the node has ended.
             drop(watchers);
             if let Some(commands) = commands.upgrade() {
@@ -98,7 +99,7 @@ pub(crate) async fn watch<T: Transport>(
         // Nothing is ever sent. The sender is dropped to close the stream.
         let _ = stop.await;
     };
-    Ok(StreamResponse::Ended(keep_open(stream, Some(KEEPALIVE_INTERVAL), stopped).await))
+    Ok(StreamResponse::Ended(keep_open(stream, Side::Opener, stopped).await))
 }
 
 async fn open_idle<T: Transport>(
@@ -121,21 +122,22 @@ async fn open_idle<T: Transport>(
     }
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Side {
+    Opener,
+    Acceptor,
+}
+
 /// Waits until the peer closes the stream, or closes it with a goodbye when `stop` is ready.
 async fn keep_open(
     mut stream: IdleStream,
-    keepalive: Option<Duration>,
+    side: Side,
     stop: impl Future<Output = ()>,
 ) -> StreamEnd {
     let mut stop = std::pin::pin!(stop);
     let mut buf = [0; 8];
     loop {
-        let next_keepalive = async {
-            match keepalive {
-                Some(interval) => sleep(interval).await,
-                None => pending().await,
-            }
-        };
+        let quiet_time = if side == Side::Opener { KEEPALIVE_INTERVAL } else { MAX_SILENCE };
         tokio::select! {
             read = stream.read(&mut buf) => match read {
                 Ok(0) => return StreamEnd::Closed,
@@ -143,8 +145,8 @@ async fn keep_open(
                 Ok(_) => {}
                 Err(_) => return StreamEnd::Failed,
             },
-            () = next_keepalive => {
-                if stream.write_all(&[KEEPALIVE]).await.is_err() {
+            () = sleep(quiet_time) => {
+                if side == Side::Acceptor || stream.write_all(&[KEEPALIVE]).await.is_err() {
                     return StreamEnd::Failed;
                 }
             }
@@ -163,13 +165,15 @@ async fn keep_open(
 
 #[cfg(test)]
 mod tests {
+    use std::future::pending;
+
     use super::*;
 
     async fn end_of(
         act: impl AsyncFnOnce(tokio::io::DuplexStream) -> Option<tokio::io::DuplexStream>,
     ) -> StreamEnd {
         let (near, far) = tokio::io::duplex(64);
-        let kept = tokio::spawn(keep_open(Box::new(near), None, pending()));
+        let kept = tokio::spawn(keep_open(Box::new(near), Side::Acceptor, pending()));
         let _open = act(far).await;
         kept.await.unwrap()
     }
@@ -189,11 +193,26 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn the_stream_of_a_lost_host_ends() {
+        let began = tokio::time::Instant::now();
+        let minute = Duration::from_secs(60);
+        let silent = end_of(async |mut far| {
+            for _ in 0..5 {
+                sleep(minute).await;
+                far.write_all(&[KEEPALIVE]).await.unwrap();
+            }
+            Some(far)
+        });
+        assert_eq!(silent.await, StreamEnd::Failed);
+        assert_eq!(began.elapsed(), minute * 5 + MAX_SILENCE);
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn keepalives_are_sent_until_the_stream_is_closed_on_purpose() {
         let (near, mut far) = tokio::io::duplex(64);
         let (stop, stopped) = oneshot::channel::<()>();
         let stopped = async { drop(stopped.await) };
-        let kept = tokio::spawn(keep_open(Box::new(near), Some(KEEPALIVE_INTERVAL), stopped));
+        let kept = tokio::spawn(keep_open(Box::new(near), Side::Opener, stopped));
         tokio::time::sleep(KEEPALIVE_INTERVAL * 2 + Duration::from_secs(1)).await;
         drop(stop);
         assert_eq!(kept.await.unwrap(), StreamEnd::Goodbye);

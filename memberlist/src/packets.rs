@@ -40,8 +40,9 @@ pub(crate) fn receive<T: Transport>(
                         machine.count_drop(DropReason::IdentityMismatch);
                         continue;
                     };
-                    if !large.is_copy(&buf[..len]) {
-                        take_packet(&peer, &mut buf[..len], layers, machine, log);
+                    let packet = &mut buf[..len];
+                    if !large.is_copy(packet) && take_packet(&peer, packet, layers, machine, log) {
+                        transport.confirm_packet(&source);
                     }
                 }
                 Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
@@ -53,19 +54,18 @@ pub(crate) fn receive<T: Transport>(
     })
 }
 
-/// Removes the layers of a packet and passes it to the state machine.
+/// Removes the layers of a packet and passes it to the state machine. Returns whether it was authentic and fresh.
 pub(crate) fn take_packet(
     peer: &Peer,
     packet: &mut [u8],
     layers: &Layers,
     machine: &mut Membership,
     log: &mut RateLimitedLog,
-) {
+) -> bool {
     match layers.unwrap(packet) {
         Ok(packet) => {
-            if let Err(error) = machine.handle_packet(peer, packet, now()) {
-                log.unreadable(peer, &error);
-            }
+            let accepted = machine.accept_packet(peer, packet, now());
+            accepted.inspect_err(|error| log.unreadable(peer, error)).unwrap_or(false)
         }
         Err(error) => {
             machine.count_drop(error.reason());
@@ -73,6 +73,7 @@ pub(crate) fn take_packet(
                 layers.sealing.note_wrong_key(peer.addr);
             }
             layers.warn(peer.addr, "rejected a packet", &error);
+            false
         }
     }
 }

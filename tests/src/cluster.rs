@@ -12,7 +12,7 @@ use memberlist::{Builder, Config, Memberlist, NodeState, StartError, Transport};
 
 use crate::rules::Rules;
 use crate::setup::Setup;
-use crate::transport::{Inner, TestTransport};
+use crate::transport::{Hooks, Inner, TestTransport};
 use crate::wait::{agree, until};
 
 /// A node of a [`Cluster`].
@@ -50,7 +50,7 @@ impl Cluster {
 
     /// Binds a transport on the same network, without a node.
     pub fn transport(&self) -> TestTransport {
-        self.wrap(self.setup.bind(&self.network, self.any_port(), None).unwrap())
+        self.wrap(self.bind(self.any_port(), None))
     }
 
     fn wrap(&self, inner: Inner) -> TestTransport {
@@ -59,7 +59,7 @@ impl Cluster {
 
     /// Returns whether this address can be bound.
     pub async fn is_free(&self, at: SocketAddr) -> bool {
-        match self.setup.bind(&self.network, at, None).map(|inner| self.wrap(inner)) {
+        match self.setup.bind(&self.network, at, None, None).map(|inner| self.wrap(inner)) {
             Ok(transport) => {
                 transport.close().await;
                 true
@@ -83,7 +83,23 @@ impl Cluster {
 
     /// Starts a node at this address.
     pub async fn start_at(&self, at: SocketAddr, builder: Builder) -> TestNode {
-        self.try_start(at, builder, None).await.unwrap()
+        self.try_start(builder, self.wrap(self.bind(at, None))).await.unwrap()
+    }
+
+    /// Starts a node at a free port, with these hooks instead of the cluster's rules.
+    pub async fn start_with_hooks(&self, builder: Builder, hooks: Arc<dyn Hooks>) -> TestNode {
+        let transport = TestTransport::new(self.bind(self.any_port(), None), hooks);
+        self.try_start(builder, transport).await.unwrap()
+    }
+
+    /// Starts a node at a free port that advertises another address.
+    pub async fn start_advertising(&self, advertised: SocketAddr, builder: Builder) -> TestNode {
+        let bound = self.setup.bind(&self.network, self.any_port(), Some(advertised), None);
+        self.try_start(builder, self.wrap(bound.unwrap())).await.unwrap()
+    }
+
+    fn bind(&self, at: SocketAddr, tls: Option<TlsConfig>) -> Inner {
+        self.setup.bind(&self.network, at, None, tls).unwrap()
     }
 
     /// Starts a node with its own certificates, at a free port.
@@ -92,18 +108,17 @@ impl Cluster {
         builder: Builder,
         tls: TlsConfig,
     ) -> Result<TestNode, StartError> {
-        self.try_start(self.any_port(), builder, Some(tls)).await
+        self.try_start(builder, self.wrap(self.bind(self.any_port(), Some(tls)))).await
     }
 
     /// The future is boxed, so that this crate compiles the node once for all test binaries.
     fn try_start(
         &self,
-        at: SocketAddr,
         mut builder: Builder,
-        tls: Option<TlsConfig>,
+        transport: TestTransport,
     ) -> BoxFuture<'static, Result<TestNode, StartError>> {
         self.setup.configure(builder.config());
-        Box::pin(builder.start(self.wrap(self.setup.bind(&self.network, at, tls).unwrap())))
+        Box::pin(builder.start(transport))
     }
 
     /// Starts a node with the settings of [`quick`].

@@ -62,12 +62,14 @@ impl Setup {
         self,
         network: &MemoryNetwork,
         at: SocketAddr,
+        advertise_addr: Option<SocketAddr>,
         tls: Option<TlsConfig>,
     ) -> Result<Inner, Box<dyn Error + Send + Sync>> {
         let tls = || tls.unwrap_or_else(shared_tls);
         Ok(match self {
             Self::Net | Self::NetWithKeys => {
                 let mut config = NetConfig::new(at);
+                config.advertise_addr = advertise_addr;
                 config.read_timeout = TRANSPORT_TIMEOUT;
                 config.write_timeout = TRANSPORT_TIMEOUT;
                 Inner::Net(NetTransport::bind(config)?)
@@ -75,6 +77,7 @@ impl Setup {
             Self::Tcp | Self::TcpWithTls => {
                 let mut config = TcpConfig::new(at);
                 config.tls = (self == Self::TcpWithTls).then(tls);
+                config.advertise_addr = advertise_addr;
                 config.read_timeout = TRANSPORT_TIMEOUT;
                 config.write_timeout = TRANSPORT_TIMEOUT;
                 Inner::Tcp(TcpTransport::bind(config)?)
@@ -82,6 +85,7 @@ impl Setup {
             Self::Quic | Self::QuicShowingCrashes => {
                 let mut config = QuicConfig::new(at, tls());
                 config.shows_crashes = self == Self::QuicShowingCrashes;
+                config.advertise_addr = advertise_addr;
                 config.read_timeout = TRANSPORT_TIMEOUT;
                 config.write_timeout = TRANSPORT_TIMEOUT;
                 Inner::Quic(QuicTransport::bind(config)?)

@@ -198,6 +198,10 @@ impl Transport for TestTransport {
         received.map_ok(|(len, source)| (len, self.hooks.source(source)))
     }
 
+    fn confirm_packet(&self, source: &Source) {
+        dispatch!(&self.inner, |inner| inner.confirm_packet(source));
+    }
+
     async fn open_stream(
         &self,
         to: &Destination,
@@ -270,6 +274,10 @@ impl Transport for TestTransport {
 
     fn needs_connections(&self) -> bool {
         dispatch!(&self.inner, |inner| inner.needs_connections())
+    }
+
+    fn streams_need_connections(&self) -> bool {
+        dispatch!(&self.inner, |inner| inner.streams_need_connections())
     }
 
     fn max_packet_bytes(&self, to: &Destination) -> usize {

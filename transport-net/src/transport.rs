@@ -171,6 +171,10 @@ impl Transport for NetTransport {
         Ok((stream, from.into()))
     }
 
+    fn streams_need_connections(&self) -> bool {
+        true
+    }
+
     fn shows_crashes(&self) -> bool {
         true
     }

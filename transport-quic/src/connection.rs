@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -39,6 +39,12 @@ pub(crate) struct Conn {
     pub(crate) tie_breaker: [u8; 8],
     /// The current address of the peer. The pool finds the connection by this address.
     pub(crate) peer_addr: Mutex<SocketAddr>,
+    /// The address that the peer advertises, once its [hello](crate::hello) has arrived.
+    pub(crate) advertised: OnceLock<SocketAddr>,
+    /// When the connection has claimed the advertised address; see [`crate::pool`].
+    pub(crate) claimed_at: OnceLock<Instant>,
+    /// Whether a packet has arrived.
+    pub(crate) has_received: AtomicBool,
     /// Milliseconds from `established` to the last use.
     last_used: AtomicU64,
     /// The capacity of the send buffer for datagrams, in bytes.
@@ -56,7 +62,7 @@ pub(crate) struct Conn {
     last_answer: Mutex<AnswerCheck>,
 }
 
-/// The counts of datagrams when the peer last answered.
+/// The received datagrams and the sent frames when the peer last answered.
 struct AnswerCheck {
     since: Instant,
     received: u64,
@@ -66,8 +72,9 @@ struct AnswerCheck {
 impl AnswerCheck {
     fn now(quinn: &quinn::Connection) -> Self {
         let stats = quinn.stats();
-        let (received, sent) = (stats.udp_rx.datagrams, stats.udp_tx.datagrams);
-        Self { since: Instant::now(), received, sent }
+        // A datagram with only an acknowledgement gets no answer, so it does not count.
+        let sent = stats.frame_tx.datagram + stats.frame_tx.stream + stats.frame_tx.ping;
+        Self { since: Instant::now(), received: stats.udp_rx.datagrams, sent }
     }
 }
 
@@ -123,6 +130,9 @@ impl Conn {
             began,
             established,
             tie_breaker,
+            advertised: OnceLock::new(),
+            claimed_at: OnceLock::new(),
+            has_received: AtomicBool::new(false),
             last_used: AtomicU64::new(0),
             streams: AtomicUsize::new(0),
             packet_streams: AtomicUsize::new(0),
@@ -147,6 +157,16 @@ impl Conn {
 
     pub(crate) fn id(&self) -> usize {
         self.quinn.stable_id()
+    }
+
+    /// Returns the advertised address of the peer, if the connection comes from another one.
+    pub(crate) fn claimed_addr(&self) -> Option<SocketAddr> {
+        self.advertised.get().copied().filter(|addr| *addr != *lock(&self.peer_addr))
+    }
+
+    /// Returns the time after a claim in which the claimed address can still answer a dial.
+    pub(crate) fn claim_delay(&self, unanswered_timeout: Duration) -> Duration {
+        unanswered_timeout.max((self.established - self.began) * 3)
     }
 
     /// Returns whether packets and new streams can use this connection.

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use memberlist_transport::canonical_addr;
 use memberlist_transport::ip::{self, AdvertisedAddr, Local};
+use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{
     AsyncUdpSocket, ClientConfig, Endpoint, EndpointConfig, IdleTimeout, MtuDiscoveryConfig,
     ServerConfig, TokioRuntime, TransportConfig, VarInt,
@@ -17,7 +18,7 @@ use tokio::net::TcpListener;
 
 use crate::socket::{CountingIds, Socket};
 use crate::stats::Counters;
-use crate::{BindError, QuicConfig, TlsConfig, TlsError};
+use crate::{BindError, QuicConfig, TlsConfig, TlsError, hello};
 
 /// Bytes of packets that one connection queues while the path is congested. Further packets replace the oldest ones.
 const DATAGRAM_SEND_BUFFER_BYTES: usize = 64 * 1024;
@@ -54,9 +55,9 @@ pub(crate) struct Certificates {
 impl Certificates {
     pub(crate) fn new(tls: TlsConfig, config: &QuicConfig) -> Result<Self, TlsError> {
         let transport = Arc::new(transport_config(config));
-        let mut server = ServerConfig::with_crypto(Arc::new(tls.quic_server()?));
+        let mut server = ServerConfig::with_crypto(server_crypto(&tls)?);
         server.transport_config(Arc::clone(&transport)).max_incoming(MAX_INCOMING);
-        let mut client = ClientConfig::new(Arc::new(tls.quic_client()?));
+        let mut client = ClientConfig::new(client_crypto(&tls)?);
         client.transport_config(transport);
         Ok(Self { tls, client, server: Arc::new(server), generation: 0 })
     }
@@ -64,11 +65,23 @@ impl Certificates {
     /// Returns the next generation. Address confirmations that peers received before the reload stay valid.
     pub(crate) fn replaced_by(&self, tls: TlsConfig) -> Result<Self, TlsError> {
         let mut server = ServerConfig::clone(&self.server);
-        server.crypto = Arc::new(tls.quic_server()?);
-        let mut client = ClientConfig::new(Arc::new(tls.quic_client()?));
+        server.crypto = server_crypto(&tls)?;
+        let mut client = ClientConfig::new(client_crypto(&tls)?);
         client.transport_config(Arc::clone(&server.transport));
         Ok(Self { tls, client, server: Arc::new(server), generation: self.generation + 1 })
     }
+}
+
+fn server_crypto(tls: &TlsConfig) -> Result<Arc<QuicServerConfig>, TlsError> {
+    let mut server = Arc::unwrap_or_clone(Arc::clone(tls.server()));
+    server.alpn_protocols.insert(0, hello::ALPN.to_vec());
+    Ok(Arc::new(server.try_into()?))
+}
+
+fn client_crypto(tls: &TlsConfig) -> Result<Arc<QuicClientConfig>, TlsError> {
+    let mut client = Arc::unwrap_or_clone(Arc::clone(tls.client()));
+    client.alpn_protocols.insert(0, hello::ALPN.to_vec());
+    Ok(Arc::new(client.try_into()?))
 }
 
 fn transport_config(config: &QuicConfig) -> TransportConfig {

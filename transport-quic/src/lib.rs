@@ -25,6 +25,7 @@ mod config;
 mod connection;
 mod endpoint;
 mod error;
+mod hello;
 mod idle_streams;
 mod pool;
 mod socket;

@@ -9,31 +9,33 @@
 //! or a new certificate.
 //!
 //! A replaced connection still receives data, and is closed later; see [`crate::transport::retire`].
+//!
+//! A handshake proves the address at the other end of a connection. Behind a port mapping, the peer may advertise another
+//! address. With its first packet, the connection then *claims* that address. It carries the packets to the address while no
+//! proven connection answers. A node whose join is rejected sends no packets, so it claims nothing.
 
-use std::collections::{HashMap, VecDeque};
-use std::net::{IpAddr, SocketAddr};
+use std::cmp::Reverse;
+use std::collections::HashMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use memberlist_transport::lock;
+use memberlist_transport::pool::{
+    DialBackoff, MAX_PENDING_TIME, PendingPackets, SourceCounts, Standing,
+};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::connection::Conn;
 use crate::error::{CloseCode, DialError};
 
-/// The maximum number of bytes in all packets that wait for connections.
-const MAX_WAITING_BYTES: usize = 4 << 20;
-/// How long a packet may wait for a connection. After this time, the packet is outdated, and another member may use the
-/// address.
-const MAX_WAIT: Duration = Duration::from_secs(1);
 /// The maximum number of dials for packets. With more, the packets would be outdated before their dial starts.
 const MAX_DIALS: usize = 4096;
-/// The pause after a failed dial, during which packets to that address fail at once. Each further failure doubles it,
-/// up to [`LONGEST_PAUSE`].
-const FIRST_PAUSE: Duration = Duration::from_millis(250);
-const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+const FIRST_BACKOFF: Duration = Duration::from_millis(250);
+/// The number of connections that may claim one address.
+const MAX_CLAIMS: usize = 8;
 
 /// For at least this time after a maximum packet size was reported, packets of that size are accepted. The caller may
 /// already write such a packet while a new connection allows only smaller ones.
@@ -52,36 +54,15 @@ pub(crate) struct Dialling {
     pub(crate) urgent: watch::Sender<bool>,
 }
 
-/// A failed dial, and the pause after it.
-struct Failure {
-    error: DialError,
-    /// The end of the pause. Until then, packets to this address fail at once. Streams may still dial.
-    paused_until: Instant,
-    pause: Duration,
-}
-
-/// A packet that waits for a connection.
-struct WaitingPacket {
-    since: Instant,
-    /// The expected name of the peer, if known.
-    name: Option<Box<str>>,
-    packet: Bytes,
-}
-
-impl WaitingPacket {
-    fn bytes(&self) -> usize {
-        self.packet.len() + self.name.as_ref().map_or(0, |name| name.len())
-    }
-}
-
 #[derive(Default)]
 struct PeerState {
     /// The connection for packets and new streams.
     conn: Option<Arc<Conn>>,
     dialling: Option<Dialling>,
-    /// Packets that wait for a connection, oldest first.
-    waiting: VecDeque<WaitingPacket>,
-    failure: Option<Failure>,
+    /// Connections at other addresses whose peers advertise this one.
+    claims: Vec<Arc<Conn>>,
+    /// During a backoff, packets fail at once. Streams may still dial.
+    failure: Option<DialBackoff<DialError>>,
     /// The largest maximum packet size in bytes that was reported to the caller for this peer.
     reported_packet_bytes: usize,
     /// When a maximum packet size was last reported.
@@ -89,20 +70,13 @@ struct PeerState {
 }
 
 impl PeerState {
-    /// Returns whether a packet is waiting that is at most `max_age` old.
-    fn has_waiting(&self, max_age: Duration) -> bool {
-        self.waiting.back().is_some_and(|newest| newest.since.elapsed() <= max_age)
-    }
-
     /// Returns whether nothing about this peer needs to be stored.
     fn is_idle(&self) -> bool {
-        // A recent failure is stored for some time after its pause, because the next failure doubles the pause.
-        let is_recent = |failure: &Failure| failure.paused_until + LONGEST_PAUSE > Instant::now();
         let is_outdated = |reported_at: Instant| reported_at.elapsed() >= MIN_SIZE_VALIDITY;
         self.conn.is_none()
             && self.dialling.is_none()
-            && self.waiting.is_empty()
-            && !self.failure.as_ref().is_some_and(is_recent)
+            && self.claims.is_empty()
+            && !self.failure.as_ref().is_some_and(DialBackoff::is_recent)
             && self.size_reported_at.is_none_or(is_outdated)
     }
 }
@@ -111,6 +85,8 @@ pub(crate) struct Limits {
     pub(crate) connections: usize,
     pub(crate) per_source: usize,
     pub(crate) waiting: usize,
+    /// How long an address or a connection may take to answer.
+    pub(crate) unanswered_timeout: Duration,
 }
 
 pub(crate) struct Pool {
@@ -119,8 +95,8 @@ pub(crate) struct Pool {
     /// All open connections by their stable IDs.
     conns: HashMap<usize, Arc<Conn>>,
     /// The number of connections that each source has dialled.
-    accepted_per_source: HashMap<IpAddr, usize>,
-    waiting_bytes: usize,
+    accepted: SourceCounts,
+    pub(crate) pending: PendingPackets,
     dials: usize,
     /// The number of peers after the last cleanup.
     peers_after_prune: usize,
@@ -142,11 +118,11 @@ pub(crate) struct Admitted {
 impl Pool {
     pub(crate) fn new(limits: Limits) -> Self {
         Self {
+            pending: PendingPackets::new(limits.waiting),
             limits,
             peers: HashMap::new(),
             conns: HashMap::new(),
-            accepted_per_source: HashMap::new(),
-            waiting_bytes: 0,
+            accepted: SourceCounts::default(),
             dials: 0,
             peers_after_prune: 0,
         }
@@ -155,6 +131,48 @@ impl Pool {
     /// Returns the connection to this address.
     pub(crate) fn get(&self, addr: SocketAddr) -> Option<&Arc<Conn>> {
         self.peers.get(&addr)?.conn.as_ref().filter(|conn| conn.is_usable())
+    }
+
+    /// Returns the connection that packets and new streams to this peer use.
+    ///
+    /// A claim counts only after the address has had time to answer. Of several claims, the oldest one wins.
+    pub(crate) fn route(&self, addr: SocketAddr, name: Option<&str>) -> Option<&Arc<Conn>> {
+        let timeout = self.limits.unanswered_timeout;
+        let peer = self.peers.get(&addr)?;
+        let proven = peer.conn.as_ref().filter(|conn| conn.is_usable());
+        if peer.claims.is_empty() {
+            return proven;
+        }
+        let counts = |conn: &&Arc<Conn>| {
+            let is_old = |at: &Instant| at.elapsed() >= conn.claim_delay(timeout);
+            let is_due = proven.is_some() || conn.claimed_at.get().is_some_and(is_old);
+            is_due && conn.is_usable() && conn.has_name(name)
+        };
+        let claims = peer.claims.iter().filter(counts).map(|conn| (conn, false));
+        let candidates = proven.map(|conn| (conn, true)).into_iter().chain(claims);
+        let best = candidates.max_by_key(|(conn, is_proven)| Standing {
+            has_name: conn.has_name(name),
+            answers: !conn.check_unanswered(timeout),
+            is_proven: *is_proven,
+            tie_breaker: Reverse(conn.established),
+        });
+        best.map(|(conn, _)| conn)
+    }
+
+    /// Stores that a connection claims the advertised address of its peer.
+    pub(crate) fn claim(&mut self, conn: &Arc<Conn>, addr: SocketAddr) {
+        if self.conns.contains_key(&conn.id()) {
+            let claims = &mut self.peers.entry(addr).or_default().claims;
+            claims.extend((claims.len() < MAX_CLAIMS).then(|| Arc::clone(conn)));
+        }
+    }
+
+    /// Removes the packets that wait for an address, if a connection can send them now.
+    pub(crate) fn release(&mut self, addr: SocketAddr) -> Admitted {
+        let Some(conn) = self.route(addr, None).cloned() else { return Admitted::default() };
+        let (packets, unsent) = self.pending.take(addr, |name| conn.has_name(name));
+        let waiting = (!packets.is_empty()).then_some((conn, packets));
+        Admitted { waiting, unsent, ..Admitted::default() }
     }
 
     /// Returns all connections, and whether each one is in use: packets and new streams to its peer use it. A replaced
@@ -184,8 +202,7 @@ impl Pool {
     /// Returns the error of the last dial, if the pause after this dial has not ended. Packets without a connection
     /// fail with this error.
     pub(crate) fn recent_failure(&self, addr: SocketAddr) -> Option<DialError> {
-        let failure = self.peers.get(&addr)?.failure.as_ref()?;
-        (failure.paused_until > Instant::now()).then(|| failure.error.clone())
+        self.peers.get(&addr)?.failure.as_ref()?.error().cloned()
     }
 
     /// Returns the dial in progress.
@@ -209,12 +226,7 @@ impl Pool {
 
     /// Returns whether a packet is waiting that a new connection could still send in time.
     pub(crate) fn is_worth_a_dial(&self, addr: SocketAddr) -> bool {
-        self.peers.get(&addr).is_some_and(|peer| peer.has_waiting(MAX_WAIT / 2))
-    }
-
-    /// Returns whether packets that are not outdated wait for a dial.
-    pub(crate) fn has_waiting(&self) -> bool {
-        self.peers.values().any(|peer| peer.dialling.is_some() && peer.has_waiting(MAX_WAIT))
+        self.pending.has_recent(addr, MAX_PENDING_TIME / 2)
     }
 
     /// Adds a dial in progress.
@@ -233,34 +245,6 @@ impl Pool {
         }
     }
 
-    /// Queues a packet until there is a connection. Returns the number of old packets that were dropped for it.
-    pub(crate) fn queue_packet(
-        &mut self,
-        addr: SocketAddr,
-        name: Option<&str>,
-        packet: Bytes,
-    ) -> usize {
-        let peer = self.peers.entry(addr).or_default();
-        let waiting = WaitingPacket { since: Instant::now(), name: name.map(Box::from), packet };
-        self.waiting_bytes += waiting.bytes();
-        peer.waiting.push_back(waiting);
-        let mut dropped = 0;
-        while peer.waiting.len() > self.limits.waiting || self.waiting_bytes > MAX_WAITING_BYTES {
-            let Some(oldest) = peer.waiting.pop_front() else { break };
-            self.waiting_bytes -= oldest.bytes();
-            dropped += 1;
-        }
-        dropped
-    }
-
-    /// Removes and returns the waiting packets.
-    fn take_waiting(&mut self, addr: SocketAddr) -> VecDeque<WaitingPacket> {
-        let Some(peer) = self.peers.get_mut(&addr) else { return VecDeque::new() };
-        let waiting = std::mem::take(&mut peer.waiting);
-        self.waiting_bytes -= waiting.iter().map(WaitingPacket::bytes).sum::<usize>();
-        waiting
-    }
-
     /// Removes a dial that has ended, and returns the number of packets that waited for it and are lost.
     pub(crate) fn end_dial(&mut self, addr: SocketAddr, failure: Option<DialError>) -> usize {
         let Some(peer) = self.peers.get_mut(&addr) else { return 0 };
@@ -271,17 +255,15 @@ impl Pool {
             self.fail(addr, error);
         }
         // After a successful dial, packets still wait only if the new connection has already ended.
-        self.take_waiting(addr).len()
+        self.pending.discard(addr)
     }
 
     /// Stores a failure. Until the pause after it ends, packets to this address fail at once.
     pub(crate) fn fail(&mut self, addr: SocketAddr, error: DialError) {
         let Some(peer) = self.peers.get_mut(&addr) else { return };
-        let last = peer.failure.as_ref().map(|failure| failure.pause);
-        // A dial without an answer has already taken a long time. So the pause after it starts again at `FIRST_PAUSE`.
-        let last = last.filter(|_| !matches!(error, DialError::Timeout(_)));
-        let pause = last.map_or(FIRST_PAUSE, |last| (last * 2).min(LONGEST_PAUSE));
-        peer.failure = Some(Failure { error, paused_until: Instant::now() + pause, pause });
+        // A dial without an answer has already taken a long time, so its backoff starts anew.
+        let last = peer.failure.as_ref().filter(|_| !matches!(error, DialError::Timeout(_)));
+        peer.failure = Some(DialBackoff::after(last, FIRST_BACKOFF, error));
     }
 
     /// Clears the failure of a peer that has accepted a connection.
@@ -297,24 +279,22 @@ impl Pool {
     /// Fails if the limit of connections is reached.
     pub(crate) fn admit(&mut self, conn: &Arc<Conn>) -> Result<Admitted, CloseCode> {
         let addr = *lock(&conn.peer_addr);
-        let mut admitted = Admitted::default();
-        if !conn.dialled {
-            let accepted = self.accepted_per_source.get(&addr.ip()).copied().unwrap_or(0);
-            if accepted >= self.limits.per_source && !self.takes_over(addr) {
-                return Err(CloseCode::TooMany);
-            }
+        let is_source_full = self.accepted.get(addr.ip()) >= self.limits.per_source;
+        if !conn.dialled && is_source_full && !self.takes_over(addr) {
+            return Err(CloseCode::TooMany);
         }
+        let mut evicted = None;
         if self.conns.len() >= self.limits.connections {
             let idle = self.conns.values().filter(|conn| conn.streams() == 0);
             let oldest = idle.min_by_key(|conn| conn.last_used()).cloned();
-            admitted.evicted = Some(oldest.ok_or(CloseCode::TooMany)?);
+            evicted = Some(oldest.ok_or(CloseCode::TooMany)?);
         }
         if !conn.dialled {
-            *self.accepted_per_source.entry(addr.ip()).or_default() += 1;
+            self.accepted.add(addr.ip());
         }
         self.prune();
         self.conns.insert(conn.id(), Arc::clone(conn));
-        if let Some(evicted) = &admitted.evicted {
+        if let Some(evicted) = &evicted {
             self.remove(evicted);
         }
         let peer = self.peers.entry(addr).or_default();
@@ -323,22 +303,16 @@ impl Pool {
             Some(old) => choose_connection(old, conn),
         };
         peer.conn = Some(Arc::clone(&keep));
-        admitted.replaced = replaced;
-        self.deliver_waiting(addr, keep, &mut admitted);
-        Ok(admitted)
-    }
-
-    /// Removes the packets that wait for this address, to send them on the connection.
-    fn deliver_waiting(&mut self, addr: SocketAddr, conn: Arc<Conn>, admitted: &mut Admitted) {
-        let waiting = self.take_waiting(addr);
-        let all = waiting.len();
-        let fits = |waiting: &WaitingPacket| {
-            waiting.since.elapsed() <= MAX_WAIT && conn.has_name(waiting.name.as_deref())
-        };
-        let packets = waiting.into_iter().filter(fits).map(|waiting| waiting.packet);
-        let packets: Vec<_> = packets.collect();
-        admitted.unsent = all - packets.len();
-        admitted.waiting = (!packets.is_empty()).then_some((conn, packets));
+        // Only the dialling side sends its address, so a dial of this node takes it from the replaced connection.
+        let before = replaced.as_ref().filter(|old| keep.dialled && old.name == keep.name);
+        if let Some((addr, at)) =
+            before.and_then(|old| old.claimed_addr().zip(old.claimed_at.get()))
+        {
+            if keep.advertised.set(addr).is_ok() && keep.claimed_at.set(*at).is_ok() {
+                self.claim(&keep, addr);
+            }
+        }
+        Ok(Admitted { replaced, evicted, ..self.release(addr) })
     }
 
     /// Returns whether a connection from this address replaces an existing one. Such a connection may exceed the limit
@@ -362,15 +336,13 @@ impl Pool {
             }
         }
         if !conn.dialled {
-            self.uncount_accepted(addr.ip());
+            self.accepted.remove(addr.ip());
         }
-    }
-
-    fn uncount_accepted(&mut self, source: IpAddr) {
-        if let Some(count) = self.accepted_per_source.get_mut(&source) {
-            *count -= 1;
-            if *count == 0 {
-                self.accepted_per_source.remove(&source);
+        let Some(advertised) = conn.advertised.get() else { return };
+        if let Some(peer) = self.peers.get_mut(advertised) {
+            peer.claims.retain(|claim| claim.id() != conn.id());
+            if peer.is_idle() {
+                self.peers.remove(advertised);
             }
         }
     }
@@ -384,8 +356,8 @@ impl Pool {
             return None;
         }
         if !conn.dialled {
-            self.uncount_accepted(before.ip());
-            *self.accepted_per_source.entry(addr.ip()).or_default() += 1;
+            self.accepted.remove(before.ip());
+            self.accepted.add(addr.ip());
         }
         let mut used = None;
         if let Some(peer) = self.peers.get_mut(&before) {
@@ -400,11 +372,7 @@ impl Pool {
         if peer.conn.as_ref().is_none_or(|conn| !conn.is_usable()) {
             peer.conn = used.or(peer.conn.take());
         }
-        let mut admitted = Admitted::default();
-        if let Some(conn) = peer.conn.clone().filter(|conn| conn.is_usable()) {
-            self.deliver_waiting(addr, conn, &mut admitted);
-        }
-        Some(admitted)
+        Some(self.release(addr))
     }
 }
 
@@ -432,27 +400,4 @@ fn choose_connection(old: Arc<Conn>, new: &Arc<Conn>) -> (Arc<Conn>, Option<Arc<
 pub(crate) fn simultaneous_within(conns: &[&Conn]) -> Duration {
     let rtt = conns.iter().map(|conn| conn.quinn.rtt()).max().unwrap_or_default();
     rtt * 2 + SCHEDULING_DELAY
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn peers_with_waiting_packets_are_kept_when_idle_peers_are_removed() {
-        let mut pool = Pool::new(Limits { connections: 2, per_source: 9, waiting: 64 });
-        let addr = |port: u16| SocketAddr::from(([10, 0, 0, 1], port));
-        let dialling =
-            || Dialling { outcome: watch::channel(None).1, urgent: watch::Sender::new(false) };
-        let dial = |pool: &mut Pool, port| pool.begin_dial(addr(port), dialling());
-        for round in 0..60 {
-            for _ in 0..64 {
-                pool.queue_packet(addr(1000 + round), None, Bytes::from_static(&[7; 1000]));
-            }
-            // Each new dial may remove idle peers.
-            (1..7).for_each(|port| dial(&mut pool, port));
-        }
-        let lost: usize = (0..60).map(|round| pool.end_dial(addr(1000 + round), None)).sum();
-        assert_eq!((lost, pool.waiting_bytes), (60 * 64, 0));
-    }
 }

@@ -14,6 +14,7 @@ use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
 use crate::connection::PeerFacts;
+use crate::descriptors::EVICTION_TIME;
 use crate::dial::prepare;
 use crate::hello::{HELLO_BYTES, Hello, Purpose};
 use crate::stream::Link;
@@ -31,7 +32,9 @@ pub(crate) async fn accept_connections(shared: Arc<Shared>, listener: TcpListene
             Ok(accepted) => accepted,
             Err(error) => {
                 shared.counters.accept_errors.add_one();
-                if !concerns_one_peer(&error) {
+                if shared.free_descriptor(&error) {
+                    sleep(EVICTION_TIME).await;
+                } else if !concerns_one_peer(&error) {
                     shared.warn(|| {
                         tracing::warn!(target: "memberlist", %error,
                             "cannot accept connections; retrying after a pause");
@@ -109,7 +112,7 @@ async fn greet(
         io::Error::new(io::ErrorKind::InvalidData, text)
     })?;
     let generation = certificates.generation;
-    let peer = PeerFacts { addr: hello.addr, remote, name, dialled: false, generation };
+    let peer = PeerFacts { addr: hello.addr, remote, name, dialled: false, generation, rtt: None };
     Ok(Some((link, peer, hello.purpose)))
 }
 
@@ -118,7 +121,7 @@ impl Shared {
         match purpose {
             Purpose::Packets => {
                 self.counters.connections_accepted.add_one();
-                self.run_connection(link, peer, false).await;
+                self.run_connection(link, peer).await;
             }
             Purpose::Stream => {
                 let source = Source { addr: peer.addr, authenticated_name: peer.name };

@@ -39,7 +39,8 @@ pub struct TcpConfig {
 
     /// The maximum number of connections for packets, at least 2. Default 4096.
     ///
-    /// At the limit, a new connection closes the one that was unused for the longest time.
+    /// Half of the process's limit of file descriptors applies if that is less. At the limit, a new connection closes the
+    /// one that was unused for the longest time. The same happens when the process has no free descriptor.
     pub max_connections: usize,
 
     /// The maximum number of connections for packets that one IP address may open to this node. Default 1024.
@@ -61,7 +62,7 @@ pub struct TcpConfig {
 
     /// The maximum number of packets to one peer that wait for a connection. Default 64.
     ///
-    /// Packets wait for at most 1 s. At the limit, a new packet replaces the oldest one.
+    /// Packets wait for at most 1 s, and all of them together have at most 4 MiB. At a limit, a new packet replaces the oldest one.
     pub max_packets_waiting: usize,
 
     /// The maximum number of received packets that the node has not read yet. Default 4096.

@@ -7,6 +7,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use memberlist_transport::pool::Standing;
 use memberlist_transport::{EcoString, Share, lock};
 use rustls::pki_types::CertificateDer;
 use socket2::SockRef;
@@ -16,14 +17,16 @@ use tokio::sync::Notify;
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep_until};
 
+use crate::liveness::{Expiry, Liveness};
 use crate::stream::Link;
 use crate::wire::{Arrived, Control, Wire};
 
-/// How long a replaced connection stays open after its last packet.
-const REPLACED_TIMEOUT: Duration = Duration::from_secs(2);
-/// If nothing has arrived for this time after a packet was sent, the next packet is sent with a ping. If the ping is not
-/// answered within this time, the connection counts as broken.
-const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+/// How long a connection stays open after its last packet, if packets to its peer use another one.
+const SPARE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Two connections that were dialled from both sides within this time count as simultaneous.
+const SIMULTANEOUS: Duration = Duration::from_secs(2);
+/// The longest sleep of a connection's task.
+const MAX_SLEEP: Duration = Duration::from_secs(3600);
 
 /// The facts about a peer that its handshake has shown.
 #[derive(Debug)]
@@ -38,31 +41,38 @@ pub(crate) struct PeerFacts {
     pub(crate) dialled: bool,
     /// The generation of the certificates that the handshake used.
     pub(crate) generation: u64,
+    /// The round trip of a ping, if the dial has waited for its answer.
+    pub(crate) rtt: Option<Duration>,
 }
 
 /// A connection that carries packets in both directions.
 #[derive(Debug)]
 pub(crate) struct Conn {
-    pub(crate) id: u64,
     pub(crate) peer: PeerFacts,
-    pub(crate) established: Instant,
+    /// The newer connection wins. After simultaneous dials, both ends choose that of the lower address.
+    tie_breaker: Instant,
+    /// Whether this node has dialled the address, or the peer has shown a certificate.
+    has_proving_handshake: bool,
     /// The part of the receive queue that this connection uses.
     pub(crate) share: Share,
     tcp: TcpStream,
     wire: Mutex<Wire>,
-    usage: Mutex<Usage>,
+    liveness: Mutex<Liveness>,
     /// Wakes the task of the connection after a change of its state.
     changed: Notify,
     has_ended: AtomicBool,
-    is_replaced: AtomicBool,
+    ended: Notify,
+    is_spare: AtomicBool,
+    /// Whether the connection carries packets without a proof.
+    is_fallback: AtomicBool,
 }
 
+/// An event on an open connection.
 #[derive(Debug)]
-struct Usage {
-    last_used: Instant,
-    /// When the first packet after the last received one was sent.
-    unanswered_since: Option<Instant>,
-    pinged_at: Option<Instant>,
+pub(crate) enum Event {
+    Arrived(Arrived),
+    /// The peer has not answered a ping in time.
+    Unanswered,
 }
 
 /// Why a connection has ended.
@@ -73,11 +83,14 @@ pub(crate) enum End {
     /// This node has closed it.
     ClosedHere,
     Idle,
+    /// The peer has stopped answering.
+    Silent,
     Failed(io::Error),
 }
 
 impl Conn {
-    pub(crate) fn new(id: u64, link: Link, peer: PeerFacts) -> Self {
+    /// `own` is the advertised address of this node.
+    pub(crate) fn new(link: Link, peer: PeerFacts, own: SocketAddr) -> Self {
         let (tcp, tls) = match link {
             Link::Plain(tcp) => (tcp, None),
             Link::Tls(tls) => match *tls {
@@ -92,17 +105,22 @@ impl Conn {
             },
         };
         let now = Instant::now();
+        let mut liveness = Liveness::new(now);
+        peer.rtt.into_iter().for_each(|rtt| liveness.note_round_trip(rtt));
+        let is_of_lower_addr = peer.dialled == (own < peer.addr);
         Self {
-            id,
+            tie_breaker: if is_of_lower_addr { now + SIMULTANEOUS } else { now },
+            has_proving_handshake: peer.dialled || tls.is_some(),
             peer,
-            established: now,
             share: Share::default(),
             tcp,
             wire: Mutex::new(Wire::new(tls)),
-            usage: Mutex::new(Usage { last_used: now, unanswered_since: None, pinged_at: None }),
+            liveness: Mutex::new(liveness),
             changed: Notify::new(),
             has_ended: AtomicBool::new(false),
-            is_replaced: AtomicBool::new(false),
+            ended: Notify::new(),
+            is_spare: AtomicBool::new(false),
+            is_fallback: AtomicBool::new(false),
         }
     }
 
@@ -118,26 +136,81 @@ impl Conn {
         }
     }
 
-    /// Returns whether the peer has opened this connection from another IP address than it advertises, as a node behind
-    /// NAT does.
-    pub(crate) fn is_behind_nat(&self) -> bool {
-        !self.peer.dialled && self.peer.remote.ip() != self.peer.addr.ip()
+    pub(crate) fn is_proven(&self) -> bool {
+        self.has_proving_handshake || self.share.is_confirmed()
+    }
+
+    /// Lets the connection carry packets without a proof, because a dial to its address has failed or is late.
+    pub(crate) fn use_as_fallback(&self) {
+        self.is_fallback.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn may_carry_packets(&self) -> bool {
+        self.is_proven() || self.is_fallback.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn standing(&self, name: Option<&str>) -> Standing<Instant> {
+        Standing {
+            has_name: self.has_name(name),
+            answers: !self.is_unanswered(),
+            is_proven: self.is_proven(),
+            tie_breaker: self.tie_breaker,
+        }
+    }
+
+    /// Returns a key that is lowest for the connection that is needed least.
+    pub(crate) fn eviction_order(&self) -> (bool, Instant) {
+        (self.is_proven(), self.last_used())
     }
 
     pub(crate) fn last_used(&self) -> Instant {
-        lock(&self.usage).last_used
+        lock(&self.liveness).last_used
+    }
+
+    pub(crate) fn last_received(&self) -> Instant {
+        lock(&self.liveness).last_received
+    }
+
+    /// Returns whether the peer has not answered a ping in time.
+    pub(crate) fn is_unanswered(&self) -> bool {
+        lock(&self.liveness).is_unanswered()
     }
 
     /// Sends a packet. Returns `false` if it was dropped, because the peer reads too slowly.
     pub(crate) fn send(&self, packet: &[u8]) -> io::Result<bool> {
-        let needs_ping = self.note_sent();
+        let needs_ping = lock(&self.liveness).note_sent(Instant::now());
         let mut wire = lock(&self.wire);
         let sent = wire.send_packet(&self.tcp, packet)?;
-        if needs_ping {
-            wire.send_control(&self.tcp, Control::Ping)?;
-        }
         self.flush_later(&wire);
+        drop(wire);
+        if needs_ping {
+            self.ping();
+        }
         Ok(sent)
+    }
+
+    /// Checks whether the peer answers, if it has sent nothing since this node's last packet.
+    pub(crate) fn ping_if_silent(&self) {
+        if lock(&self.liveness).awaits_answer() {
+            self.ping();
+        }
+    }
+
+    /// Waits until the connection has ended.
+    pub(crate) async fn until_ended(&self) {
+        let ended = self.ended.notified();
+        if self.is_usable() {
+            ended.await;
+        }
+    }
+
+    /// Checks whether the peer answers, unless a check is running.
+    pub(crate) fn ping(&self) {
+        if lock(&self.liveness).begin_ping(Instant::now()) {
+            // The task of the connection gets the same error.
+            let _ = self.send_control(Control::Ping);
+            self.changed.notify_one();
+        }
     }
 
     pub(crate) fn send_control(&self, control: Control) -> io::Result<()> {
@@ -154,34 +227,11 @@ impl Conn {
         }
     }
 
-    /// Stores that a packet is sent. Returns whether a ping is due.
-    fn note_sent(&self) -> bool {
-        let now = Instant::now();
-        let mut usage = lock(&self.usage);
-        usage.last_used = now;
-        let since = *usage.unanswered_since.get_or_insert(now);
-        let is_due = usage.pinged_at.is_none() && now - since >= ANSWER_WITHIN;
-        if is_due {
-            usage.pinged_at = Some(now);
+    /// Sets whether packets to the peer use another connection. A spare one is closed when the peer stops using it.
+    pub(crate) fn set_spare(&self, is_spare: bool) {
+        if self.is_spare.swap(is_spare, Ordering::Relaxed) != is_spare {
+            self.changed.notify_one();
         }
-        is_due
-    }
-
-    /// Returns whether the peer has not answered a ping in time.
-    pub(crate) fn is_unanswered(&self) -> bool {
-        lock(&self.usage).pinged_at.is_some_and(|at| at.elapsed() >= ANSWER_WITHIN)
-    }
-
-    fn note_received(&self) {
-        let mut usage = lock(&self.usage);
-        usage.last_used = Instant::now();
-        (usage.unanswered_since, usage.pinged_at) = (None, None);
-    }
-
-    /// Closes the connection when it is no longer used.
-    pub(crate) fn retire(&self) {
-        self.is_replaced.store(true, Ordering::Relaxed);
-        self.changed.notify_one();
     }
 
     /// Closes the connection.
@@ -192,6 +242,7 @@ impl Conn {
         lock(&self.wire).say_goodbye(&self.tcp);
         // This fails if the connection has ended already.
         let _ = SockRef::from(&self.tcp).shutdown(std::net::Shutdown::Write);
+        self.ended.notify_waiters();
         self.changed.notify_one();
     }
 
@@ -202,63 +253,54 @@ impl Conn {
         chain.map(|chain| chain.to_vec()).unwrap_or_default()
     }
 
-    /// Receives until the connection ends. `receive` gets all that arrives.
-    pub(crate) async fn run(&self, idle_timeout: Duration, receive: impl Fn(Arrived)) -> End {
-        let end = self.receive(idle_timeout, receive).await;
+    /// Receives until the connection ends, and passes all events to `handle`.
+    pub(crate) async fn run(&self, idle_timeout: Duration, handle: impl Fn(Event)) -> End {
+        let end = self.receive(idle_timeout, handle).await.unwrap_or_else(End::Failed);
         self.close();
         end
     }
 
-    async fn receive(&self, idle_timeout: Duration, receive: impl Fn(Arrived)) -> End {
-        let mut is_first = true;
-        // Each new timer costs as much as a packet. So this one is moved only when it fires, or after `retire`.
-        let mut idle_timer = pin!(sleep_until(self.last_used() + idle_timeout));
-        loop {
+    async fn receive(&self, idle_timeout: Duration, handle: impl Fn(Event)) -> io::Result<End> {
+        let mut timer = pin!(sleep_until(Instant::now() + MAX_SLEEP));
+        while self.is_usable() {
+            // Arrived data comes before the deadlines, since this process may have been delayed.
+            let arrived = self.exchange()?;
+            let is_end = arrived.is_end;
+            handle(Event::Arrived(arrived));
+            if is_end {
+                return Ok(End::Closed);
+            }
+            let idle_timeout = match self.is_spare.load(Ordering::Relaxed) {
+                true => SPARE_TIMEOUT.min(idle_timeout),
+                false => idle_timeout,
+            };
+            let now = Instant::now();
+            let expiry = lock(&self.liveness).expire(idle_timeout, now);
+            match expiry {
+                Some(Expiry::Idle) => return Ok(End::Idle),
+                Some(Expiry::Silent) => return Ok(End::Silent),
+                Some(Expiry::Unanswered) => handle(Event::Unanswered),
+                None => {}
+            }
+            let deadline = lock(&self.liveness).deadline(idle_timeout);
+            let wake_at = deadline.iter().fold(now + MAX_SLEEP, |max, (at, _)| max.min(*at));
+            // A new timer costs as much as a packet, so a timer that is too early stays.
+            if timer.is_elapsed() || wake_at < timer.deadline() {
+                timer.as_mut().reset(wake_at);
+            }
             let interest = match lock(&self.wire).has_unsent() {
                 true => Interest::READABLE | Interest::WRITABLE,
                 false => Interest::READABLE,
             };
-            let is_replaced = self.is_replaced.load(Ordering::Relaxed);
-            let idle_timeout = match is_replaced {
-                true => REPLACED_TIMEOUT.min(idle_timeout),
-                false => idle_timeout,
-            };
-            if is_replaced {
-                idle_timer.as_mut().reset(self.last_used() + idle_timeout);
-            }
-            if !is_first {
-                tokio::select! {
-                    ready = self.tcp.ready(interest) => if let Err(error) = ready {
-                        return End::Failed(error);
-                    },
-                    () = self.changed.notified() => {}
-                    () = &mut idle_timer => {
-                        let idle_at = self.last_used() + idle_timeout;
-                        if idle_at <= Instant::now() {
-                            return End::Idle;
-                        }
-                        idle_timer.as_mut().reset(idle_at);
-                        continue;
-                    }
-                }
-            }
-            is_first = false;
-            if !self.is_usable() {
-                return End::ClosedHere;
-            }
-            match self.exchange() {
-                Ok(arrived) => {
-                    let is_end = arrived.is_end;
-                    receive(arrived);
-                    if is_end {
-                        return End::Closed;
-                    }
-                }
-                Err(error) => return End::Failed(error),
+            tokio::select! {
+                ready = self.tcp.ready(interest) => drop(ready?),
+                () = self.changed.notified() => {}
+                () = &mut timer => {}
             }
             // A peer that sends all the time must not keep other tasks waiting.
             consume_budget().await;
         }
+        Ok(End::ClosedHere)
     }
 
     /// Sends waiting bytes, and reads what has arrived.
@@ -270,7 +312,7 @@ impl Conn {
         wire.flush(&self.tcp)?;
         drop(wire);
         if !arrived.packets.is_empty() || !arrived.controls.is_empty() {
-            self.note_received();
+            lock(&self.liveness).note_received(Instant::now());
         }
         Ok(arrived)
     }

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,10 +10,11 @@ use memberlist_transport::{OpenError, canonical_addr};
 use memberlist_transport_tls::name_of;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsConnector;
 
 use crate::connection::PeerFacts;
+use crate::descriptors::EVICTION_TIME;
 use crate::error::DialError;
 use crate::hello::{Hello, Purpose};
 use crate::pool::Pool;
@@ -29,11 +31,13 @@ const LAST_RETRY: Duration = Duration::from_millis(400);
 /// The longest time for which a handshake counts towards the limit of simultaneous ones. A silent peer then delays no
 /// others.
 const MAX_TURN: Duration = Duration::from_millis(50);
+/// The time after which a second way to the peer is tried, as in RFC 8305.
+const FALLBACK_DELAY: Duration = Duration::from_millis(250);
 
 impl Shared {
     /// Works like [`connect`](Self::connect), but tries again if the peer ends the handshake without a reason. A peer does so
     /// while it has too many handshakes.
-    async fn connect_patiently(
+    pub(crate) async fn connect_with_retries(
         &self,
         to: SocketAddr,
         name: Option<&str>,
@@ -56,13 +60,18 @@ impl Shared {
     }
 
     /// Opens a connection and sends the first bytes. The caller limits the time.
-    pub(crate) async fn connect(
+    async fn connect(
         &self,
         to: SocketAddr,
         name: Option<&str>,
         purpose: Purpose,
     ) -> Result<(Link, PeerFacts), DialError> {
-        let tcp = tokio::net::TcpStream::connect(to).await?;
+        let tcp = loop {
+            match tokio::net::TcpStream::connect(to).await {
+                Err(error) if self.free_descriptor(&error) => sleep(EVICTION_TIME).await,
+                connected => break connected?,
+            }
+        };
         // A dial to a local port without a listener can get that very port as its source. TCP then connects the socket
         // to itself.
         if tcp.local_addr()? == tcp.peer_addr()? {
@@ -72,14 +81,15 @@ impl Shared {
         let remote = canonical_addr(tcp.peer_addr()?);
         let certificates = self.certificates.load_full();
         let generation = certificates.generation;
-        let mut peer = PeerFacts { addr: to, remote, name: None, dialled: true, generation };
+        let mut peer =
+            PeerFacts { addr: to, remote, name: None, dialled: true, generation, rtt: None };
         let mut link = match &certificates.tls {
             None => Link::Plain(tcp),
             Some(tls) => {
                 let server_name = ServerName::try_from(tls.server_name(name, to.ip()))
                     .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
                 let connector = TlsConnector::from(Arc::clone(tls.client()));
-                let mut handshake = std::pin::pin!(connector.connect(server_name, tcp));
+                let mut handshake = pin!(connector.connect(server_name, tcp));
                 let stream = {
                     let turn = self.handshake_turns.acquire().await;
                     match timeout(MAX_TURN, &mut handshake).await {
@@ -114,39 +124,93 @@ impl Shared {
         Err(DialError::WrongName { found, wanted })
     }
 
-    /// Starts a dial for packets, unless one is running.
+    /// Starts a dial for packets, unless one is running or has just failed.
     pub(crate) fn dial(self: &Arc<Self>, pool: &mut Pool, to: SocketAddr, name: Option<&str>) {
         if !pool.begin_dial(to) {
             return;
         }
-        let is_replacement = pool.get(to).is_some();
+        let is_replacement = pool.at(to).next().is_some();
         let (shared, name) = (Arc::clone(self), name.map(str::to_owned));
         self.runtime.spawn(async move {
-            let within = shared.config.handshake_timeout;
-            let connecting = async {
-                let (mut link, peer) =
-                    shared.connect_patiently(to, name.as_deref(), Purpose::Packets).await?;
-                if is_replacement {
-                    until_accepted(&mut link).await?;
-                }
-                Ok((link, peer))
-            };
+            // The box frees the memory of the handshake before the connection runs.
+            let connecting = Box::pin(shared.connect_for_packets(to, name, is_replacement));
             let connected = tokio::select! {
                 () = shared.until_closed() => return,
-                connected = timeout(within, connecting) => connected,
+                connected = connecting => connected,
             };
-            match connected.unwrap_or(Err(DialError::Timeout(within))) {
+            match connected {
                 Ok((link, peer)) => {
                     shared.counters.connections_dialled.add_one();
-                    shared.run_connection(link, peer, true).await;
+                    shared.run_connection(link, peer).await;
                 }
                 Err(error) => {
                     shared.counters.dials_failed.add_one();
-                    let lost = shared.pool().end_dial(to, Some(error));
-                    shared.counters.packets_dropped_waiting.add(lost);
+                    let mut pool = shared.pool();
+                    pool.end_dial(to, Some(error));
+                    shared.fall_back(&mut pool, to);
+                    shared.counters.packets_dropped_waiting.add(pool.pending.discard(to));
                 }
             }
         });
+    }
+
+    async fn connect_for_packets(
+        &self,
+        to: SocketAddr,
+        name: Option<String>,
+        is_replacement: bool,
+    ) -> Result<(Link, PeerFacts), DialError> {
+        let connecting = async {
+            let (mut link, mut peer) =
+                self.connect_with_retries(to, name.as_deref(), Purpose::Packets).await?;
+            if is_replacement {
+                peer.rtt = Some(until_answered(&mut link).await?);
+            }
+            Ok((link, peer))
+        };
+        let falling_back = async {
+            loop {
+                sleep(FALLBACK_DELAY).await;
+                self.fall_back(&mut self.pool(), to);
+            }
+        };
+        let within = self.config.handshake_timeout;
+        tokio::select! {
+            connected = timeout(within, connecting) => {
+                connected.unwrap_or(Err(DialError::Timeout(within)))
+            }
+            never = falling_back => never,
+        }
+    }
+
+    /// Gets a connection for a stream.
+    ///
+    /// A peer that has dialled this node may accept no connections, and a proxy would hide that. So such a peer is asked
+    /// to open the stream. If that fails or is late, this node dials as well.
+    async fn connect_for_stream(
+        &self,
+        to: SocketAddr,
+        name: Option<&str>,
+    ) -> Result<Link, DialError> {
+        let route = self.pool().route(to, name).filter(|conn| conn.has_name(name)).cloned();
+        // A stream often follows a failed probe. The ping then finds a lost connection before the next probe.
+        route.iter().for_each(|conn| conn.ping_if_silent());
+        let mut dial =
+            pin!(async { Ok(self.connect_with_retries(to, name, Purpose::Stream).await?.0) });
+        let Some(conn) = route.filter(|conn| !conn.peer.dialled) else { return dial.await };
+        let mut request = pin!(self.request_stream(&conn));
+        if conn.is_proven() && !conn.is_unanswered() {
+            if let Ok(requested) = timeout(FALLBACK_DELAY, &mut request).await {
+                return if requested.is_ok() { requested } else { dial.await };
+            }
+        } else if let Ok(dialled) = timeout(FALLBACK_DELAY, &mut dial).await {
+            return if dialled.is_ok() { dialled } else { request.await.or(dialled) };
+        }
+        // The error of a dial explains more than that of a request.
+        tokio::select! {
+            requested = &mut request => if requested.is_ok() { requested } else { dial.await },
+            dialled = &mut dial => if dialled.is_ok() { dialled } else { request.await.or(dialled) },
+        }
     }
 
     /// Opens a stream to a peer.
@@ -156,13 +220,7 @@ impl Shared {
         name: Option<&str>,
         within: Duration,
     ) -> Result<TcpStream, OpenError> {
-        let behind_nat = self.pool().get(to).filter(|conn| conn.is_behind_nat()).cloned();
-        let opening = async {
-            match behind_nat {
-                Some(conn) if conn.has_name(name) => self.request_stream(&conn).await,
-                _ => self.connect_patiently(to, name, Purpose::Stream).await.map(|(link, _)| link),
-            }
-        };
+        let opening = self.connect_for_stream(to, name);
         let opened = tokio::select! {
             biased;
             () = self.until_closed() => return Err(OpenError::Closed),
@@ -182,17 +240,21 @@ impl Shared {
     }
 }
 
-/// Waits until the peer has accepted this node's certificate on a connection for packets.
+/// Sends a ping on a new connection, and returns the time until data arrives. The data stays unread.
 ///
-/// A TLS 1.3 client completes its handshake before the server has checked the certificate. Only data from the server
-/// shows the result, so this function sends a ping. The data stays unread.
-async fn until_accepted(link: &mut Link) -> io::Result<()> {
-    let Link::Tls(tls) = link else { return Ok(()) };
-    tls.write_all(&Control::Ping.frame()).await?;
-    tls.flush().await?;
-    match tls.fill_buf().await? {
-        [] => Err(io::ErrorKind::UnexpectedEof.into()),
-        _ => Ok(()),
+/// A handshake alone proves too little. A proxy accepts connections for an unreachable peer, and a TLS 1.3 client
+/// finishes before the server has checked its certificate.
+async fn until_answered(link: &mut Link) -> io::Result<Duration> {
+    let began = Instant::now();
+    link.write_all(&Control::Ping.frame()).await?;
+    link.flush().await?;
+    let arrived = match link {
+        Link::Plain(tcp) => tcp.peek(&mut [0]).await?,
+        Link::Tls(tls) => tls.fill_buf().await?.len(),
+    };
+    match arrived {
+        0 => Err(io::ErrorKind::UnexpectedEof.into()),
+        _ => Ok(began.elapsed()),
     }
 }
 

@@ -15,18 +15,21 @@
 //!
 //! - All packets between two nodes use one connection, which stays open while it is used.
 //! - Each stream has a connection of its own. So a slow reader delays neither packets nor other streams.
-//! - A node behind NAT can open connections, and others use these to reach it; see [`TcpTransport`].
+//! - A node behind NAT or a firewall can open connections, and others use these to reach it; see [`TcpTransport`].
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 mod accept;
 mod config;
 mod connection;
+mod descriptors;
 mod dial;
 mod error;
 mod hello;
+mod liveness;
 #[cfg(feature = "metrics")]
 mod metrics;
+mod packets;
 mod pool;
 mod reload;
 mod requested;

@@ -1,25 +1,25 @@
 //! The connections for packets, by the advertised address of the peer.
+//!
+//! The peer of an inbound connection only claims its address. A certificate proves that the peer is a member, and so does
+//! a packet that the node has accepted. Without a proof, a connection gets packets only if a dial to the address fails
+//! or is late.
 
-use std::collections::{HashMap, VecDeque};
-use std::net::{IpAddr, SocketAddr};
+use std::collections::HashMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::time::Instant;
+use memberlist_transport::pool::{DialBackoff, PendingPackets, SourceCounts};
 
 use crate::connection::Conn;
 use crate::error::DialError;
 
-/// The number of dials for packets at the same time. Each needs an open file.
+/// The number of dials for packets at the same time. Each needs a file descriptor.
 const MAX_DIALS: usize = 256;
-/// How long a packet waits for a connection.
-const MAX_WAIT: Duration = Duration::from_secs(1);
-/// After a failed dial, packets to the peer fail at once for this time. Each further failure doubles it.
-const FIRST_PAUSE: Duration = Duration::from_millis(100);
-const LONGEST_PAUSE: Duration = Duration::from_secs(5);
-/// Two connections that were dialled from both sides within this time count as simultaneous.
-const SIMULTANEOUS: Duration = Duration::from_secs(2);
+const FIRST_BACKOFF: Duration = Duration::from_millis(100);
+/// The number of connections that may claim one address. Each packet to the address compares all of them.
+const MAX_PER_ADDR: usize = 8;
 
 #[derive(Debug)]
 pub(crate) struct Limits {
@@ -28,32 +28,17 @@ pub(crate) struct Limits {
     pub(crate) waiting: usize,
 }
 
-#[derive(Debug)]
-struct WaitingPacket {
-    since: Instant,
-    name: Option<Box<str>>,
-    packet: Bytes,
-}
-
-#[derive(Debug)]
-struct Failure {
-    error: DialError,
-    paused_until: Instant,
-    pause: Duration,
-}
-
 #[derive(Debug, Default)]
 struct PeerState {
-    conn: Option<Arc<Conn>>,
+    conns: Vec<Arc<Conn>>,
     is_dialling: bool,
-    waiting: VecDeque<WaitingPacket>,
-    failure: Option<Failure>,
+    backoff: Option<DialBackoff<DialError>>,
 }
 
 impl PeerState {
     fn is_unneeded(&self) -> bool {
-        let is_recent = |failure: &Failure| failure.paused_until + LONGEST_PAUSE > Instant::now();
-        self.conn.is_none() && !self.is_dialling && !self.failure.as_ref().is_some_and(is_recent)
+        let has_backoff = self.backoff.as_ref().is_some_and(DialBackoff::is_recent);
+        self.conns.is_empty() && !self.is_dialling && !has_backoff
     }
 }
 
@@ -61,61 +46,67 @@ impl PeerState {
 pub(crate) struct Pool {
     limits: Limits,
     peers: HashMap<SocketAddr, PeerState>,
-    /// All open connections, also replaced ones.
-    conns: HashMap<u64, Arc<Conn>>,
-    accepted_per_source: HashMap<IpAddr, usize>,
-    /// The number of running dials.
+    pub(crate) pending: PendingPackets,
+    accepted: SourceCounts,
+    connections: usize,
     dials: usize,
     peers_after_prune: usize,
 }
 
-/// The changes that a new connection causes.
+/// The packets that have waited for a connection.
 #[derive(Debug)]
-pub(crate) struct Admitted {
-    /// The connection that packets use from now on.
-    pub(crate) used: Arc<Conn>,
-    /// Packets that have waited for it.
-    pub(crate) waiting: Vec<Bytes>,
+pub(crate) struct Released {
+    pub(crate) conn: Arc<Conn>,
+    pub(crate) packets: Vec<Bytes>,
     /// The number of packets that are outdated, or were meant for another member.
-    pub(crate) unsent: usize,
-    /// A connection that was closed to make room.
-    pub(crate) evicted: Option<Arc<Conn>>,
+    pub(crate) dropped: usize,
 }
 
 impl Pool {
     pub(crate) fn new(limits: Limits) -> Self {
         Self {
+            pending: PendingPackets::new(limits.waiting),
             limits,
             peers: HashMap::new(),
-            conns: HashMap::new(),
-            accepted_per_source: HashMap::new(),
+            accepted: SourceCounts::default(),
+            connections: 0,
             dials: 0,
             peers_after_prune: 0,
         }
     }
 
-    /// Returns the connection that packets to this address use.
-    pub(crate) fn get(&self, addr: SocketAddr) -> Option<&Arc<Conn>> {
-        self.peers.get(&addr)?.conn.as_ref().filter(|conn| conn.is_usable())
+    /// Returns the connection that packets to this peer use.
+    pub(crate) fn route(&self, addr: SocketAddr, name: Option<&str>) -> Option<&Arc<Conn>> {
+        self.at(addr).filter(|conn| conn.may_carry_packets()).max_by_key(|conn| conn.standing(name))
+    }
+
+    /// Returns the open connections that claim this address, with or without a proof.
+    pub(crate) fn at(&self, addr: SocketAddr) -> impl Iterator<Item = &Arc<Conn>> {
+        let all = self.peers.get(&addr).into_iter().flat_map(|peer| &peer.conns);
+        all.filter(|conn| conn.is_usable())
     }
 
     pub(crate) fn all(&self) -> impl Iterator<Item = &Arc<Conn>> {
-        self.conns.values()
+        self.peers.values().flat_map(|peer| &peer.conns)
     }
 
-    /// Returns the error of the last dial, until the pause after it ends.
+    /// Returns the error of the last dial, until its backoff ends.
     pub(crate) fn recent_failure(&self, addr: SocketAddr) -> Option<DialError> {
-        let failure = self.peers.get(&addr)?.failure.as_ref()?;
-        (failure.paused_until > Instant::now()).then(|| failure.error.clone())
+        self.peers.get(&addr)?.backoff.as_ref()?.error().cloned()
+    }
+
+    pub(crate) fn clear_backoffs(&mut self) {
+        self.peers.values_mut().for_each(|peer| peer.backoff = None);
     }
 
     pub(crate) fn is_dialling(&self, addr: SocketAddr) -> bool {
         self.peers.get(&addr).is_some_and(|peer| peer.is_dialling)
     }
 
-    /// Marks a dial as running. Returns `false` if there is one already, or if there are too many.
+    /// Marks a dial as running. Returns `false` during another dial or a backoff, and if there are too many dials.
     pub(crate) fn begin_dial(&mut self, addr: SocketAddr) -> bool {
-        if self.dials >= MAX_DIALS || self.is_dialling(addr) {
+        let is_blocked = self.is_dialling(addr) || self.recent_failure(addr).is_some();
+        if is_blocked || self.dials >= MAX_DIALS {
             return false;
         }
         self.prune();
@@ -124,20 +115,12 @@ impl Pool {
         true
     }
 
-    /// Ends a dial. Returns the number of packets that are lost because it failed.
-    pub(crate) fn end_dial(&mut self, addr: SocketAddr, failure: Option<DialError>) -> usize {
-        let Some(peer) = self.peers.get_mut(&addr) else { return 0 };
+    pub(crate) fn end_dial(&mut self, addr: SocketAddr, failure: Option<DialError>) {
+        let Some(peer) = self.peers.get_mut(&addr) else { return };
         self.dials -= usize::from(std::mem::take(&mut peer.is_dialling));
-        let Some(error) = failure else { return 0 };
-        let last = peer.failure.as_ref().map(|failure| failure.pause);
-        let pause = last.map_or(FIRST_PAUSE, |last| (last * 2).min(LONGEST_PAUSE));
-        peer.failure = Some(Failure { error, paused_until: Instant::now() + pause, pause });
-        std::mem::take(&mut peer.waiting).len()
-    }
-
-    /// Returns whether packets wait for a connection.
-    pub(crate) fn has_waiting(&self) -> bool {
-        self.peers.values().any(|peer| peer.is_dialling && !peer.waiting.is_empty())
+        let previous = peer.backoff.take();
+        peer.backoff =
+            failure.map(|error| DialBackoff::after(previous.as_ref(), FIRST_BACKOFF, error));
     }
 
     /// Removes peers without any state, if there are many.
@@ -148,105 +131,62 @@ impl Pool {
         }
     }
 
-    /// Queues a packet until there is a connection. Returns the number of packets that were dropped for it.
-    pub(crate) fn queue_packet(
-        &mut self,
-        addr: SocketAddr,
-        name: Option<&str>,
-        packet: &[u8],
-    ) -> usize {
-        let peer = self.peers.entry(addr).or_default();
-        let packet = Bytes::copy_from_slice(packet);
-        peer.waiting.push_back(WaitingPacket {
-            since: Instant::now(),
-            name: name.map(Box::from),
-            packet,
-        });
-        let dropped = peer.waiting.len().saturating_sub(self.limits.waiting);
-        peer.waiting.drain(..dropped);
-        dropped
+    pub(crate) fn is_source_full(&self, conn: &Conn) -> bool {
+        !conn.peer.dialled && self.accepted.get(conn.peer.remote.ip()) >= self.limits.per_source
     }
 
-    /// Adds a connection. Returns `None` if its source has too many.
-    ///
-    /// `own` is the advertised address of this node. If both nodes have dialled at the same time, the connection of the
-    /// node with the lower address stays in use at both ends.
-    pub(crate) fn admit(&mut self, conn: Arc<Conn>, own: SocketAddr) -> Option<Admitted> {
+    /// Adds a connection. Returns the connection that was removed to make room, which the caller must close.
+    pub(crate) fn admit(&mut self, conn: Arc<Conn>) -> Option<Arc<Conn>> {
         let addr = conn.peer.addr;
-        if !conn.peer.dialled {
-            let accepted = self.accepted_per_source.entry(conn.peer.remote.ip()).or_default();
-            if *accepted >= self.limits.per_source {
-                return None;
-            }
-            *accepted += 1;
-        }
-        let evicted = match self.conns.len() >= self.limits.connections {
-            true => self.conns.values().min_by_key(|conn| conn.last_used()).cloned(),
-            false => None,
+        let evicted = if self.at(addr).count() >= MAX_PER_ADDR {
+            self.at(addr).min_by_key(|conn| conn.eviction_order()).cloned()
+        } else if self.connections >= self.limits.connections {
+            self.least_needed()
+        } else {
+            None
         };
-        self.conns.insert(conn.id, Arc::clone(&conn));
+        evicted.iter().for_each(|evicted| self.remove(evicted));
+        if !conn.peer.dialled {
+            self.accepted.add(conn.peer.remote.ip());
+        }
+        self.connections += 1;
         let peer = self.peers.entry(addr).or_default();
-        let old = peer.conn.take().filter(|old| old.is_usable());
-        let used = match old {
-            Some(old) => choose(old, conn, own < addr),
-            None => conn,
-        };
-        peer.conn = Some(Arc::clone(&used));
-        peer.failure = None;
-        let all = std::mem::take(&mut peer.waiting);
-        let fits = |waiting: &WaitingPacket| {
-            waiting.since.elapsed() <= MAX_WAIT && used.has_name(waiting.name.as_deref())
-        };
-        let count = all.len();
-        let waiting: Vec<Bytes> = all.into_iter().filter(fits).map(|w| w.packet).collect();
-        Some(Admitted { unsent: count - waiting.len(), used, waiting, evicted })
+        // The peer may have restarted, so the reason of the last failure may be gone.
+        peer.backoff.take_if(|_| conn.is_proven());
+        peer.conns.reserve_exact(1);
+        peer.conns.push(conn);
+        evicted
     }
 
-    /// Removes a connection that has ended.
-    pub(crate) fn remove(&mut self, conn: &Conn) {
-        if self.conns.remove(&conn.id).is_none() {
-            return;
+    /// Returns the connection that was unused for longest. Connections without a proof come first.
+    pub(crate) fn least_needed(&self) -> Option<Arc<Conn>> {
+        self.all().filter(|conn| conn.is_usable()).min_by_key(|it| it.eviction_order()).cloned()
+    }
+
+    /// Ranks the connections to an address after a change. Returns the packets that can be sent now.
+    pub(crate) fn settle(&mut self, addr: SocketAddr) -> Option<Released> {
+        for conn in self.at(addr) {
+            let route = self.route(addr, conn.peer.name.as_deref());
+            // A peer whose proof is missing here may have no other connection that it trusts.
+            let is_spare = conn.is_proven() && route.is_some_and(|used| !Arc::ptr_eq(used, conn));
+            conn.set_spare(is_spare);
         }
+        let conn = Arc::clone(self.route(addr, None)?);
+        let (packets, dropped) = self.pending.take(addr, |name| conn.has_name(name));
+        Some(Released { conn, packets, dropped })
+    }
+
+    pub(crate) fn remove(&mut self, conn: &Arc<Conn>) {
         let addr = conn.peer.addr;
-        if let Some(peer) = self.peers.get_mut(&addr) {
-            if peer.conn.take_if(|used| used.id == conn.id).is_some() {
-                // The peer may still use a connection that was not chosen.
-                let mut others = self.conns.values().filter(|other| other.is_usable());
-                peer.conn = others.find(|other| other.peer.addr == addr).cloned();
-            }
-            if peer.is_unneeded() {
-                self.peers.remove(&addr);
-            }
+        let Some(peer) = self.peers.get_mut(&addr) else { return };
+        let Some(at) = peer.conns.iter().position(|it| Arc::ptr_eq(it, conn)) else { return };
+        peer.conns.remove(at);
+        if peer.is_unneeded() {
+            self.peers.remove(&addr);
         }
+        self.connections -= 1;
         if !conn.peer.dialled {
-            let source = conn.peer.remote.ip();
-            if let Some(count) = self.accepted_per_source.get_mut(&source) {
-                *count -= 1;
-                if *count == 0 {
-                    self.accepted_per_source.remove(&source);
-                }
-            }
+            self.accepted.remove(conn.peer.remote.ip());
         }
     }
-}
-
-/// Chooses which of two connections to one address stays in use, and retires the other one.
-///
-/// The peer of an inbound connection only claims the address. So a connection from another host, or with another name,
-/// does not replace one that works.
-fn choose(old: Arc<Conn>, new: Arc<Conn>, is_lower: bool) -> Arc<Conn> {
-    let is_same_peer =
-        old.peer.name == new.peer.name && old.peer.remote.ip() == new.peer.remote.ip();
-    let is_simultaneous = old.peer.dialled != new.peer.dialled
-        && new.established.saturating_duration_since(old.established) < SIMULTANEOUS;
-    let keeps_old = match is_same_peer {
-        true => is_simultaneous && old.peer.dialled == is_lower,
-        false => !new.peer.dialled && !old.is_unanswered(),
-    };
-    let (used, retired) = match keeps_old {
-        true => (old, new),
-        false => (new, old),
-    };
-    retired.retire();
-    used
 }

@@ -47,7 +47,9 @@ async fn replace_before(weak: Weak<Shared>, generation: u64) {
     let Some(shared) = weak.upgrade() else { return };
     for conn in shared.connections_before(generation) {
         let mut pool = shared.pool();
-        let is_current = pool.get(conn.peer.addr).is_some_and(|current| current.id == conn.id);
+        let is_current = pool
+            .route(conn.peer.addr, conn.peer.name.as_deref())
+            .is_some_and(|current| Arc::ptr_eq(current, &conn));
         if is_current && conn.last_used() >= reloaded {
             shared.dial(&mut pool, conn.peer.addr, conn.peer.name.as_deref());
         }

@@ -1,9 +1,10 @@
-//! Streams to nodes behind NAT.
+//! Streams to nodes that have dialled this node.
 //!
-//! Such a node opens connections, but accepts none. So the other side sends a request over the connection for packets.
+//! Behind NAT or a firewall, such a node accepts no connections. So the other side sends a request over the connection for packets.
 //! The node then opens the stream, with the token of the request.
 
 use std::collections::HashMap;
+use std::io;
 use std::sync::{Arc, Mutex};
 
 use memberlist_transport::{Source, lock};
@@ -26,7 +27,7 @@ impl Requests {
     fn add(&self) -> Result<(Token, oneshot::Receiver<Link>), DialError> {
         let mut token = Token::default();
         let filled = SystemRandom::new().fill(&mut token);
-        filled.map_err(|_| std::io::Error::other("the system returned no random numbers"))?;
+        filled.map_err(|_| io::Error::other("the system returned no random numbers"))?;
         let (sender, opened) = oneshot::channel();
         let mut requests = lock(&self.0);
         requests.retain(|_, waiting| !waiting.is_closed());
@@ -46,7 +47,10 @@ impl Shared {
     pub(crate) async fn request_stream(&self, conn: &Conn) -> Result<Link, DialError> {
         let (token, opened) = self.requests.add()?;
         conn.send_control(Control::RequestStream(token))?;
-        opened.await.map_err(|_| DialError::Closed)
+        tokio::select! {
+            opened = opened => opened.map_err(|_| DialError::Closed),
+            () = conn.until_ended() => Err(io::Error::from(io::ErrorKind::ConnectionReset).into()),
+        }
     }
 
     /// Opens a stream that the peer of this connection has requested.
@@ -60,7 +64,8 @@ impl Shared {
         let shared = Arc::clone(self);
         self.runtime.spawn(async move {
             let within = shared.config.handshake_timeout;
-            let connecting = shared.connect(to, name.as_deref(), Purpose::Requested(token));
+            let connecting =
+                shared.connect_with_retries(to, name.as_deref(), Purpose::Requested(token));
             match timeout(within, connecting).await {
                 Ok(Ok((link, _))) => {
                     shared.deliver_stream(link, Source { addr, authenticated_name: name });

@@ -59,6 +59,8 @@ memberlist_transport::counters! {
         connections_evicted,
         /// Connections closed because they were not used for [`idle_timeout`](crate::TcpConfig::idle_timeout).
         connections_idle,
+        /// Pings that a connection's peer has not answered in time. The transport then dials the peer again.
+        connections_unanswered,
         /// Connections closed because the peer sent data that is not valid.
         connections_invalid,
         /// Connections closed because the peer's certificate has expired or is no longer trusted.

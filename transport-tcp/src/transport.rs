@@ -3,7 +3,6 @@
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -14,7 +13,6 @@ use memberlist_transport::{
     Destination, EcoString, IdleStream, MAX_PACKET_BYTES, OpenError, PacketQueue, RecvError,
     SendError, Source, StreamTimeouts, TimedStream, Transport, canonical_addr, lock,
 };
-use memberlist_transport_tls::alerts;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc, watch};
@@ -22,13 +20,11 @@ use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::accept::accept_connections;
-use crate::connection::{Conn, End, PeerFacts};
-use crate::error::DialError;
+use crate::descriptors;
 use crate::pool::{Limits, Pool};
 use crate::requested::Requests;
 use crate::stats::Counters;
 use crate::stream::{Link, TcpLink, TcpStream};
-use crate::wire::{Arrived, Control};
 use crate::{BindError, Reloader, TcpConfig, TcpStats, TlsConfig, TlsError};
 
 /// The number of connections that the system completes before they are accepted.
@@ -49,12 +45,14 @@ const WARN_EVERY: Duration = Duration::from_secs(10);
 ///
 /// - **Packets** between two nodes share one connection. If the peer reads too slowly, packets to it are dropped and
 ///   counted. Packets to other peers are not delayed.
-/// - **Streams** have a connection each.
-/// - **NAT**: a node that accepts no connections can join, and other nodes reach it over the connections that it has
-///   opened. For a stream, they ask it over this connection to open one.
-/// - **Without TLS**, the advertised address of a peer is what the peer says. Anybody who can connect can send packets
-///   in the name of another address, as with UDP. Packets to this address use that connection only until this node has
-///   dialled the address itself.
+/// - **Streams** have a connection each. A node sends many reliable messages over one stream.
+/// - **NAT and firewalls**: a node that accepts no connections can join, and other nodes reach it over the connections
+///   that it has opened. For a stream, they ask it over this connection to open one.
+/// - **Peers** are identified by their advertised address, never by the source IP of a connection. An inbound connection
+///   gets the packets to this address after a proof: a certificate, or a packet that the node has
+///   [accepted](Transport::confirm_packet). Without a proof, it gets them only if a dial fails or takes over 250 ms.
+/// - **Silent connections** are replaced. After 300 ms without an answer, the next packet is followed by a ping. The
+///   transport dials again if the ping is not answered within 500 ms, or three round trips if these take longer.
 ///
 /// Call its methods within the tokio runtime in which it was bound.
 pub struct TcpTransport {
@@ -87,8 +85,7 @@ pub(crate) struct Shared {
     pub(crate) handshake_turns: Semaphore,
     pub(crate) accepted: mpsc::Sender<(TcpStream, Source)>,
     pool: Mutex<Pool>,
-    received: PacketQueue,
-    next_id: AtomicU64,
+    pub(crate) received: PacketQueue,
     closed: watch::Sender<bool>,
     warned: Mutex<Option<Instant>>,
     #[cfg(feature = "metrics")]
@@ -115,7 +112,7 @@ impl TcpTransport {
         let streams = config.max_inbound_streams.min(Semaphore::MAX_PERMITS);
         let (accepted, receiver) = mpsc::channel(streams);
         let limits = Limits {
-            connections: config.max_connections,
+            connections: config.max_connections.min(descriptors::max_connections()),
             per_source: config.max_connections_per_source,
             waiting: config.max_packets_waiting,
         };
@@ -135,7 +132,6 @@ impl TcpTransport {
             accepted,
             pool: Mutex::new(Pool::new(limits)),
             received: PacketQueue::new(config.max_packets_received),
-            next_id: AtomicU64::new(0),
             closed: watch::Sender::new(false),
             warned: Mutex::default(),
             #[cfg(feature = "metrics")]
@@ -188,8 +184,7 @@ impl TcpTransport {
         self.tasks.iter().for_each(AbortHandle::abort);
         self.shared.closed.send_replace(true);
         self.shared.received.close();
-        let conns: Vec<_> = self.shared.pool().all().cloned().collect();
-        conns.iter().for_each(|conn| conn.close());
+        self.shared.pool().all().for_each(|conn| conn.close());
     }
 }
 
@@ -216,7 +211,15 @@ impl Transport for TcpTransport {
     }
 
     fn renew_advertise_addr(&self) -> io::Result<SocketAddr> {
-        self.shared.advertised.renew()
+        let before = self.advertise_addr();
+        let addr = self.shared.advertised.renew()?;
+        if addr != before {
+            // Peers link these connections to the old address, which the machine may have lost.
+            let mut pool = self.shared.pool();
+            pool.all().for_each(|conn| conn.close());
+            pool.clear_backoffs();
+        }
+        Ok(addr)
     }
 
     async fn interfaces_changed(&self) {
@@ -241,6 +244,12 @@ impl Transport for TcpTransport {
                 }
                 None => self.shared.counters.packets_dropped_unfit.add_one(),
             }
+        }
+    }
+
+    fn confirm_packet(&self, source: &Source) {
+        if self.shared.received.confirm(source) {
+            self.shared.settle(&mut self.shared.pool(), source.addr);
         }
     }
 
@@ -286,6 +295,10 @@ impl Transport for TcpTransport {
         true
     }
 
+    fn streams_need_connections(&self) -> bool {
+        true
+    }
+
     fn max_packet_bytes(&self, _: &Destination) -> usize {
         MAX_PACKET_BYTES
     }
@@ -310,7 +323,7 @@ impl Transport for TcpTransport {
     async fn close(&self) {
         // The last packets may be a leave message.
         let began = Instant::now();
-        while self.shared.pool().has_waiting() && began.elapsed() < MAX_CLOSE_WAIT {
+        while self.shared.pool().pending.has_any() && began.elapsed() < MAX_CLOSE_WAIT {
             sleep(CHECK_INTERVAL).await;
         }
         self.end();
@@ -324,6 +337,10 @@ impl Transport for TcpTransport {
 impl Shared {
     pub(crate) fn pool(&self) -> MutexGuard<'_, Pool> {
         lock(&self.pool)
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        *self.closed.borrow()
     }
 
     pub(crate) async fn until_closed(&self) {
@@ -355,145 +372,5 @@ impl Shared {
                 counters.streams_timed_out.add_one();
             },
         )
-    }
-
-    fn send(
-        self: &Arc<Self>,
-        to: SocketAddr,
-        name: Option<&str>,
-        packet: &[u8],
-    ) -> Result<(), SendError> {
-        if *self.closed.borrow() {
-            return Err(SendError::Closed);
-        }
-        if packet.is_empty() {
-            self.counters.packets_dropped_empty.add_one();
-            return Ok(());
-        }
-        if packet.len() > MAX_PACKET_BYTES {
-            self.counters.packets_dropped_too_large.add_one();
-            return Err(SendError::TooLarge { to, len: packet.len(), limit: MAX_PACKET_BYTES });
-        }
-        let mut pool = self.pool();
-        let conn = pool.get(to).cloned();
-        let is_outdated =
-            conn.as_ref().is_none_or(|conn| self.is_outdated(conn) || !conn.has_name(name));
-        let failure = pool.recent_failure(to);
-        if is_outdated && failure.is_none() {
-            self.dial(&mut pool, to, name);
-        }
-        let Some(conn) = conn else {
-            return match failure {
-                Some(error) => Err(self.not_sent(to, error)),
-                None if !pool.is_dialling(to) => {
-                    self.counters.packets_dropped_waiting.add_one();
-                    Ok(())
-                }
-                None => {
-                    let dropped = pool.queue_packet(to, name, packet);
-                    self.counters.packets_dropped_waiting.add(dropped);
-                    Ok(())
-                }
-            };
-        };
-        drop(pool);
-        if !conn.has_name(name) {
-            self.counters.names_refused.add_one();
-            let found = conn.peer.name.as_deref().unwrap_or_default().to_owned();
-            let wanted = name.unwrap_or_default().to_owned();
-            return Err(self.not_sent(to, DialError::WrongName { found, wanted }));
-        }
-        self.send_on(&conn, packet);
-        Ok(())
-    }
-
-    fn send_on(&self, conn: &Conn, packet: &[u8]) {
-        match conn.send(packet) {
-            Ok(true) => {
-                self.counters.packets_sent.add_one();
-                self.counters.packet_bytes_sent.add(packet.len());
-            }
-            Ok(false) => self.counters.packets_dropped_busy.add_one(),
-            // The connection has just ended. The packet counts as lost.
-            Err(_) => self.counters.packets_dropped_waiting.add_one(),
-        }
-    }
-
-    /// Returns whether a connection should be replaced: it is from before a reload, the peer does not answer, or the
-    /// peer's address may belong to another node.
-    fn is_outdated(&self, conn: &Conn) -> bool {
-        conn.peer.generation != self.certificates.load().generation
-            || conn.is_unanswered()
-            || conn.is_behind_nat() && conn.peer.name.is_none()
-    }
-
-    fn not_sent(&self, to: SocketAddr, error: DialError) -> SendError {
-        self.counters.packets_send_errors.add_one();
-        SendError::Io { to, source: error.into_io() }
-    }
-
-    /// Runs a connection for packets until it ends.
-    pub(crate) async fn run_connection(
-        self: &Arc<Self>,
-        link: Link,
-        peer: PeerFacts,
-        ends_dial: bool,
-    ) {
-        let id = self.next_id.fetch_add(1, Ordering::Relaxed);
-        let conn = Arc::new(Conn::new(id, link, peer));
-        let admitted = {
-            let mut pool = self.pool();
-            if ends_dial {
-                pool.end_dial(conn.peer.addr, None);
-            }
-            pool.admit(Arc::clone(&conn), self.advertised.get())
-        };
-        let Some(admitted) = admitted else {
-            return self.counters.connections_refused_over_limit.add_one();
-        };
-        if let Some(evicted) = admitted.evicted {
-            self.counters.connections_evicted.add_one();
-            evicted.close();
-        }
-        self.counters.packets_dropped_waiting.add(admitted.unsent);
-        match *self.closed.borrow() {
-            true => conn.close(),
-            false => {
-                let send = |packet: &bytes::Bytes| self.send_on(&admitted.used, packet);
-                admitted.waiting.iter().for_each(send);
-            }
-        }
-        drop(admitted.used);
-        let end = conn.run(self.config.idle_timeout, |arrived| self.receive(&conn, arrived)).await;
-        self.pool().remove(&conn);
-        match end {
-            End::Idle => self.counters.connections_idle.add_one(),
-            End::Failed(error) if error.kind() == io::ErrorKind::InvalidData => {
-                self.counters.connections_invalid.add_one();
-                self.warn_refused(conn.peer.addr, &alerts::explain(error).to_string());
-            }
-            End::Closed | End::ClosedHere | End::Failed(_) => {}
-        }
-    }
-
-    fn receive(self: &Arc<Self>, conn: &Conn, arrived: Arrived) {
-        let source = || Source { addr: conn.peer.addr, authenticated_name: conn.peer.name.clone() };
-        for packet in arrived.packets {
-            let bytes = packet.len();
-            if self.received.push(packet, source(), &conn.share) {
-                self.counters.packets_received.add_one();
-                self.counters.packet_bytes_received.add(bytes);
-            } else {
-                self.counters.packets_dropped_over_limit.add_one();
-            }
-        }
-        for control in arrived.controls {
-            match control {
-                Control::RequestStream(token) => self.open_requested(conn, token),
-                // If this fails, the task of the connection notices it, too.
-                Control::Ping => drop(conn.send_control(Control::Pong)),
-                Control::Pong => {}
-            }
-        }
     }
 }

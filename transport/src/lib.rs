@@ -6,7 +6,7 @@
 //! - [`Transport`] is the trait. Its documentation is the contract for implementations.
 //! - [`memory`] is a network inside the process, with delay, loss and partitions, for tests.
 //! - [`ip`], [`TimedStream`], [`concerns_one_peer`] and [`counters!`] are shared by transports over IP sockets.
-//! - [`PacketQueue`] and [`HandshakeSlot`] are shared by transports over connections.
+//! - [`pool`], [`PacketQueue`] and [`HandshakeSlot`] are shared by transports over connections.
 //! - The module `metrics` writes the counters of a transport to the `metrics` facade.
 //! - [`conformance`] checks an implementation against the contract.
 
@@ -26,6 +26,7 @@ pub mod memory;
 pub mod metrics;
 mod network_error;
 mod packet_queue;
+pub mod pool;
 mod timed_stream;
 mod transport;
 

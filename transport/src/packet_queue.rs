@@ -1,7 +1,8 @@
 //! The queue of received packets, for transports over connections.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 
@@ -21,8 +22,16 @@ const BYTES_PER_PACKET: usize = 2048;
 #[derive(Clone, Debug, Default)]
 pub struct Share(Arc<UsedSpace>);
 
+impl Share {
+    /// Returns whether a packet of this connection was [confirmed](PacketQueue::confirm).
+    pub fn is_confirmed(&self) -> bool {
+        self.0.is_confirmed.load(Ordering::Relaxed)
+    }
+}
+
 #[derive(Debug, Default)]
 struct UsedSpace {
+    is_confirmed: AtomicBool,
     places: AtomicUsize,
     bytes: AtomicUsize,
 }
@@ -47,6 +56,8 @@ pub struct PacketQueue {
 struct State {
     packets: VecDeque<Received>,
     bytes: usize,
+    /// The sender and the connection of the packet that was removed last.
+    last: Option<(SocketAddr, Share)>,
     waker: Option<Waker>,
     closed: bool,
 }
@@ -95,6 +106,7 @@ impl PacketQueue {
                 state.bytes -= packet.len();
                 share.0.places.fetch_sub(1, Ordering::Relaxed);
                 share.0.bytes.fetch_sub(packet.len(), Ordering::Relaxed);
+                state.last = Some((source.addr, share));
                 Poll::Ready(Ok((packet, source)))
             }
             None => {
@@ -102,6 +114,14 @@ impl PacketQueue {
                 Poll::Pending
             }
         }
+    }
+
+    /// Marks the connection of the packet that was removed last, if the packet has this source. Returns whether this is the
+    /// first confirmed packet of the connection.
+    pub fn confirm(&self, source: &Source) -> bool {
+        let state = lock(&self.state);
+        let last = state.last.as_ref().filter(|(addr, _)| *addr == source.addr);
+        last.is_some_and(|(_, share)| !share.0.is_confirmed.swap(true, Ordering::Relaxed))
     }
 
     /// Drops all packets, and ends the waiting call.

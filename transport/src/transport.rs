@@ -151,6 +151,14 @@ pub trait Transport: Send + Sync + 'static {
         buf: &mut [u8],
     ) -> Poll<Result<(usize, Source), RecvError>>;
 
+    /// Reports that the node has accepted the packet that [`poll_recv_packet`](Self::poll_recv_packet) returned last.
+    ///
+    /// The packet had the cluster's label and key, if any, and was no replay. So a transport without certificates can
+    /// trust the connection that carried the packet. The default does nothing.
+    fn confirm_packet(&self, source: &Source) {
+        let _ = source;
+    }
+
     /// Opens a stream to a peer within `timeout`.
     ///
     /// # Errors
@@ -220,6 +228,13 @@ pub trait Transport: Send + Sync + 'static {
     /// Then a node sends most packets to a few peers. All nodes choose these peers alike, so that both ends use a
     /// connection. The default is `false`: a packet to a new peer costs no more than any other, as over UDP.
     fn needs_connections(&self) -> bool {
+        false
+    }
+
+    /// Returns whether each stream costs a connection, as it does over TCP.
+    ///
+    /// Then a node keeps the stream of a reliable message open for further messages. The default is `false`.
+    fn streams_need_connections(&self) -> bool {
         false
     }
 

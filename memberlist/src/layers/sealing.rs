@@ -231,6 +231,15 @@ impl Sealing {
         self.0.as_ref().is_some_and(|keys| keys.encrypt_outgoing.load(Ordering::Relaxed))
     }
 
+    /// Returns whether a new stream of this node would use this key. `None` stands for plaintext.
+    pub(crate) fn would_seal_with(&self, key: Option<KeyName>) -> bool {
+        key == self.0.as_ref().filter(|_| self.seals_outgoing()).map(|keys| keys.keyring.primary())
+    }
+
+    pub(crate) fn has_key(&self, key: KeyName) -> bool {
+        self.0.as_ref().is_some_and(|keys| keys.keyring.contains(&key))
+    }
+
     pub(crate) fn seal_packet(
         &self,
         label: &Label,

@@ -68,6 +68,14 @@ impl Sealing {
         false
     }
 
+    pub(crate) fn would_seal_with(&self, key: Option<KeyName>) -> bool {
+        key.is_none()
+    }
+
+    pub(crate) fn has_key(&self, _: KeyName) -> bool {
+        false
+    }
+
     pub(crate) fn seal_packet(
         &self,
         _: &Label,

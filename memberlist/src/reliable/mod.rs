@@ -4,9 +4,12 @@
 //! break after the delivery and before the receipt. So the sender retries with the same identifier, and the receiver
 //! remembers the identifiers of delivered messages. Nodes of the first release reject the head, and receive the message
 //! without one.
+//!
+//! If streams cost a connection, both sides keep the stream open for further messages: see [`lanes`].
 
 mod delivered;
 mod id;
+pub(crate) mod lanes;
 mod send;
 mod serve;
 pub(crate) mod state;
@@ -18,13 +21,17 @@ use memberlist_protocol::NodeId;
 use memberlist_protocol::wire::stream::{MessageFrames, StreamError};
 
 pub use id::MessageId;
-pub(crate) use serve::{deliver_without_head, serve};
+pub(crate) use serve::{MessageSlots, deliver_without_head, serve};
 
 /// The topic of the head.
 pub(crate) const TOPIC: u16 = 4;
 
 /// Bit 0 of a head's flags: the sender waits for an answer before it sends the message.
 const WAITS: u8 = 1;
+/// Bit 1 of a head's flags: the sender wants to reuse the stream.
+const REUSES: u8 = 2;
+/// The body of a receipt if the receiver waits for another head.
+const KEPT: &[u8] = &[1];
 
 /// Status of an answer: the application has the message.
 const TAKEN: u8 = 0;
@@ -42,6 +49,8 @@ const NO_APPLICATION: u8 = 4;
 struct Head {
     /// Whether the sender waits for an answer before it sends the message.
     waits: bool,
+    /// Whether the sender wants to reuse the stream.
+    reuses: bool,
     id: MessageId,
     from: NodeId,
     /// The receiver. Another node that now has the address must reject the message.
@@ -50,7 +59,7 @@ struct Head {
 
 impl Head {
     fn encode(&self) -> Bytes {
-        let mut body = vec![u8::from(self.waits) * WAITS];
+        let mut body = vec![(u8::from(self.waits) * WAITS) | (u8::from(self.reuses) * REUSES)];
         body.extend_from_slice(&self.id.0);
         self.from.write(&mut body);
         self.to.write(&mut body);
@@ -63,7 +72,8 @@ impl Head {
             let (&flags, rest) = body.split_first()?;
             let (id, mut rest) = rest.split_first_chunk()?;
             let (from, to) = (NodeId::read(&mut rest)?, NodeId::read(&mut rest)?);
-            Some(Self { waits: flags & WAITS != 0, id: MessageId(*id), from, to })
+            let [waits, reuses] = [WAITS, REUSES].map(|flag| flags & flag != 0);
+            Some(Self { waits, reuses, id: MessageId(*id), from, to })
         };
         read().ok_or(StreamError::Malformed("the head of a reliable message"))
     }

@@ -11,8 +11,9 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, sleep};
 
 use super::id::MessageId;
+use super::lanes::{Lane, Lanes};
 use super::state::{MessageForm, RETRY_HEADS_AFTER};
-use super::{GO_ON, Head, NO_APPLICATION, TAKEN, TOPIC, WAIT, WRONG_NODE};
+use super::{GO_ON, Head, KEPT, NO_APPLICATION, TAKEN, TOPIC, WAIT, WRONG_NODE};
 use crate::error::{Closed, SendError};
 use crate::handle::Inner;
 use crate::limit::Backoff;
@@ -45,10 +46,19 @@ impl<T: Transport> Inner<T> {
             return Err(SendError::TooLarge { len, limit });
         }
         let dialect = self.dialect_for(&to).await?;
+        let sending = async {
+            let _turn = self.lanes.wait_for_turn(&to).await;
+            let sent =
+                send(&*self.transport, &self.context, &self.lanes, &to, dialect, id, payload).await;
+            if sent.as_ref().is_err_and(|error| !matches!(error, ExchangeError::Refused { .. })) {
+                self.lanes.release(&to);
+            }
+            sent
+        };
         tokio::select! {
             biased;
             () = self.commands.closed() => Err(Closed.into()),
-            sent = send(&*self.transport, &self.context, to, dialect, id, payload) => {
+            sent = sending => {
                 self.count_layer_fault(sent.as_ref().err()).await;
                 Ok(sent?)
             }
@@ -63,7 +73,8 @@ impl<T: Transport> Inner<T> {
 pub(super) async fn send<T: Transport>(
     transport: &T,
     context: &StreamContext,
-    peer: Peer,
+    lanes: &Lanes<T::Stream>,
+    peer: &Peer,
     dialect: Dialect,
     id: Option<MessageId>,
     payload: Bytes,
@@ -72,22 +83,27 @@ pub(super) async fn send<T: Transport>(
     let form = peer.name.as_ref().map(|name| (name, reliable.supported_form(name)));
     let (to, form) = match (dialect, form) {
         (Dialect::Hashicorp, _) | (_, None | Some((_, Some(MessageForm::WithoutHead { .. })))) => {
-            return send_without_head(transport, context, &peer, dialect, payload).await;
+            return send_without_head(transport, context, peer, dialect, payload).await;
         }
         (Dialect::Native, Some((name, form))) => (name.clone(), form),
     };
     let waits = id.is_some() || form.is_none();
     let id = id.unwrap_or_else(|| reliable.new_id()).towards(&to);
-    let mut head = Head { waits, id, from: context.own.clone(), to };
+    let reuses = transport.streams_need_connections();
+    let mut head = Head { waits, reuses, id, from: context.own.clone(), to };
     let (mut give_up_at, mut backoff) = (None, Backoff::default());
     loop {
-        let error = match send_with_head(transport, context, &peer, &head, payload.clone()).await {
-            Ok(()) => {
+        // The cause of a failed attempt may have broken the other streams to this peer, too.
+        let kept = give_up_at.is_none().then(|| lanes.take(peer, transport.advertise_addr()));
+        let sent = send_with_head(transport, context, peer, kept.flatten(), &head, payload.clone());
+        let error = match sent.await {
+            Ok(kept) => {
+                kept.into_iter().for_each(|lane| lanes.keep(peer, lane));
                 reliable.remember(&head.to, MessageForm::WithHead);
                 return Ok(());
             }
             Err(Failure::HeadUnsupported) => {
-                send_without_head(transport, context, &peer, dialect, payload).await?;
+                send_without_head(transport, context, peer, dialect, payload).await?;
                 let until = Instant::now() + RETRY_HEADS_AFTER;
                 reliable.remember(&head.to, MessageForm::WithoutHead { until });
                 return Ok(());
@@ -114,33 +130,45 @@ fn pause_after(error: &ExchangeError, backoff: &mut Backoff) -> Duration {
     }
 }
 
+/// Makes one attempt, over `kept` or a new stream. Returns the stream if the receiver keeps it.
 async fn send_with_head<T: Transport>(
     transport: &T,
     context: &StreamContext,
     peer: &Peer,
+    kept: Option<Box<Lane<T::Stream>>>,
     head: &Head,
     payload: Bytes,
-) -> Result<(), Failure> {
-    let mut channel = open(transport, context, peer, Dialect::Native, context.timeout, None)
-        .await
-        .map_err(Failure::Unreached)?;
+) -> Result<Option<Box<Lane<T::Stream>>>, Failure> {
+    let mut lane = match kept {
+        Some(lane) => lane,
+        None => {
+            // The box keeps the memory of a handshake out of each message's future.
+            let opening =
+                Box::pin(open(transport, context, peer, Dialect::Native, context.timeout, None));
+            Lane::new(opening.await.map_err(Failure::Unreached)?, transport.advertise_addr())
+        }
+    };
+    let channel = &mut lane.channel;
     let failed = |fault| failure(peer, fault);
     let first = MessageFrames::request(TOPIC, head.encode());
     if !head.waits {
         channel.hold_back(first).map_err(failed)?;
     } else {
         channel.ask(first).await.map_err(failed)?;
-        if answered(&mut channel, peer).await? {
-            return Ok(());
+        if receipt(channel, peer).await?.is_some() {
+            return Ok(None);
         }
     }
     channel.ask(MessageFrames::user(Dialect::Native, payload)).await.map_err(failed)?;
-    while !answered(&mut channel, peer).await? {}
-    Ok(())
+    loop {
+        if let Some(body) = receipt(channel, peer).await? {
+            return Ok((head.reuses && body.starts_with(KEPT)).then_some(lane));
+        }
+    }
 }
 
-/// Reads the next answer of the receiver. Returns whether the message was delivered.
-async fn answered<S>(channel: &mut Channel<S>, peer: &Peer) -> Result<bool, Failure>
+/// Reads the next answer of the receiver. Returns its body if the message was delivered.
+async fn receipt<S>(channel: &mut Channel<S>, peer: &Peer) -> Result<Option<Bytes>, Failure>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
@@ -149,8 +177,8 @@ where
         Err(Failure::Refused(ExchangeError::Refused { peer, message }))
     };
     match channel.receive().await.map_err(|fault| failure(peer, fault))? {
-        StreamItem::Response { status: TAKEN, .. } => Ok(true),
-        StreamItem::Response { status: WAIT | GO_ON, .. } => Ok(false),
+        StreamItem::Response { status: TAKEN, body } => Ok(Some(body)),
+        StreamItem::Response { status: WAIT | GO_ON, .. } => Ok(None),
         StreamItem::Response { status: WRONG_NODE, .. } => {
             refused("another node has this address now")
         }

@@ -1,15 +1,19 @@
 //! The receiver of reliable messages.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use memberlist_protocol::wire::Dialect;
-use memberlist_protocol::wire::stream::{StreamError, StreamItem};
+use memberlist_protocol::wire::stream::{MessageFrames, StreamError, StreamItem};
 use memberlist_protocol::{DropReason, Peer};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc::{self, error::SendError};
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 
 use super::delivered::Source;
-use super::{GO_ON, Head, NO_APPLICATION, TAKEN, WAIT, WRONG_NODE, answer};
+use super::lanes::MAX_IDLE;
+use super::{GO_ON, Head, KEPT, NO_APPLICATION, TAKEN, TOPIC, WAIT, WRONG_NODE, answer};
 use crate::delegate::UserMessage;
 use crate::messages::Delivery;
 use crate::stream::channel::Channel;
@@ -19,25 +23,92 @@ use crate::stream::fault::StreamFault;
 /// The queue of the application.
 pub(crate) type Application = mpsc::Sender<Box<Delivery>>;
 
-/// Receives a message with a head, and delivers it unless it was delivered before. Returns the reason if the
-/// message was rejected.
+/// How long the receiver waits for the next message. The sender gives up the stream earlier, so the two do not race.
+const MAX_WAIT: Duration = MAX_IDLE.saturating_mul(2);
+
+/// Limits the streams with messages. They can wait for a slow application, so they do not use the protocol's streams.
+pub(crate) struct MessageSlots {
+    free: Semaphore,
+    total: usize,
+}
+
+impl MessageSlots {
+    pub(crate) fn new(total: usize) -> Self {
+        let total = total.min(Semaphore::MAX_PERMITS);
+        Self { free: Semaphore::new(total), total }
+    }
+
+    pub(crate) fn take(&self) -> Option<SemaphorePermit<'_>> {
+        self.free.try_acquire().ok()
+    }
+
+    pub(crate) fn used(&self) -> usize {
+        self.total - self.free.available_permits()
+    }
+
+    /// Returns whether a stream may wait for another message. Half of the slots stay free for other senders.
+    fn allow_reuse(&self) -> bool {
+        self.used() <= self.total / 2
+    }
+}
+
+/// The state of a stream after a message.
+enum Outcome {
+    Kept,
+    /// The stream ends. A rejected message has a reason.
+    Ended(Option<DropReason>),
+}
+
+/// Receives the messages of a stream that begins with a head. Returns the reason if a message was rejected.
 pub(crate) async fn serve<S>(
     channel: &mut Channel<S>,
     context: &StreamContext,
     peer: &Peer,
-    head: &[u8],
+    mut head: Bytes,
     application: &Application,
+    slots: &MessageSlots,
 ) -> Result<Option<DropReason>, StreamFault>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    let (head, reliable) = (Head::decode(head)?, &context.reliable);
+    loop {
+        let mut decoded = Head::decode(&head)?;
+        decoded.reuses &= slots.allow_reuse();
+        if let Outcome::Ended(reason) =
+            serve_one(channel, context, peer, decoded, application).await?
+        {
+            return Ok(reason);
+        }
+        head = match channel.receive_next(MAX_WAIT).await {
+            Ok(StreamItem::Request { topic: TOPIC, body }) => body,
+            Ok(_) => {
+                return Err(StreamError::Malformed("no head follows a reliable message").into());
+            }
+            Err(StreamFault::Eof | StreamFault::Stalled(_)) => return Ok(None),
+            Err(fault) => return Err(fault),
+        };
+    }
+}
+
+/// Receives the message of a head, and delivers it unless it was delivered before.
+async fn serve_one<S>(
+    channel: &mut Channel<S>,
+    context: &StreamContext,
+    peer: &Peer,
+    head: Head,
+    application: &Application,
+) -> Result<Outcome, StreamFault>
+where
+    S: AsyncRead + AsyncWrite + Unpin,
+{
+    let reliable = &context.reliable;
     if head.to != context.own {
-        return channel.send(answer(WRONG_NODE)).await.map(|()| Some(DropReason::WrongNode));
+        channel.send(answer(WRONG_NODE)).await?;
+        return Ok(Outcome::Ended(Some(DropReason::WrongNode)));
     }
     if reliable.delivered.contains(head.id) {
         reliable.count_repeated();
-        return channel.send(answer(TAKEN)).await.map(|()| None);
+        return channel.send(answer(TAKEN)).await.map(|()| Outcome::Ended(None));
     }
     if head.waits {
         channel.send(answer(GO_ON)).await?;
@@ -67,9 +138,11 @@ where
         }
         Ok(())
     };
-    match confirm(channel, context, delivering).await? {
-        true => Ok(None),
-        false => channel.send(answer(NO_APPLICATION)).await.map(|()| None),
+    let receipt = if head.reuses { KEPT } else { &[] };
+    match confirm(channel, context, delivering, receipt).await? {
+        true if head.reuses => Ok(Outcome::Kept),
+        true => Ok(Outcome::Ended(None)),
+        false => channel.send(answer(NO_APPLICATION)).await.map(|()| Outcome::Ended(None)),
     }
 }
 
@@ -87,7 +160,7 @@ where
     let origin = peer.name.clone();
     let message = UserMessage { payload, from: peer.addr, origin, reliable: true };
     let message = Delivery { message, _share: channel.take_share() };
-    match confirm(channel, context, application.send(message.into())).await? {
+    match confirm(channel, context, application.send(message.into()), &[]).await? {
         true => Ok(()),
         false => channel.send_error("this node's application no longer accepts messages").await,
     }
@@ -99,6 +172,7 @@ async fn confirm<S, E>(
     channel: &mut Channel<S>,
     context: &StreamContext,
     delivering: impl Future<Output = Result<(), E>>,
+    receipt: &'static [u8],
 ) -> Result<bool, StreamFault>
 where
     S: AsyncRead + AsyncWrite + Unpin,
@@ -108,7 +182,10 @@ where
     let mut delivering = std::pin::pin!(delivering);
     loop {
         match timeout(context.timeout / 3, &mut delivering).await {
-            Ok(Ok(())) if receipts => return channel.send(answer(TAKEN)).await.map(|()| true),
+            Ok(Ok(())) if receipts => {
+                let receipt = MessageFrames::response(TAKEN, Bytes::from_static(receipt));
+                return channel.send(receipt).await.map(|()| true);
+            }
             Ok(delivered) => return Ok(delivered.is_ok()),
             Err(_) if receipts => channel.send(answer(WAIT)).await?,
             Err(_) => {}

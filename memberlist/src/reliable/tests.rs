@@ -59,7 +59,7 @@ impl Receiver {
             let StreamItem::Request { topic: TOPIC, body } = channel.receive().await? else {
                 panic!("no head");
             };
-            super::serve(&mut channel, &own, &peer, &body, &application).await
+            super::serve(&mut channel, &own, &peer, body, &application, &MessageSlots::new(2)).await
         });
         (Channel::dialled(far, context("a"), Dialect::Native, None), served)
     }
@@ -70,7 +70,7 @@ impl Receiver {
 }
 
 fn head(n: u8) -> Head {
-    Head { waits: true, id: message_id(n), from: id("a"), to: id("b") }
+    Head { waits: true, reuses: false, id: message_id(n), from: id("a"), to: id("b") }
 }
 
 async fn send_head(channel: &mut Channel<DuplexStream>, head: &Head) -> u8 {
@@ -228,7 +228,16 @@ impl Sender {
     async fn send(&self) -> Result<(), ExchangeError> {
         let to = Peer::named("10.0.0.2:7946".parse().unwrap(), id("b"));
         let (transport, context) = (&self.transport, &self.context);
-        send::send(transport, context, to, Dialect::Native, None, "hello".into()).await
+        send::send(
+            transport,
+            context,
+            &lanes::Lanes::new(),
+            &to,
+            Dialect::Native,
+            None,
+            "hello".into(),
+        )
+        .await
     }
 
     /// Accepts the next stream and returns its first message.
@@ -300,4 +309,61 @@ async fn a_peer_without_support_for_heads_gets_only_the_message() {
     // The peer may have been upgraded.
     tokio::time::advance(RETRY_HEADS_AFTER).await;
     assert_eq!(a.context.reliable.supported_form(&id("b")), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_is_reused_until_it_is_idle_closed_or_from_another_address() {
+    let lanes = lanes::Lanes::new();
+    let peer = unverified();
+    let [own, moved] = ["10.0.0.2:1", "10.0.0.3:1"].map(|addr| addr.parse().unwrap());
+    let keep = async || {
+        let _turn = lanes.wait_for_turn(&peer).await;
+        let (near, far) = duplex(64);
+        let channel = Channel::dialled(near, context("a"), Dialect::Native, None);
+        lanes.keep(&peer, lanes::Lane::new(channel, own));
+        far
+    };
+    let _far = keep().await;
+    assert!(lanes.take(&peer, own).is_some());
+    let _far = keep().await;
+    assert!(lanes.take(&peer, moved).is_none());
+    drop(keep().await);
+    assert!(lanes.take(&peer, own).is_none());
+
+    let began = Instant::now();
+    let end = tokio::io::AsyncReadExt::read(&mut keep().await, &mut [0]).await;
+    assert_eq!((end.unwrap(), began.elapsed().as_secs()), (0, lanes::MAX_IDLE.as_secs()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn messages_wait_for_a_lane_until_the_peer_fails() {
+    let lanes = lanes::Lanes::<DuplexStream>::new();
+    let peer = unverified();
+    let mut turns = Vec::new();
+    for _ in 0..lanes::LANES {
+        turns.push(lanes.wait_for_turn(&peer).await.unwrap());
+    }
+    let began = Instant::now();
+    let failing = async {
+        tokio::time::sleep(RETRY_HEADS_AFTER).await;
+        lanes.release(&peer);
+    };
+    let waiting = async { (lanes.wait_for_turn(&peer).await.is_none(), began.elapsed()) };
+    assert_eq!(tokio::join!(waiting, failing).0, (true, RETRY_HEADS_AFTER));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_receiver_serves_further_messages_on_a_kept_stream() {
+    let mut b = Receiver::new(1);
+    let (mut channel, served) = b.serve(unverified());
+    for n in 0..=255 {
+        assert_eq!(send_head(&mut channel, &Head { reuses: true, ..head(n) }).await, GO_ON);
+        send_message(&mut channel).await;
+        let receipt = channel.receive().await.unwrap();
+        assert!(matches!(receipt, StreamItem::Response { status: TAKEN, body } if body == KEPT));
+        assert!(b.next().is_some());
+    }
+    let began = Instant::now();
+    served.await.unwrap().unwrap();
+    assert!(began.elapsed() > lanes::MAX_IDLE);
 }

@@ -3,7 +3,9 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
+use futures_util::FutureExt;
 use memberlist_protocol::wire::Dialect;
 use memberlist_protocol::wire::stream::{
     FrameNumber, Held, MessageFrames, MessageReader, StreamError, StreamItem, preamble,
@@ -245,11 +247,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Channel<S> {
             return Ok(*early);
         }
         let is_first_answer = self.dialled.is_some() && self.received == 0;
-        let mut received = self.receive_any().await;
+        let mut received = self.receive_any(self.context.timeout).await;
         if let Ok(StreamItem::Request { topic: challenge::TOPIC, body }) = &received {
             if is_first_answer && self.inbound.opened_with().is_some() {
                 self.send(MessageFrames::request(challenge::TOPIC, body.clone())).await?;
-                received = self.receive_any().await;
+                received = self.receive_any(self.context.timeout).await;
             }
         }
         let received = match received {
@@ -281,7 +283,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Channel<S> {
         };
         let excess = self.excess.clone();
         loop {
-            match self.receive_any().await? {
+            match self.receive_any(self.context.timeout).await? {
                 StreamItem::Request { topic: challenge::TOPIC, body } if *body == nonce => break,
                 payload @ StreamItem::User(_) if self.early.is_none() => {
                     self.early = Some(payload.into())
@@ -294,9 +296,31 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Channel<S> {
         Ok(request)
     }
 
-    async fn receive_any(&mut self) -> Result<StreamItem, StreamFault> {
-        let mut buf = vec![0; READ_BYTES];
-        let (mut deadline, mut progress) = (Instant::now() + self.context.timeout, 0);
+    /// Reads the next request on a stream that the peer reuses. Returns `Eof` if its key has been removed.
+    pub(crate) async fn receive_next(
+        &mut self,
+        within: Duration,
+    ) -> Result<StreamItem, StreamFault> {
+        self.received = 0;
+        let request = self.receive_any(within).await?;
+        match self.inbound.opened_with() {
+            Some(key) if !self.context.layers.sealing.has_key(key) => Err(StreamFault::Eof),
+            _ => Ok(request),
+        }
+    }
+
+    /// Prepares a stream of this node for another request. Returns `false` if the peer has closed it, or if a new stream
+    /// would use another key.
+    pub(crate) fn prepare_reuse(&mut self) -> bool {
+        self.received = 0;
+        self.context.layers.sealing.would_seal_with(self.inbound.opened_with())
+            && self.stream.read(&mut [0]).now_or_never().is_none()
+    }
+
+    /// `within` limits the time until the first progress.
+    async fn receive_any(&mut self, within: Duration) -> Result<StreamItem, StreamFault> {
+        let mut buf = Vec::new();
+        let (mut deadline, mut progress) = (Instant::now() + within, 0);
         loop {
             match self.messages.next_item()? {
                 Some(StreamItem::PushPull(mut state)) => {
@@ -319,7 +343,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Channel<S> {
             if self.received > self.context.max_question_bytes && self.dialled.is_none() {
                 return Err(StreamFault::TooMuch);
             }
-            let read = self.stream.read(&mut buf);
+            buf.clear();
+            buf.reserve_exact(READ_BYTES);
+            let read = self.stream.read_buf(&mut buf);
             let read = in_time(deadline, read, &self.context.memory, &self.excess).await;
             let read = read.ok_or_else(|| self.too_late(deadline))?;
             let len = read.map_err(|error| self.unanswered(error))?;

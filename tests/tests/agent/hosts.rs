@@ -88,6 +88,11 @@ fn follows_addresses(hosts: &Namespaces, flags: impl Fn(&str) -> Vec<String>) {
     hosts.ip(1, &["addr", "add", "10.99.0.3/24", "dev", "v0"]);
     lists(&mut a, "b", "10.99.0.3:7946");
     lists(&mut b, "a", "10.99.0.1:7946");
+    b.ask("send a hello", "sent");
+    for agent in [&mut a, &mut b] {
+        let death = agent.wait_until(Instant::now(), |line| line["event"] == "dead");
+        assert!(death.is_err(), "{death:?}");
+    }
 }
 
 #[test]
@@ -105,6 +110,12 @@ fn an_agent_over_quic_follows_the_address_of_its_host() {
     let out = folder.file("made");
     certs(&out, &["a", "b"], &[]);
     follows_addresses(&hosts, |name| quic(&out, name, &[]));
+}
+
+#[test]
+#[ignore = "needs root, to make network namespaces"]
+fn an_agent_over_tcp_follows_the_address_of_its_host() {
+    follows_addresses(&two_hosts(), |_| ["--transport", "tcp"].map(str::to_owned).to_vec());
 }
 
 #[test]

@@ -1,10 +1,13 @@
 //! Agents that use TCP alone.
 
+use std::io::{Read, Write};
+use std::net::{Ipv4Addr, TcpStream};
+use std::process::Command;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use memberlist_tests::process::{BOUND, know_each_other};
-use memberlist_tests::program::{Agent, Folder, cluster_with};
+use memberlist_tests::program::{Agent, Folder, cluster_with, program};
 use serde_json::Value;
 
 use crate::hosts::{load_rules, until_answer_contains};
@@ -62,6 +65,28 @@ fn a_node_behind_nat_stays_a_member() {
             assert!(agent.wait_until(deadline, dead).is_err());
         }
     }
+}
+
+#[test]
+fn a_seed_with_few_file_descriptors_closes_unused_connections() {
+    let mut limited = Command::new("sh");
+    limited.args(["-c", r#"ulimit -n 96 && exec "$@""#, "sh"]).arg(program());
+    limited.args(["--name", "a", "--json", "--transport", "tcp", "--bind", "127.0.0.1:0"]);
+    let (mut a, ready) = Agent::spawn_with("a", limited);
+    let addr = ready["addr"].as_str().unwrap();
+    let connect = |port: u16| {
+        let mut peer = TcpStream::connect(addr).unwrap();
+        let ip = Ipv4Addr::LOCALHOST.to_ipv6_mapped().octets();
+        // The hello is followed by a ping, whose answer shows that the connection is in the pool.
+        let hello = [&b"mbrlist1\x01"[..], &ip, &port.to_be_bytes(), &[0; 18], &[2], &[0; 16]];
+        peer.write_all(&hello.concat()).unwrap();
+        peer.set_read_timeout(Some(BOUND)).unwrap();
+        peer.read_exact(&mut [0; 19]).unwrap();
+        peer
+    };
+    let _peers: Vec<_> = (1..=120).map(connect).collect();
+    let _b = Agent::start("b", &["--transport", "tcp", "--join", addr]);
+    a.event_of("join", "b");
 }
 
 /// A cluster over TCP works. A cluster over UDP and TCP is told what to do.

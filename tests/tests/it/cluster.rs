@@ -89,6 +89,7 @@ macro_rules! every_scenario {
                 reliable_messages_arrive_unchanged,
                 invalid_messages_open_no_stream,
                 messages_without_a_reader_are_rejected,
+                a_reliable_message_reaches_a_restarted_member,
             ],
             members: [
                 new_meta_reaches_all_members,
@@ -125,7 +126,12 @@ macro_rules! every_scenario {
         });
         section!(native_format, $setup, $runtime, [$($no_native_format)?], {
             messages: [broadcasts_are_delivered_once, a_fast_sender_is_slowed_down],
-            streams: [a_slow_application_delays_reliable_senders, large_messages_wait_for_memory],
+            streams: [
+                a_slow_application_delays_reliable_senders,
+                large_messages_wait_for_memory,
+                waiting_messages_leave_streams_for_the_protocol,
+                many_senders_share_few_connections,
+            ],
         });
         every_scenario!(@blocking blocked_threads, $setup, real, [$($no_real_time)?]);
         every_scenario!(@blocking blocked_only_thread, $setup, single, [$($no_real_time)?]);
@@ -162,6 +168,7 @@ macro_rules! every_scenario {
                 edits_of_a_secret_rotate_the_key,
                 a_keyring_file_that_is_broken_or_early_cuts_off_nobody,
             ],
+            streams: [a_removed_key_ends_the_reuse_of_a_stream],
             replay: [recorded_traffic_has_no_effect, a_packet_reaches_a_non_member_once],
         });
         section!(certificates, $setup, $runtime, [$($no_certificates)?], {

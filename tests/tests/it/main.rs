@@ -12,6 +12,7 @@ mod keyring_file;
 mod metrics;
 mod packet_limits;
 mod pause;
+mod proxies;
 mod quic;
 mod scenarios;
 mod seeds;

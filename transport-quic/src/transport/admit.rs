@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use memberlist_transport::lock;
 use quinn::ConnectionError;
+use tokio::time::{Instant, sleep};
 
 use super::Shared;
 use super::retire::{retire, retire_late};
@@ -73,6 +74,29 @@ impl Shared {
                 tracing::debug!(target: "memberlist", peer = %addr, reason, "connection ended");
             }
         }
+    }
+
+    /// Lets a connection claim the advertised address of its peer, once, and checks whether that address answers.
+    pub(crate) fn claim(self: &Arc<Self>, conn: &Arc<Conn>) {
+        let Some(addr) = conn.claimed_addr() else { return };
+        if addr == self.advertised.get() || conn.claimed_at.set(Instant::now()).is_err() {
+            return;
+        }
+        let mut pool = lock(&self.pool);
+        pool.claim(conn, addr);
+        match pool.route(addr, conn.name.as_deref()) {
+            Some(route) => route.request_answer(),
+            None => drop(self.dial_from(&mut pool, addr, conn.name.as_deref(), true)),
+        }
+        let shared = Arc::downgrade(self);
+        let delay = conn.claim_delay(self.config.unanswered_timeout);
+        tokio::spawn(async move {
+            sleep(delay).await;
+            if let Some(shared) = shared.upgrade() {
+                let mut pool = lock(&shared.pool);
+                shared.send_waiting(&mut pool.release(addr));
+            }
+        });
     }
 
     /// Stores the new address of a peer.

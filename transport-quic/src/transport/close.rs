@@ -41,7 +41,7 @@ impl Shared {
         let deadline = Instant::now() + FLUSH_TIMEOUT;
         loop {
             // The waiting packets are checked first, since they move to the connections.
-            let waiting = lock(&self.pool).has_waiting();
+            let waiting = lock(&self.pool).pending.has_any();
             let packets = waiting || self.conns().iter().any(|conn| conn.has_packets());
             if !packets && Arc::strong_count(&self.lingering) == 1 {
                 break;
@@ -81,7 +81,7 @@ impl Shared {
         }
     }
 
-    fn conns(&self) -> Vec<Arc<Conn>> {
+    pub(super) fn conns(&self) -> Vec<Arc<Conn>> {
         lock(&self.pool).all().map(|(conn, _)| Arc::clone(conn)).collect()
     }
 

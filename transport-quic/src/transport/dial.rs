@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::Shared;
 use crate::connection::Conn;
 use crate::error::{DialError, describe};
+use crate::hello;
 use crate::pool::{Dialling, Pool};
 
 /// The time after which a handshake without any answer starts again. Each restart doubles the time.
@@ -297,6 +298,10 @@ impl Shared {
         };
         let connected = async {
             let (quinn, began) = connecting.await?;
+            if hello::is_agreed(&quinn) {
+                // If the connection has ended, the steps below report the reason.
+                hello::send(&quinn, self.advertised.get()).await;
+            }
             // An existing connection is replaced only after the peer has accepted the new one.
             if lock(&self.pool).get(addr).is_some() {
                 until_confirmed(&quinn).await?;

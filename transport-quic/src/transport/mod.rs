@@ -30,7 +30,7 @@ use tokio::time::Instant;
 
 use self::accept::accept_connections;
 use self::dial::DialLimits;
-use self::retire::{close_expired, retire_before};
+use self::retire::{close_expired, close_replaced, retire_before};
 use crate::connection::Conn;
 use crate::endpoint::{self, Certificates, Opened};
 use crate::idle_streams::{self, IdleListener};
@@ -54,6 +54,8 @@ const WARN_EVERY: Duration = Duration::from_secs(1);
 ///   it. Packets wait for a new connection; see [`max_packets_waiting`](QuicConfig::max_packets_waiting). After a
 ///   failed dial, packets to that address fail with the error of the dial for 250 ms. Repeated failures extend this to
 ///   5 s.
+/// - **Port mappings**: a peer can send from another address than it advertises. If the advertised address does not
+///   answer within [`unanswered_timeout`](QuicConfig::unanswered_timeout), packets to it use the peer's connection.
 /// - **Restarted peers** are detected in three ways: by a stateless reset, by their own dial, or by missing answers.
 ///   A reset needs the same private key and advertised address as before. See
 ///   [`unanswered_timeout`](QuicConfig::unanswered_timeout).
@@ -119,6 +121,7 @@ impl QuicTransport {
                 connections: config.max_connections,
                 per_source: config.max_connections_per_source,
                 waiting: config.max_packets_waiting,
+                unanswered_timeout: config.unanswered_timeout,
             })),
             packets: PacketQueue::new(config.max_packets_received),
             streams,
@@ -244,7 +247,13 @@ impl Transport for QuicTransport {
     }
 
     fn renew_advertise_addr(&self) -> io::Result<SocketAddr> {
-        self.shared.advertised.renew()
+        let before = self.advertise_addr();
+        let addr = self.shared.advertised.renew()?;
+        if addr != before {
+            // Peers link these connections to the old address, and only the dialling side of a connection can migrate.
+            self.shared.conns().iter().for_each(|conn| close_replaced(conn));
+        }
+        Ok(addr)
     }
 
     async fn interfaces_changed(&self) {
@@ -321,7 +330,7 @@ impl Transport for QuicTransport {
     }
 
     fn max_packet_bytes(&self, to: &Destination) -> usize {
-        self.shared.max_packet_bytes(canonical_addr(to.addr))
+        self.shared.max_packet_bytes(canonical_addr(to.addr), to.name.as_deref())
     }
 
     fn assured_packet_bytes(&self) -> usize {
@@ -330,7 +339,7 @@ impl Transport for QuicTransport {
 
     fn rtt(&self, to: &Destination) -> Option<Duration> {
         let pool = lock(&self.shared.pool);
-        pool.get(canonical_addr(to.addr)).map(|conn| conn.quinn.rtt())
+        pool.route(canonical_addr(to.addr), to.name.as_deref()).map(|conn| conn.quinn.rtt())
     }
 
     fn is_encrypted(&self) -> bool {

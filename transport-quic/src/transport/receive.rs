@@ -1,6 +1,8 @@
 //! Receiving packets and streams on a connection, and opening streams.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use memberlist_transport::{
@@ -13,6 +15,7 @@ use tokio::time::timeout;
 use super::Shared;
 use crate::connection::{Conn, PACKET_STREAM_TIMEOUT, StreamGuard};
 use crate::error::CloseCode;
+use crate::hello;
 use crate::stream::{BiStream, QuicStream};
 
 impl Conn {
@@ -66,7 +69,7 @@ impl Conn {
         shared.ended(&self, &reason);
     }
 
-    async fn receive_datagrams(&self, shared: &Shared) {
+    async fn receive_datagrams(self: &Arc<Self>, shared: &Arc<Shared>) {
         while let Ok(packet) = self.quinn.read_datagram().await {
             // The packet is a slice of a larger buffer, which would stay in memory as long as the packet.
             self.receive(shared, Bytes::copy_from_slice(&packet));
@@ -75,7 +78,17 @@ impl Conn {
 
     /// Receives packets that the peer sends on streams of their own. It reads one stream after the other, so that a
     /// stalled stream delays only packets of the same peer.
-    async fn receive_packet_streams(&self, shared: &Shared) {
+    async fn receive_packet_streams(self: &Arc<Self>, shared: &Arc<Shared>) {
+        if !self.dialled && hello::is_agreed(&self.quinn) {
+            match timeout(PACKET_STREAM_TIMEOUT, Box::pin(hello::receive(&self.quinn))).await {
+                Ok(Some(addr)) => _ = self.advertised.get_or_init(|| addr),
+                _ => shared.counters.packet_streams_failed.add_one(),
+            }
+            // The first packet may have overtaken the hello.
+            if self.has_received.load(Ordering::Relaxed) {
+                shared.claim(self);
+            }
+        }
         while let Ok(mut stream) = self.quinn.accept_uni().await {
             match timeout(PACKET_STREAM_TIMEOUT, stream.read_to_end(MAX_PACKET_BYTES)).await {
                 Ok(Ok(packet)) => self.receive(shared, packet.into()),
@@ -84,7 +97,7 @@ impl Conn {
         }
     }
 
-    fn receive(&self, shared: &Shared, packet: Bytes) {
+    fn receive(self: &Arc<Self>, shared: &Arc<Shared>, packet: Bytes) {
         if self.is_revoked() {
             return shared.counters.packets_dropped_revoked.add_one();
         }
@@ -92,6 +105,8 @@ impl Conn {
         if packet.is_empty() {
             return shared.counters.packets_dropped_empty.add_one();
         }
+        self.has_received.store(true, Ordering::Relaxed);
+        shared.claim(self);
         let len = packet.len();
         if shared.packets.push(packet, self.source(shared), &self.share) {
             shared.counters.packets_received.add_one();
@@ -107,7 +122,17 @@ impl Conn {
         if *lock(&self.peer_addr) != addr {
             shared.moved(self, addr);
         }
+        let claimed = self.claimed_at.get().and_then(|_| self.claimed_addr());
+        let addr = claimed.filter(|claimed| self.holds_claim(shared, *claimed)).unwrap_or(addr);
         Source { addr, authenticated_name: self.name.clone() }
+    }
+
+    /// Returns whether packets to a claimed address use this connection. If they use another one, its peer is checked.
+    fn holds_claim(&self, shared: &Shared, addr: SocketAddr) -> bool {
+        let route = lock(&shared.pool).route(addr, self.name.as_deref()).cloned();
+        let other = route.as_ref().filter(|conn| conn.id() != self.id());
+        other.iter().for_each(|conn| conn.request_answer());
+        route.is_some() && other.is_none()
     }
 
     async fn accept_streams(self: &Arc<Self>, shared: &Arc<Shared>) {

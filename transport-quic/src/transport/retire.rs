@@ -145,7 +145,7 @@ async fn outdated_and(verdict: Verdict, shared: &Shared, generation: u64) -> Vec
     found
 }
 
-fn close_replaced(conn: &Conn) {
+pub(super) fn close_replaced(conn: &Conn) {
     conn.quinn.close(CloseCode::Replaced.code(), CloseCode::Replaced.reason().as_bytes());
 }
 

@@ -32,13 +32,13 @@ impl Shared {
             self.counters.packets_dropped_empty.add_one();
             return Ok(());
         }
-        let limit = self.max_packet_bytes(addr);
+        let limit = self.max_packet_bytes(addr, name);
         if packet.len() > limit.max(lock(&self.pool).reported_packet_bytes(addr)) {
             self.counters.packets_dropped_too_large.add_one();
             return Err(SendError::TooLarge { to: addr, len: packet.len(), limit });
         }
         let pool = lock(&self.pool);
-        let Some(conn) = pool.get(addr).cloned() else {
+        let Some(conn) = pool.route(addr, name).cloned() else {
             return self.send_after_dial(pool, addr, name, packet);
         };
         drop(pool);
@@ -84,7 +84,7 @@ impl Shared {
             self.counters.packets_dropped_waiting.add_one();
             return Ok(());
         }
-        let dropped = pool.queue_packet(addr, name, Bytes::copy_from_slice(packet));
+        let dropped = pool.pending.push(addr, name, packet);
         self.dial_from(&mut pool, addr, name, false);
         drop(pool);
         self.counters.packets_dropped_waiting.add(dropped);
@@ -96,9 +96,9 @@ impl Shared {
         SendError::Io { to, source: error.into_io() }
     }
 
-    pub(crate) fn max_packet_bytes(&self, addr: SocketAddr) -> usize {
+    pub(crate) fn max_packet_bytes(&self, addr: SocketAddr, name: Option<&str>) -> usize {
         let mut pool = lock(&self.pool);
-        let bytes = pool.get(addr).map_or(0, |conn| conn.max_datagram_bytes());
+        let bytes = pool.route(addr, name).map_or(0, |conn| conn.max_datagram_bytes());
         let bytes = bytes.max(MIN_PACKET_BYTES);
         pool.remember_packet_bytes(addr, bytes);
         bytes
@@ -156,7 +156,7 @@ impl Shared {
         addr: SocketAddr,
         name: Option<&str>,
     ) -> Result<Arc<Conn>, DialError> {
-        let conn = lock(&self.pool).get(addr).cloned();
+        let conn = lock(&self.pool).route(addr, name).cloned();
         let conn = match conn {
             None => self.dialled(addr, name).await?,
             Some(conn) if !self.is_outdated(&conn) => conn,

@@ -10,7 +10,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::common::relay::Relay;
 use crate::common::{
-    TIMEOUT, bind, bind_with, ca, config, exchange, exchange_at, recv, to, until, within,
+    TIMEOUT, bind, bind_hidden, bind_with, ca, config, exchange, exchange_at, recv, to, until,
+    within,
 };
 
 fn in_use(transport: &QuicTransport) -> usize {
@@ -191,14 +192,16 @@ async fn packets_sent_while_a_dial_ends_are_not_lost_uncounted() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_connection_follows_its_peer_to_a_new_address() {
     let ca = ca();
-    let (client, server) = (bind(ca.tls("a").unwrap()), bind(ca.tls("b").unwrap()));
+    let (client, server) = (bind_hidden(ca.tls("a").unwrap()), bind(ca.tls("b").unwrap()));
     let relay = Relay::to(server.advertise_addr()).await;
-    let before = exchange_at(&client, &server, relay.addr, b"before").await;
+    exchange_at(&client, &server, relay.addr, b"before").await;
     let moved = relay.move_on().await;
-    assert_ne!(moved, before.addr);
     // If the new path answers late, QUIC uses the old one until the next packet (RFC 9000 section 9.3.2).
-    let follows =
-        async { while exchange_at(&client, &server, relay.addr, b"after").await.addr != moved {} };
+    let follows = async {
+        while server.connections()[0].addr != moved {
+            exchange_at(&client, &server, relay.addr, b"after").await;
+        }
+    };
     within("it is followed", follows).await;
     until("the move is counted", || server.stats().migrations >= 1).await;
     // The answer goes to the new address, on the same connection.

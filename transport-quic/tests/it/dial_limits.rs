@@ -8,7 +8,9 @@ use memberlist_transport::{Destination, Transport};
 use memberlist_transport_quic::{ClusterCa, QuicTransport};
 
 use crate::common::relay::Relay;
-use crate::common::{TIMEOUT, bind, bind_with, ca, exchange, exchange_at, recv, to, until, within};
+use crate::common::{
+    TIMEOUT, bind, bind_hidden, bind_with, ca, exchange, exchange_at, recv, to, until, within,
+};
 
 fn runtime() -> tokio::runtime::Runtime {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap()
@@ -257,7 +259,7 @@ async fn dials_are_limited_for_packets_and_not_for_streams() {
 #[tokio::test]
 async fn queued_packets_use_a_connection_that_moves_to_their_address() {
     let ca = ca();
-    let (node, peer) = (bind(ca.tls("node").unwrap()), bind(ca.tls("peer").unwrap()));
+    let (node, peer) = (bind(ca.tls("node").unwrap()), bind_hidden(ca.tls("peer").unwrap()));
     let relay = Relay::to(node.advertise_addr()).await;
     exchange_at(&peer, &node, relay.addr, b"before").await;
     let moving = async {

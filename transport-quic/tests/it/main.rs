@@ -6,6 +6,7 @@ mod connections;
 mod dial_limits;
 mod hostile;
 mod idle_streams;
+mod mappings;
 mod metrics;
 mod reload;
 mod restart;

@@ -13,7 +13,9 @@ use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::common::relay::Relay;
-use crate::common::{TIMEOUT, bind, ca, exchange, exchange_at, recv, to, until, within};
+use crate::common::{
+    TIMEOUT, bind, bind_hidden, ca, exchange, exchange_at, recv, to, until, within,
+};
 
 /// Creates a configuration with a certificate of one CA, and trust in several.
 fn tls(issuer: &ClusterCa, trusted: &[&ClusterCa]) -> TlsConfig {
@@ -144,7 +146,7 @@ async fn connections_of_a_removed_ca_are_closed() {
 #[tokio::test]
 async fn a_valid_connection_outlives_a_reload() {
     let ca = ca();
-    let (a, b) = (bind(tls(&ca, &[&ca])), bind(tls(&ca, &[&ca])));
+    let (a, b) = (bind_hidden(tls(&ca, &[&ca])), bind(tls(&ca, &[&ca])));
     let relay = Relay::to(b.advertise_addr()).await;
     let seen = exchange_at(&a, &b, relay.addr, b"before").await.addr;
     // Handshakes start with 1,200 bytes.
@@ -360,7 +362,7 @@ async fn a_handshake_that_ends_after_a_reload_is_judged_by_the_new_certificates(
 async fn a_reload_does_not_truncate_a_dropped_stream() {
     const BYTES: usize = 1 << 19;
     let tls = ca().tls("node").unwrap();
-    let (a, b) = (bind(tls.clone()), bind(tls.clone()));
+    let (a, b) = (bind_hidden(tls.clone()), bind(tls.clone()));
     let relay = Relay::to(b.advertise_addr()).await;
     relay.path.delay_ms.store(200, Ordering::Relaxed);
     let mut near = a.open_stream(&relay.addr.into(), TIMEOUT).await.unwrap();

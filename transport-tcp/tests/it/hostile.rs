@@ -69,6 +69,18 @@ async fn a_claimed_address_does_not_redirect_packets() {
 }
 
 #[tokio::test]
+async fn a_claim_without_a_proof_does_not_prevent_a_dial() {
+    let [node, member] = [(); 2].map(|()| TcpTransport::bind(config()).unwrap());
+    let mut claimant = TcpStream::connect(node.advertise_addr()).await.unwrap();
+    claimant.write_all(&hello(member.advertise_addr())).await.unwrap();
+    until("the connection is open", || node.connection_count() == 1).await;
+    node.send_packet(&to(&member), b"first").await.unwrap();
+    until("the member is dialled", || node.connection_count() == 2).await;
+    node.send_packet(&to(&member), b"second").await.unwrap();
+    while receive(&member).await.0 != b"second" {}
+}
+
+#[tokio::test]
 async fn a_peer_with_invalid_frames_is_closed_and_counted() {
     let node = TcpTransport::bind(config()).unwrap();
     let mut peer = TcpStream::connect(node.advertise_addr()).await.unwrap();

@@ -1,29 +1,29 @@
 //! Peers behind NAT, and peers behind a TCP proxy.
 
-use std::net::SocketAddr;
+use std::net::Ipv4Addr;
+use std::time::Duration;
 
 use memberlist_transport::Transport;
+use memberlist_transport::conformance::Middlebox;
 use memberlist_transport_tcp::{TcpTransport, TlsConfig};
-use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::time::timeout;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::{sleep, timeout};
 
-use crate::common::{MAX_WAIT, config, receive, to, with_tls};
+use crate::common::{MAX_WAIT, config, receive, to, until, with_tls};
 
-/// Forwards connections to `to`, as a load balancer does.
-async fn proxy(to: SocketAddr) -> SocketAddr {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let addr = listener.local_addr().unwrap();
-    tokio::spawn(async move {
-        while let Ok((mut client, _)) = listener.accept().await {
-            tokio::spawn(async move {
-                let mut server = TcpStream::connect(to).await.unwrap();
-                // An end of either side is no error here.
-                let _ = copy_bidirectional(&mut client, &mut server).await;
-            });
-        }
-    });
-    addr
+/// Forwards connections to this transport.
+fn proxy(to: &TcpTransport) -> Middlebox {
+    let proxy = Middlebox::bind(Ipv4Addr::LOCALHOST.into()).unwrap();
+    proxy.forward_to(to.advertise_addr());
+    proxy
+}
+
+/// Binds a transport that nobody can dial. Its connections come from the IP address that it advertises.
+fn hidden(tls: Option<TlsConfig>) -> TcpTransport {
+    let mut config = config();
+    config.advertise_addr = Some("127.0.0.1:9".parse().unwrap());
+    config.tls = tls;
+    TcpTransport::bind(config).unwrap()
 }
 
 /// Its address cannot be reached. The other node answers over the connection that it has opened, and asks it to open
@@ -56,7 +56,8 @@ async fn a_node_behind_nat_is_reached_over_its_own_connection() {
 async fn packets_and_streams_pass_a_proxy() {
     let tls = TlsConfig::cluster_ca().unwrap().tls("node").unwrap();
     let [server, client] = [(); 2].map(|()| with_tls(tls.clone()));
-    let through = proxy(server.advertise_addr()).await.into();
+    let proxy = proxy(&server);
+    let through = proxy.addr().into();
     client.send_packet(&through, b"hello").await.unwrap();
     let (packet, source) = receive(&server).await;
     assert_eq!((&packet[..], source.addr), (&b"hello"[..], client.advertise_addr()));
@@ -64,4 +65,64 @@ async fn packets_and_streams_pass_a_proxy() {
     let (mut near, (mut far, _)) = (near.unwrap(), far.unwrap());
     near.write_all(b"x").await.unwrap();
     assert_eq!(timeout(MAX_WAIT, far.read_u8()).await.unwrap().unwrap(), b'x');
+}
+
+#[tokio::test]
+async fn a_stream_reaches_a_node_behind_a_firewall() {
+    let open = TcpTransport::bind(config()).unwrap();
+    let hidden = hidden(None);
+    hidden.send_packet(&to(&open), b"hello").await.unwrap();
+    open.confirm_packet(&receive(&open).await.1);
+    open.open_stream(&to(&hidden), MAX_WAIT).await.unwrap();
+    timeout(MAX_WAIT, hidden.accept_stream()).await.unwrap().unwrap();
+    assert_eq!(open.stats().connections_dialled + open.stats().dials_failed, 0);
+}
+
+/// The hidden node sends only to the first peer. The second one can reach it again all the same.
+#[tokio::test]
+async fn all_connections_are_replaced_after_a_nat_has_lost_them() {
+    let tls = TlsConfig::cluster_ca().unwrap().tls("node").unwrap();
+    let hidden = hidden(Some(tls.clone()));
+    let peers = [(); 2].map(|()| with_tls(tls.clone()));
+    let nats = peers.each_ref().map(proxy);
+    for (peer, nat) in peers.iter().zip(&nats) {
+        hidden.send_packet(&nat.addr().into(), b"hello").await.unwrap();
+        receive(peer).await;
+    }
+    nats.iter().for_each(Middlebox::silence_flows);
+    let probing = async {
+        loop {
+            hidden.send_packet(&nats[0].addr().into(), b"probe").await.unwrap();
+            sleep(Duration::from_millis(50)).await;
+        }
+    };
+    tokio::select! {
+        () = until("a new connection", || peers[1].connection_count() == 2) => {}
+        never = probing => never,
+    }
+    peers[1].send_packet(&to(&hidden), b"answer").await.unwrap();
+    assert_eq!(receive(&hidden).await.0, b"answer");
+}
+
+#[tokio::test]
+async fn the_longest_timeouts_work() {
+    let [a, b] = [(); 2].map(|()| {
+        let mut config = config();
+        config.handshake_timeout = Duration::MAX;
+        config.idle_timeout = Duration::MAX;
+        config.read_timeout = Duration::MAX;
+        config.write_timeout = Duration::MAX;
+        config.stream_timeout = Some(Duration::MAX);
+        config.max_connections = usize::MAX;
+        config.max_packets_waiting = usize::MAX;
+        config.max_packets_received = usize::MAX;
+        config.max_inbound_streams = usize::MAX;
+        TcpTransport::bind(config).unwrap()
+    });
+    for (from, at) in [(&a, &b), (&b, &a)] {
+        from.send_packet(&to(at), b"hello").await.unwrap();
+        at.confirm_packet(&receive(at).await.1);
+        from.open_stream(&to(at), Duration::MAX).await.unwrap().write_all(b"x").await.unwrap();
+        assert_eq!(at.accept_stream().await.unwrap().0.read_u8().await.unwrap(), b'x');
+    }
 }

@@ -378,6 +378,8 @@ pub(crate) async fn a_stream_uses_one_key_until_its_end(setup: Setup) {
     let (builder, mut messages) = Builder::new(config).messages();
     let receiver = cluster.start(builder).await;
     join_all(&[sender.clone(), receiver.clone()]).await;
+    // The second message may reuse the stream of the first one.
+    cluster.rules().start_recording();
     sender.send_reliable("receiver", "first").await.unwrap();
 
     // No other stream or packet is this long, even with compression.
@@ -385,7 +387,6 @@ pub(crate) async fn a_stream_uses_one_key_until_its_end(setup: Setup) {
         .flat_map(|n| fingerprint(n).to_string().into_bytes())
         .map(char::from)
         .collect();
-    cluster.rules().start_recording();
     let second = {
         let (sender, long) = (sender.clone(), long.clone());
         tokio::spawn(async move { sender.send_reliable("receiver", long).await })

@@ -1,14 +1,23 @@
 //! Reliable messages, which use streams.
 
+use std::collections::HashSet;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use memberlist::{Builder, Bytes, SendError, WireFormat};
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use memberlist::{Builder, Bytes, Config, SendError, Transport, WireFormat};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
+use tokio::task::JoinSet;
 
 use super::messages::{next, node_with_messages};
+use memberlist_tests::keys::{encrypted, fingerprint, keys};
+use memberlist_tests::transport::Hooks;
 use memberlist_tests::wait::{until, within};
-use memberlist_tests::{Cluster, Setup, quick};
+use memberlist_tests::{Cluster, Setup, agree, quick};
 
 /// The messages have from 0 bytes to 1 MiB.
 pub(crate) async fn reliable_messages_arrive_unchanged(setup: Setup) {
@@ -130,4 +139,102 @@ pub(crate) async fn large_messages_wait_for_memory(setup: Setup) {
     }
     taking.abort();
     assert_eq!(failed, [], "{SENDERS} messages were sent");
+}
+
+/// The waiting messages outnumber the streams of a QUIC connection, and fill the receiver's limit.
+pub(crate) async fn waiting_messages_leave_streams_for_the_protocol(setup: Setup) {
+    const SENT: usize = 70;
+    let cluster = Cluster::new(setup);
+    let a = cluster.node("a").await;
+    let mut config = quick("b");
+    config.message_capacity = 1;
+    config.max_inbound_streams = 32;
+    let (builder, mut messages) = Builder::new(config).messages();
+    let b = cluster.start(builder).await;
+    a.join(b.addr()).await.unwrap();
+    let mut sends = JoinSet::new();
+    for _ in 0..SENT {
+        let a = a.clone();
+        sends.spawn(async move { a.send_reliable("b", "hello").await });
+    }
+    within("the first receipt", sends.join_next()).await.unwrap().unwrap().unwrap();
+    a.join(b.addr()).await.unwrap();
+    cluster.node("c").await.join(b.addr()).await.unwrap();
+    for _ in 0..SENT {
+        next(&mut messages).await;
+    }
+    assert!(within("the receipts", sends.join_all()).await.iter().all(Result::is_ok));
+}
+
+/// Counts the streams that a node opens.
+#[derive(Default)]
+struct Dials(AtomicUsize);
+
+impl Hooks for Dials {
+    fn before_dial(&self, _: SocketAddr, _: SocketAddr) -> BoxFuture<'_, ()> {
+        self.0.fetch_add(1, Ordering::Relaxed);
+        Box::pin(async {})
+    }
+}
+
+pub(crate) async fn many_senders_share_few_connections(setup: Setup) {
+    const SENDERS: usize = 100;
+    const EACH: usize = 5;
+    let cluster = Cluster::new(setup);
+    let dials = Arc::new(Dials::default());
+    let a = cluster.start_with_hooks(Builder::new(Config::lan("a")), dials.clone()).await;
+    let (b, mut messages) = node_with_messages(&cluster, "b", SENDERS * EACH).await;
+    a.join(b.addr()).await.unwrap();
+    let mut senders = JoinSet::new();
+    for sender in 0..SENDERS {
+        let a = a.clone();
+        senders.spawn(async move {
+            for i in 0..EACH {
+                a.send_reliable("b", format!("{sender} {i}")).await.unwrap();
+            }
+        });
+    }
+    within("the receipts", senders.join_all()).await;
+    let mut arrived = HashSet::new();
+    for _ in 0..SENDERS * EACH {
+        assert!(arrived.insert(next(&mut messages).await.payload));
+    }
+    let dials = dials.0.load(Ordering::Relaxed);
+    assert_eq!(dials < SENDERS / 2, a.transport().streams_need_connections(), "{dials} dials");
+}
+
+pub(crate) async fn a_reliable_message_reaches_a_restarted_member(setup: Setup) {
+    let cluster = Cluster::new(setup);
+    let a = cluster.node("a").await;
+    let mut addr = cluster.any_port();
+    for run in ["first", "second"] {
+        let (builder, mut messages) = Builder::new(quick("b")).messages();
+        let b = cluster.start_at(addr, builder).await;
+        addr = b.addr();
+        b.join(a.addr()).await.unwrap();
+        agree(&[&a, &b]).await;
+        within("the receipt", a.send_reliable("b", run)).await.unwrap();
+        assert_eq!(next(&mut messages).await.payload, run);
+        b.shutdown().await;
+    }
+}
+
+pub(crate) async fn a_removed_key_ends_the_reuse_of_a_stream(setup: Setup) {
+    let cluster = Cluster::new(setup);
+    // The sender must still list the receiver after the removal.
+    let mut config = encrypted("a", &[1]);
+    config.protocol.suspicion_mult = 1000;
+    config.protocol.crash_detection = false;
+    config.protocol.stream_timeout = Duration::from_secs(2);
+    let a = cluster.start(Builder::new(config)).await;
+    let (builder, mut messages) = Builder::new(encrypted("b", &[1, 2])).messages();
+    let b = cluster.start(builder).await;
+    a.join(b.addr()).await.unwrap();
+    a.send_reliable("b", "before").await.unwrap();
+    assert_eq!(next(&mut messages).await.payload, "before");
+    keys(&b).activate_here(fingerprint(2)).await.unwrap();
+    keys(&b).remove_here(fingerprint(1)).await.unwrap();
+    let sent = within("the rejection", a.send_reliable("b", "after")).await;
+    assert!(matches!(sent, Err(SendError::Exchange(_))), "{sent:?}");
+    assert!(messages.next().now_or_never().is_none());
 }

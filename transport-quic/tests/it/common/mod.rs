@@ -29,6 +29,11 @@ pub(crate) fn bind_with(tls: TlsConfig, change: impl FnOnce(&mut QuicConfig)) ->
     QuicTransport::bind(config).unwrap()
 }
 
+/// Binds a transport whose advertised address cannot be dialled, so that a relay is the only path to it.
+pub(crate) fn bind_hidden(tls: TlsConfig) -> QuicTransport {
+    bind_with(tls, |config| config.advertise_addr = Some(([127, 0, 0, 1], 9).into()))
+}
+
 pub(crate) fn to(transport: &QuicTransport) -> Destination {
     transport.advertise_addr().into()
 }

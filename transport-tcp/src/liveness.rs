@@ -1,0 +1,138 @@
+//! Judges a connection by whether its peer answers.
+//!
+//! A NAT can lose a connection without a reset, and a proxy acknowledges bytes that never arrive. So only data from the
+//! peer counts. A connection without traffic costs no timer and no ping.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// If nothing has arrived for this time after a packet, the next packet is sent with a ping.
+const PING_AFTER: Duration = Duration::from_millis(300);
+/// The time for the answer to a ping: this number of round trips, and at least [`MIN_ANSWER_TIME`].
+const ANSWER_ROUND_TRIPS: u32 = 3;
+const MIN_ANSWER_TIME: Duration = Duration::from_millis(500);
+/// The time after an unanswered ping at which the connection is closed.
+const MAX_SILENCE: Duration = Duration::from_secs(15);
+
+/// The times of a connection's traffic.
+#[derive(Debug)]
+pub(crate) struct Liveness {
+    pub(crate) last_used: Instant,
+    pub(crate) last_received: Instant,
+    /// When the first packet after the last received data was sent.
+    unanswered_since: Option<Instant>,
+    pinged_at: Option<Instant>,
+    is_reported: bool,
+    answer_time: Duration,
+}
+
+/// A deadline that has passed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Expiry {
+    /// The ping is not answered in time. The connection needs a replacement.
+    Unanswered,
+    /// The peer has been silent for too long.
+    Silent,
+    Idle,
+}
+
+impl Liveness {
+    pub(crate) fn new(now: Instant) -> Self {
+        Self {
+            last_used: now,
+            last_received: now,
+            unanswered_since: None,
+            pinged_at: None,
+            is_reported: false,
+            answer_time: MIN_ANSWER_TIME,
+        }
+    }
+
+    /// Records a packet to the peer. Returns whether a ping is due.
+    pub(crate) fn note_sent(&mut self, now: Instant) -> bool {
+        self.last_used = now;
+        now - *self.unanswered_since.get_or_insert(now) >= PING_AFTER
+    }
+
+    /// Records a ping. Returns `false` if an earlier one is still unanswered.
+    pub(crate) fn begin_ping(&mut self, now: Instant) -> bool {
+        let is_first = self.pinged_at.is_none();
+        self.pinged_at.get_or_insert(now);
+        is_first
+    }
+
+    pub(crate) fn note_received(&mut self, now: Instant) {
+        if let Some(pinged_at) = self.pinged_at.take() {
+            self.note_round_trip(now - pinged_at);
+        }
+        self.last_used = now;
+        self.last_received = now;
+        self.unanswered_since = None;
+        self.is_reported = false;
+    }
+
+    pub(crate) fn note_round_trip(&mut self, rtt: Duration) {
+        self.answer_time = (rtt * ANSWER_ROUND_TRIPS).clamp(MIN_ANSWER_TIME, MAX_SILENCE / 3);
+    }
+
+    pub(crate) fn awaits_answer(&self) -> bool {
+        self.unanswered_since.is_some()
+    }
+
+    pub(crate) fn is_unanswered(&self) -> bool {
+        self.is_reported
+    }
+
+    /// Returns the next deadline. A timeout that overflows the clock never expires.
+    pub(crate) fn deadline(&self, idle_timeout: Duration) -> Option<(Instant, Expiry)> {
+        let idle = self.last_used.checked_add(idle_timeout).map(|at| (at, Expiry::Idle));
+        let ping = self.pinged_at.map(|at| match self.is_reported {
+            false => (at + self.answer_time, Expiry::Unanswered),
+            true => (at + MAX_SILENCE, Expiry::Silent),
+        });
+        idle.into_iter().chain(ping).min_by_key(|(at, _)| *at)
+    }
+
+    /// Returns the deadline that has passed, if any. An unanswered ping is returned once.
+    pub(crate) fn expire(&mut self, idle_timeout: Duration, now: Instant) -> Option<Expiry> {
+        let (_, expiry) = self.deadline(idle_timeout).filter(|(at, _)| *at <= now)?;
+        self.is_reported |= expiry == Expiry::Unanswered;
+        Some(expiry)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_silent_peer_is_pinged_then_replaced_then_closed() {
+        let start = Instant::now();
+        let mut liveness = Liveness::new(start);
+        assert!(!liveness.note_sent(start));
+        assert_eq!(liveness.deadline(Duration::MAX), None);
+        let pinged = start + PING_AFTER;
+        assert!(liveness.note_sent(pinged) && liveness.begin_ping(pinged));
+        assert!(!liveness.begin_ping(pinged + PING_AFTER));
+        let mut after = |time| liveness.expire(Duration::MAX, pinged + time);
+        assert_eq!(after(MIN_ANSWER_TIME / 2), None);
+        assert_eq!(after(MIN_ANSWER_TIME), Some(Expiry::Unanswered));
+        assert_eq!(after(MIN_ANSWER_TIME), None);
+        assert_eq!(after(MAX_SILENCE), Some(Expiry::Silent));
+    }
+
+    #[test]
+    fn a_slow_path_gets_more_time_for_its_answers() {
+        let start = Instant::now();
+        let rtt = Duration::from_millis(700);
+        let mut liveness = Liveness::new(start);
+        liveness.begin_ping(start);
+        liveness.expire(Duration::MAX, start + MIN_ANSWER_TIME);
+        assert!(liveness.is_unanswered());
+        liveness.note_received(start + rtt);
+        assert!(!liveness.is_unanswered());
+        liveness.begin_ping(start + rtt);
+        assert_eq!(liveness.expire(Duration::MAX, start + rtt * 2), None);
+    }
+}

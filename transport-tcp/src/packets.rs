@@ -1,0 +1,196 @@
+//! Sends and receives packets over the connections of the pool.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use memberlist_transport::{MAX_PACKET_BYTES, SendError, Source};
+use memberlist_transport_tls::alerts;
+
+use crate::connection::{Conn, End, Event, PeerFacts};
+use crate::error::DialError;
+use crate::pool::{Pool, Released};
+use crate::stream::Link;
+use crate::transport::Shared;
+use crate::wire::{Arrived, Control};
+
+impl Shared {
+    pub(crate) fn send(
+        self: &Arc<Self>,
+        to: SocketAddr,
+        name: Option<&str>,
+        packet: &[u8],
+    ) -> Result<(), SendError> {
+        if self.is_closed() {
+            return Err(SendError::Closed);
+        }
+        if packet.is_empty() {
+            self.counters.packets_dropped_empty.add_one();
+            return Ok(());
+        }
+        if packet.len() > MAX_PACKET_BYTES {
+            self.counters.packets_dropped_too_large.add_one();
+            return Err(SendError::TooLarge { to, len: packet.len(), limit: MAX_PACKET_BYTES });
+        }
+        let mut pool = self.pool();
+        if pool.route(to, name).is_none_or(|conn| self.needs_replacement(conn, name)) {
+            self.dial(&mut pool, to, name);
+            if pool.recent_failure(to).is_some() {
+                self.fall_back(&mut pool, to);
+            }
+        }
+        let Some(conn) = pool.route(to, name).cloned() else {
+            if let Some(error) = pool.recent_failure(to) {
+                return Err(self.not_sent(to, error));
+            }
+            let dropped =
+                if pool.is_dialling(to) { pool.pending.push(to, name, packet) } else { 1 };
+            self.counters.packets_dropped_waiting.add(dropped);
+            return Ok(());
+        };
+        drop(pool);
+        if !conn.has_name(name) {
+            self.counters.names_refused.add_one();
+            let found = conn.peer.name.as_deref().unwrap_or_default().to_owned();
+            let wanted = name.unwrap_or_default().to_owned();
+            return Err(self.not_sent(to, DialError::WrongName { found, wanted }));
+        }
+        self.send_on(&conn, packet);
+        Ok(())
+    }
+
+    fn send_on(&self, conn: &Conn, packet: &[u8]) {
+        match conn.send(packet) {
+            Ok(true) => {
+                self.counters.packets_sent.add_one();
+                self.counters.packet_bytes_sent.add(packet.len());
+            }
+            Ok(false) => self.counters.packets_dropped_busy.add_one(),
+            // The connection has just ended. The packet counts as lost.
+            Err(_) => self.counters.packets_dropped_waiting.add_one(),
+        }
+    }
+
+    fn needs_replacement(&self, conn: &Conn, name: Option<&str>) -> bool {
+        conn.peer.generation != self.certificates.load().generation
+            || conn.is_unanswered()
+            || !conn.is_proven()
+            || !conn.has_name(name)
+    }
+
+    fn not_sent(&self, to: SocketAddr, error: DialError) -> SendError {
+        self.counters.packets_send_errors.add_one();
+        SendError::Io { to, source: error.into_io() }
+    }
+
+    /// Lets connections without a proof carry the packets to an address that a dial has not reached.
+    pub(crate) fn fall_back(&self, pool: &mut Pool, addr: SocketAddr) {
+        pool.at(addr).for_each(|conn| conn.use_as_fallback());
+        self.settle(pool, addr);
+    }
+
+    /// Ranks the connections to an address, and sends the packets that wait for it.
+    pub(crate) fn settle(&self, pool: &mut Pool, addr: SocketAddr) {
+        if let Some(Released { conn, packets, dropped }) = pool.settle(addr) {
+            self.counters.packets_dropped_waiting.add(dropped);
+            packets.iter().for_each(|packet| self.send_on(&conn, packet));
+        }
+    }
+
+    /// Runs a connection for packets until it ends.
+    pub(crate) async fn run_connection(self: &Arc<Self>, link: Link, peer: PeerFacts) {
+        let conn = Arc::new(Conn::new(link, peer, self.advertised.get()));
+        if !self.admit(&conn) {
+            return self.counters.connections_refused_over_limit.add_one();
+        }
+        let end = conn.run(self.config.idle_timeout, |event| self.handle(&conn, event)).await;
+        {
+            let mut pool = self.pool();
+            pool.remove(&conn);
+            self.settle(&mut pool, conn.peer.addr);
+        }
+        match end {
+            End::Idle => self.counters.connections_idle.add_one(),
+            End::Failed(error) if error.kind() == io::ErrorKind::InvalidData => {
+                self.counters.connections_invalid.add_one();
+                self.warn_refused(conn.peer.addr, &alerts::explain(error).to_string());
+            }
+            End::Closed | End::ClosedHere | End::Silent | End::Failed(_) => {}
+        }
+    }
+
+    /// Adds a connection to the pool. Returns `false` if its source has too many.
+    fn admit(&self, conn: &Arc<Conn>) -> bool {
+        let addr = conn.peer.addr;
+        let mut pool = self.pool();
+        if pool.is_source_full(conn) {
+            return false;
+        }
+        if conn.peer.dialled {
+            pool.end_dial(addr, None);
+            ping_after_lost_path(&pool, addr);
+        }
+        if let Some(evicted) = pool.admit(Arc::clone(conn)) {
+            self.evict(&evicted);
+        }
+        if self.is_closed() {
+            conn.close();
+        }
+        self.settle(&mut pool, addr);
+        if !pool.is_dialling(addr) {
+            self.counters.packets_dropped_waiting.add(pool.pending.discard(addr));
+        }
+        true
+    }
+
+    pub(crate) fn evict(&self, conn: &Conn) {
+        self.counters.connections_evicted.add_one();
+        conn.close();
+    }
+
+    fn handle(self: &Arc<Self>, conn: &Arc<Conn>, event: Event) {
+        let PeerFacts { addr, name, .. } = &conn.peer;
+        match event {
+            Event::Arrived(arrived) => self.receive(conn, arrived),
+            Event::Unanswered => {
+                self.counters.connections_unanswered.add_one();
+                let mut pool = self.pool();
+                if pool.route(*addr, name.as_deref()).is_some_and(|it| Arc::ptr_eq(it, conn)) {
+                    self.dial(&mut pool, *addr, name.as_deref());
+                }
+                self.settle(&mut pool, *addr);
+            }
+        }
+    }
+
+    fn receive(self: &Arc<Self>, conn: &Conn, arrived: Arrived) {
+        let source = || Source { addr: conn.peer.addr, authenticated_name: conn.peer.name.clone() };
+        for packet in arrived.packets {
+            let bytes = packet.len();
+            if self.received.push(packet, source(), &conn.share) {
+                self.counters.packets_received.add_one();
+                self.counters.packet_bytes_received.add(bytes);
+            } else {
+                self.counters.packets_dropped_over_limit.add_one();
+            }
+        }
+        for control in arrived.controls {
+            match control {
+                Control::RequestStream(token) => self.open_requested(conn, token),
+                // If this fails, the task of the connection notices it, too.
+                Control::Ping => drop(conn.send_control(Control::Pong)),
+                Control::Pong => {}
+            }
+        }
+    }
+}
+
+/// Checks the other silent connections, if a peer answers a new dial but not its old connection.
+///
+/// A NAT that gets a new public address loses all connections at once. Only the node behind it can replace them.
+fn ping_after_lost_path(pool: &Pool, addr: SocketAddr) {
+    let Some(lost) = pool.route(addr, None).filter(|conn| conn.is_unanswered()) else { return };
+    let lost_after = lost.last_used();
+    let is_silent = |conn: &&Arc<Conn>| conn.peer.dialled && conn.last_received() <= lost_after;
+    pool.all().filter(is_silent).for_each(|conn| conn.ping());
+}

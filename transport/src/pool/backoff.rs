@@ -1,0 +1,33 @@
+//! The backoff after failed dials to one address.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+const MAX_DELAY: Duration = Duration::from_secs(5);
+
+/// A failed dial. Until its delay has passed, packets to the address fail with its error.
+#[derive(Debug)]
+pub struct DialBackoff<E> {
+    error: E,
+    delay: Duration,
+    until: Instant,
+}
+
+impl<E> DialBackoff<E> {
+    /// Starts a backoff of `first`, or of twice the previous delay, up to 5 s.
+    pub fn after(previous: Option<&Self>, first: Duration, error: E) -> Self {
+        let delay = previous.map_or(first, |previous| (previous.delay * 2).min(MAX_DELAY));
+        Self { error, delay, until: Instant::now() + delay }
+    }
+
+    /// Returns the error until the delay has passed.
+    pub fn error(&self) -> Option<&E> {
+        (Instant::now() < self.until).then_some(&self.error)
+    }
+
+    /// Returns whether a further failure should still double the delay.
+    pub fn is_recent(&self) -> bool {
+        Instant::now() < self.until + MAX_DELAY
+    }
+}

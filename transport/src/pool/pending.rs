@@ -1,0 +1,128 @@
+//! Packets that wait for a connection.
+
+use std::collections::{HashMap, VecDeque};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+
+/// How long a packet may wait. After this time the packet is outdated, and another member may have the address.
+pub const MAX_PENDING_TIME: Duration = Duration::from_secs(1);
+/// The limit for the packets to all addresses together.
+const MAX_BYTES: usize = 4 << 20;
+
+#[derive(Debug)]
+struct Pending {
+    since: Instant,
+    /// The expected name of the peer, if known.
+    name: Option<Box<str>>,
+    packet: Bytes,
+}
+
+impl Pending {
+    fn bytes(&self) -> usize {
+        self.packet.len() + self.name.as_ref().map_or(0, |name| name.len())
+    }
+}
+
+/// The packets that wait for connections: a limited number for each address, and 4 MiB in total.
+///
+/// The caller ends each wait with [`take`](Self::take) or [`discard`](Self::discard).
+#[derive(Debug)]
+pub struct PendingPackets {
+    /// The oldest packet comes first.
+    queues: HashMap<SocketAddr, VecDeque<Pending>>,
+    max_per_addr: usize,
+    bytes: usize,
+}
+
+impl PendingPackets {
+    /// Creates empty queues with this limit for the packets to one address.
+    pub fn new(max_per_addr: usize) -> Self {
+        Self { queues: HashMap::new(), max_per_addr, bytes: 0 }
+    }
+
+    /// Queues a packet. At a limit, this drops the oldest packets to the address, and returns their number.
+    pub fn push(&mut self, addr: SocketAddr, name: Option<&str>, packet: &[u8]) -> usize {
+        let packet = Bytes::copy_from_slice(packet);
+        let pending = Pending { since: Instant::now(), name: name.map(Box::from), packet };
+        self.bytes += pending.bytes();
+        let queue = self.queues.entry(addr).or_default();
+        queue.push_back(pending);
+        let mut dropped = 0;
+        while queue.len() > self.max_per_addr || self.bytes > MAX_BYTES {
+            let Some(oldest) = queue.pop_front() else { break };
+            self.bytes -= oldest.bytes();
+            dropped += 1;
+        }
+        dropped
+    }
+
+    /// Removes the packets to an address. Returns those that can be sent, and the number of the others.
+    ///
+    /// A packet is not sent if it is outdated, or if `has_name` rejects the name of its receiver.
+    pub fn take(
+        &mut self,
+        addr: SocketAddr,
+        has_name: impl Fn(Option<&str>) -> bool,
+    ) -> (Vec<Bytes>, usize) {
+        let queue = self.queues.remove(&addr).unwrap_or_default();
+        self.bytes -= queue.iter().map(Pending::bytes).sum::<usize>();
+        let count = queue.len();
+        let fits = |pending: &Pending| {
+            pending.since.elapsed() <= MAX_PENDING_TIME && has_name(pending.name.as_deref())
+        };
+        let packets: Vec<_> = queue.into_iter().filter(fits).map(|it| it.packet).collect();
+        let dropped = count - packets.len();
+        (packets, dropped)
+    }
+
+    /// Drops the packets to an address, and returns their number.
+    pub fn discard(&mut self, addr: SocketAddr) -> usize {
+        self.take(addr, |_| false).1
+    }
+
+    /// Returns whether a packet to this address has waited for at most `max_age`.
+    pub fn has_recent(&self, addr: SocketAddr, max_age: Duration) -> bool {
+        let newest = self.queues.get(&addr).and_then(VecDeque::back);
+        newest.is_some_and(|newest| newest.since.elapsed() <= max_age)
+    }
+
+    /// Returns whether any packet can still be sent.
+    pub fn has_any(&self) -> bool {
+        self.queues.keys().any(|addr| self.has_recent(*addr, MAX_PENDING_TIME))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn addr(port: u16) -> SocketAddr {
+        ([10, 0, 0, 1], port).into()
+    }
+
+    #[test]
+    fn the_bytes_to_all_addresses_are_limited() {
+        let mut pending = PendingPackets::new(64);
+        let packet = [7; 1 << 15];
+        let dropped: usize = (0..1000).map(|i| pending.push(addr(i % 10), None, &packet)).sum();
+        assert_eq!(1000 - dropped, MAX_BYTES / packet.len());
+        let discarded: usize = (0..10).map(|port| pending.discard(addr(port))).sum();
+        assert_eq!((discarded, pending.bytes), (1000 - dropped, 0));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_recent_packets_for_the_right_name_are_sent() {
+        let mut pending = PendingPackets::new(3);
+        pending.push(addr(1), None, b"replaced");
+        pending.push(addr(1), None, b"outdated");
+        tokio::time::advance(MAX_PENDING_TIME * 2).await;
+        assert!(!pending.has_any());
+        pending.push(addr(1), Some("other"), b"other name");
+        assert_eq!(pending.push(addr(1), Some("b"), b"sent"), 1);
+        let taken = pending.take(addr(1), |name| name != Some("other"));
+        assert_eq!(taken, (vec![Bytes::from_static(b"sent")], 2));
+    }
+}
