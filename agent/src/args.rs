@@ -9,10 +9,7 @@ use clap::builder::PossibleValue;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory, Parser, ValueEnum};
 use memberlist::address::JoinAddress;
-use memberlist::net::NetConfig;
-use memberlist::quic::QuicConfig;
-use memberlist::tcp::TcpConfig;
-use memberlist::{Config, NodeId};
+use memberlist::{Config, NodeId, TransportConfig};
 use tracing::warn;
 
 use crate::certs::Certs;
@@ -417,23 +414,11 @@ impl Args {
     }
 
     fn transport_settings(&self) -> Result<TransportSettings, String> {
-        let files = self.tls.files(self.name());
-        if self.transport == TransportKind::Tcp {
-            let mut config = TcpConfig::new(self.bind());
-            config.advertise_addr = self.advertise;
-            config.tls = files.as_ref().map(TlsFiles::load).transpose()?;
-            return Ok(TransportSettings::Tcp(Box::new(config), files));
-        }
-        // After `check`, a node over QUIC has all files, and one over UDP has none.
-        let Some(files) = files else {
-            let mut config = NetConfig::new(self.bind());
-            config.advertise_addr = self.advertise;
-            return Ok(TransportSettings::Net(config));
-        };
-        let mut config = QuicConfig::new(self.bind(), files.load()?);
+        let mut config = TransportConfig::new(self.transport.into(), self.bind());
         config.advertise_addr = self.advertise;
         config.shows_crashes = self.tls.show_crashes;
-        Ok(TransportSettings::Quic(Box::new(config), files))
+        let load = |files: TlsFiles| files.load().map(|tls| (tls, files));
+        Ok(TransportSettings { config, tls: self.tls.files(self.name()).map(load).transpose()? })
     }
 }
 

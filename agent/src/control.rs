@@ -9,7 +9,6 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::node::Agent;
-use crate::transport::AgentTransport;
 
 /// A report of the agent for a client.
 #[derive(Serialize, Deserialize)]
@@ -51,7 +50,7 @@ impl Socket {
         }
     }
 
-    pub(crate) fn serve<T: AgentTransport>(&mut self, _: Arc<Agent<T>>) {}
+    pub(crate) fn serve(&mut self, _: Arc<Agent>) {}
 }
 
 #[cfg(unix)]
@@ -126,7 +125,7 @@ mod unix {
         }
 
         /// Executes the commands of clients from now on.
-        pub(crate) fn serve<T: AgentTransport>(&mut self, agent: Arc<Agent<T>>) {
+        pub(crate) fn serve(&mut self, agent: Arc<Agent>) {
             let listener = self.listener.take();
             self.accepting = listener.map(|listener| tokio::spawn(accept(listener, agent)));
         }
@@ -173,7 +172,7 @@ mod unix {
         named.map(|()| listener)
     }
 
-    async fn accept<T: AgentTransport>(listener: UnixListener, agent: Arc<Agent<T>>) {
+    async fn accept(listener: UnixListener, agent: Arc<Agent>) {
         let places = Arc::new(Semaphore::new(MAX_CLIENTS));
         // The semaphore is never closed.
         while let Ok(place) = Arc::clone(&places).acquire_owned().await {
@@ -194,7 +193,7 @@ mod unix {
         }
     }
 
-    async fn answer<T: AgentTransport>(client: UnixStream, agent: Arc<Agent<T>>) -> io::Result<()> {
+    async fn answer(client: UnixStream, agent: Arc<Agent>) -> io::Result<()> {
         let (read, mut write) = client.into_split();
         let mut read = BufReader::new(read.take(MAX_REQUEST_BYTES));
         let (mut form, mut command) = (Vec::new(), Vec::new());
@@ -221,7 +220,7 @@ mod unix {
         write.shutdown().await
     }
 
-    async fn run<T: AgentTransport>(agent: &Agent<T>, command: Line, output: Output) {
+    async fn run(agent: &Agent, command: Line, output: Output) {
         if !matches!(&command, Line::Text(text) if text.trim() == EVENTS) {
             agent.handle(command, &output).await;
             return;

@@ -6,14 +6,12 @@
 
 use std::sync::Arc;
 
-use memberlist::Memberlist;
 use memberlist::metrics::{CATALOGUE, MetricKind, Metrics};
+use memberlist::{AnyTransport, Memberlist};
 use metrics::Unit;
 use metrics_exporter_prometheus::{
     Matcher, PrometheusBuilder, PrometheusHandle, PrometheusRecorder,
 };
-
-use crate::transport::AgentTransport;
 
 /// The histogram buckets for durations: from a round trip within one machine to an exchange that almost times out.
 const SECONDS: &[f64] = &[
@@ -76,12 +74,12 @@ impl Exporter {
     }
 
     /// Adds the descriptions of the transport's metrics. Call it once, before the first [`render`](Self::render).
-    pub(crate) fn describe<T: AgentTransport>(&self, transport: &T) {
+    pub(crate) fn describe(&self, transport: &AnyTransport) {
         metrics::with_local_recorder(&*self.recorder, || transport.describe_metrics());
     }
 
     /// Returns the present metrics as text.
-    pub(crate) fn render<T: AgentTransport>(&self, node: &Memberlist<T>) -> String {
+    pub(crate) fn render(&self, node: &Memberlist<AnyTransport>) -> String {
         metrics::with_local_recorder(&*self.recorder, || node.transport().record_metrics());
         self.handle.render()
     }

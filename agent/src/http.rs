@@ -25,7 +25,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use futures::stream::{self, Stream, StreamExt};
 use memberlist::metrics::Metrics;
-use memberlist::{Bytes, Memberlist};
+use memberlist::{AnyTransport, Bytes, Memberlist};
 use sha2::{Digest, Sha256};
 use tokio::net::TcpListener;
 use tokio::sync::broadcast::{self, WeakSender, error::RecvError};
@@ -36,7 +36,6 @@ use tokio::time::timeout;
 use crate::exporter::{Exporter, Naming};
 use crate::report::clean;
 use crate::serve::{Limits, serve};
-use crate::transport::AgentTransport;
 use crate::watch::{BACKLOG, PageData, Snapshot};
 
 const PAGE: &str = include_str!("page.html");
@@ -72,8 +71,8 @@ pub(crate) struct Server {
 }
 
 /// The state that all request handlers share.
-struct Site<T: AgentTransport> {
-    data: Arc<PageData<T>>,
+struct Site {
+    data: Arc<PageData>,
     exporter: Arc<Exporter>,
     /// The messages for the viewers. The channel closes when the node is shut down.
     changes: WeakSender<sse::Event>,
@@ -115,7 +114,7 @@ impl Http {
     }
 
     /// Starts to answer requests about the node.
-    pub(crate) fn serve<T: AgentTransport>(self, node: Memberlist<T>) -> Result<Server, String> {
+    pub(crate) fn serve(self, node: Memberlist<AnyTransport>) -> Result<Server, String> {
         self.exporter.describe(node.transport());
         let data = Arc::new(PageData::new(node, self.label));
         let exporter = Arc::new(self.exporter);
@@ -151,30 +150,28 @@ impl Server {
     }
 }
 
-fn routes<T: AgentTransport>(site: Arc<Site<T>>) -> Router {
+fn routes(site: Arc<Site>) -> Router {
     Router::new()
-        .route("/", get(front::<T>))
-        .route("/events", get(events::<T>))
-        .route("/state.json", get(state::<T>))
-        .route("/explain/{*name}", get(explain::<T>))
-        .route("/metrics", get(metrics::<T>))
+        .route("/", get(front))
+        .route("/events", get(events))
+        .route("/state.json", get(state))
+        .route("/explain/{*name}", get(explain))
+        .route("/metrics", get(metrics))
         .fallback(async || (StatusCode::NOT_FOUND, "page not found\n"))
-        .layer(from_fn_with_state(Arc::clone(&site), guard::<T>))
+        .layer(from_fn_with_state(Arc::clone(&site), guard))
         .with_state(site)
 }
 
-async fn front<T: AgentTransport>(State(site): State<Arc<Site<T>>>) -> Html<Bytes> {
+async fn front(State(site): State<Arc<Site>>) -> Html<Bytes> {
     Html(site.page.clone())
 }
 
-async fn state<T: AgentTransport>(
-    State(site): State<Arc<Site<T>>>,
-) -> Result<Json<Snapshot>, Rejection> {
+async fn state(State(site): State<Arc<Site>>) -> Result<Json<Snapshot>, Rejection> {
     site.data.snapshot(0).await.map(Json).map_err(|_| STOPPING)
 }
 
-async fn explain<T: AgentTransport>(
-    State(site): State<Arc<Site<T>>>,
+async fn explain(
+    State(site): State<Arc<Site>>,
     Path(name): Path<String>,
 ) -> Result<String, Rejection> {
     match site.data.node.explain(&name).await {
@@ -187,14 +184,14 @@ async fn explain<T: AgentTransport>(
     }
 }
 
-async fn metrics<T: AgentTransport>(State(site): State<Arc<Site<T>>>) -> impl IntoResponse {
+async fn metrics(State(site): State<Arc<Site>>) -> impl IntoResponse {
     ([(header::CONTENT_TYPE, PROMETHEUS_TEXT)], site.exporter.render(&site.data.node))
 }
 
 /// Streams server-sent events: a `snapshot`, then each `change`, and `stats` every second. After lost messages, another
 /// `snapshot` follows.
-async fn events<T: AgentTransport>(
-    State(site): State<Arc<Site<T>>>,
+async fn events(
+    State(site): State<Arc<Site>>,
 ) -> Result<Sse<impl Stream<Item = Result<sse::Event, axum::Error>>>, Rejection> {
     let permit = Arc::clone(&site.viewer_permits).try_acquire_owned().map_err(|_| {
         (StatusCode::SERVICE_UNAVAILABLE, "too many viewers; use /state.json instead\n")
@@ -205,15 +202,15 @@ async fn events<T: AgentTransport>(
 }
 
 /// A client of the event stream.
-struct Viewer<T: AgentTransport> {
-    site: Arc<Site<T>>,
+struct Viewer {
+    site: Arc<Site>,
     changes: broadcast::Receiver<sse::Event>,
     /// The number of lost messages, if the next message must be a snapshot.
     lost: Option<u64>,
     _permit: OwnedSemaphorePermit,
 }
 
-impl<T: AgentTransport> Viewer<T> {
+impl Viewer {
     async fn next(mut self) -> Option<(sse::Event, Self)> {
         if self.lost.is_none() {
             match self.changes.recv().await {
@@ -231,11 +228,7 @@ impl<T: AgentTransport> Viewer<T> {
 }
 
 /// Rejects requests for foreign host names, and adds the security headers to every answer.
-async fn guard<T: AgentTransport>(
-    State(site): State<Arc<Site<T>>>,
-    request: Request,
-    next: Next,
-) -> Response {
+async fn guard(State(site): State<Arc<Site>>, request: Request, next: Next) -> Response {
     let mut response = match site.on_loopback && !names_this_machine(request.headers()) {
         true => {
             (StatusCode::FORBIDDEN, "use the address at which the agent listens, or localhost\n")

@@ -81,10 +81,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::CommandFactory;
-use memberlist::net::NetTransport;
-use memberlist::quic::QuicTransport;
-use memberlist::tcp::TcpTransport;
-use memberlist::{Builder, Config, Memberlist};
+use memberlist::{AnyTransport, Builder, Config, Memberlist};
 use memberlist_serf::Serf;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -100,8 +97,7 @@ use crate::node::{About, Agent, Stop, report_events, report_messages};
 use crate::output::{Output, Writer};
 use crate::report::Report;
 use crate::signals::Signals;
-use crate::tls::{Reloader, TlsFiles};
-use crate::transport::{AgentTransport, TransportSettings};
+use crate::tls::Reloader;
 
 /// The exit status after a failed start, a failed write, or a stop that did not wait for the leave message.
 const FAILED: u8 = 1;
@@ -141,34 +137,11 @@ pub fn main() -> ExitCode {
     status
 }
 
+/// Runs a node until it is stopped. Returns the exit status.
 async fn run(args: &Args, settings: Settings, log: LogLevel) -> Result<ExitCode, String> {
-    let Settings { config, transport } = settings;
-    let signals = Signals::listen().map_err(|error| error.to_string())?;
-    match transport {
-        TransportSettings::Net(net) => {
-            let transport = NetTransport::bind(net).map_err(|error| error.to_string())?;
-            serve(args, config, transport, None, signals, log).await
-        }
-        TransportSettings::Quic(quic, files) => {
-            let transport = QuicTransport::bind(*quic).map_err(|error| error.to_string())?;
-            serve(args, config, transport, Some(files), signals, log).await
-        }
-        TransportSettings::Tcp(tcp, files) => {
-            let transport = TcpTransport::bind(*tcp).map_err(|error| error.to_string())?;
-            serve(args, config, transport, files, signals, log).await
-        }
-    }
-}
-
-/// Runs a node over the given transport until it is stopped. Returns the exit status.
-async fn serve<T: AgentTransport>(
-    args: &Args,
-    mut config: Config,
-    transport: T,
-    files: Option<TlsFiles>,
-    mut signals: Signals,
-    log: LogLevel,
-) -> Result<ExitCode, String> {
+    let Settings { mut config, transport } = settings;
+    let mut signals = Signals::listen().map_err(|error| error.to_string())?;
+    let (transport, files) = transport.bind()?;
     let http = match args.http {
         Some(at) => Some(Http::bind(at, &config.name, &config.label, args.metric_naming()).await?),
         None => None,
@@ -186,10 +159,11 @@ async fn serve<T: AgentTransport>(
     let (node, pool, messages) = start(args, config, transport, &output).await?;
     let reloader = node
         .transport()
-        .tls_reloader()
+        .reloader()
+        .cloned()
         .zip(files)
         .map(|(transport, files)| Arc::new(Reloader { transport, files }));
-    let about = About { bind: args.bind(), label, http: http.as_ref().map(Http::addr) };
+    let about = About { label, http: http.as_ref().map(Http::addr) };
     let agent = Arc::new(Agent::new((node.clone(), pool), about, reloader.clone(), log));
     if let Some(socket) = &mut socket {
         socket.serve(Arc::clone(&agent));
@@ -214,12 +188,12 @@ async fn serve<T: AgentTransport>(
 }
 
 /// Starts the node, and the task that reports messages. With `memberlist-agent serf`, it is a member of a Serf pool.
-async fn start<T: AgentTransport>(
+async fn start(
     args: &Args,
     config: Config,
-    transport: T,
+    transport: AnyTransport,
     output: &Output,
-) -> Result<(Memberlist<T>, Option<Serf<T>>, JoinHandle<()>), String> {
+) -> Result<(Memberlist<AnyTransport>, Option<Serf<AnyTransport>>, JoinHandle<()>), String> {
     let output = output.clone();
     if args.is_serf {
         let config = args.serf.config(config, args.wire.tags());
@@ -238,8 +212,8 @@ async fn start<T: AgentTransport>(
 /// Sends the leave message and closes the node.
 ///
 /// From here on, a line is dropped if the output queue is full. A blocked output must not delay the end.
-async fn end<T: AgentTransport>(
-    agent: Arc<Agent<T>>,
+async fn end(
+    agent: Arc<Agent>,
     stop: Stop,
     signals: &mut Signals,
     output: &Output,

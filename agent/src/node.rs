@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use memberlist::{
-    Closed, Event, JoinError, LeaveError, Member, Memberlist, Messages, NodeState, SeedResult,
-    Subscription, UserMessage, WireFormat,
+    AnyTransport, Closed, Event, JoinError, LeaveError, Member, Memberlist, Messages, NodeState,
+    SeedResult, Subscription, TransportKind, UserMessage, WireFormat,
 };
 use memberlist_serf::{Serf, tags};
 use tokio::sync::{Mutex, mpsc};
@@ -24,7 +24,6 @@ use crate::report::{Counts, MemberReport, NodeReport, Report, lossy};
 use crate::serf;
 use crate::signals::Signals;
 use crate::tls::Reloader;
-use crate::transport::AgentTransport;
 use crate::version::VERSION;
 use crate::wire;
 
@@ -50,16 +49,15 @@ pub(crate) enum Flow {
 
 /// What the agent knows about its node from its flags.
 pub(crate) struct About {
-    pub(crate) bind: SocketAddr,
     pub(crate) label: String,
     pub(crate) http: Option<SocketAddr>,
 }
 
 /// Executes commands. Several clients can use it at the same time.
-pub(crate) struct Agent<T: AgentTransport> {
-    node: Memberlist<T>,
+pub(crate) struct Agent {
+    node: Memberlist<AnyTransport>,
     /// The node as a member of a Serf pool.
-    pool: Option<Serf<T>>,
+    pool: Option<Serf<AnyTransport>>,
     about: About,
     started: Instant,
     /// Reads the certificate files again. `None` if the transport uses no certificates.
@@ -69,9 +67,9 @@ pub(crate) struct Agent<T: AgentTransport> {
     leave_task: Mutex<Option<JoinHandle<Result<(), LeaveError>>>>,
 }
 
-impl<T: AgentTransport> Agent<T> {
+impl Agent {
     pub(crate) fn new(
-        (node, pool): (Memberlist<T>, Option<Serf<T>>),
+        (node, pool): (Memberlist<AnyTransport>, Option<Serf<AnyTransport>>),
         about: About,
         reloader: Option<Arc<Reloader>>,
         log: LogLevel,
@@ -80,7 +78,7 @@ impl<T: AgentTransport> Agent<T> {
         Self { node, pool, about, started, reloader, log, leave_task }
     }
 
-    pub(crate) fn node(&self) -> &Memberlist<T> {
+    pub(crate) fn node(&self) -> &Memberlist<AnyTransport> {
         &self.node
     }
 
@@ -146,9 +144,9 @@ impl<T: AgentTransport> Agent<T> {
         let primary = node.keys().and_then(|keys| keys.local().into_iter().next());
         NodeReport {
             name: node.name().to_owned(),
-            transport: T::NAME,
+            transport: node.transport().kind().as_str(),
             wire: wire::name(format),
-            addr: node.transport().bound_addr().unwrap_or(self.about.bind),
+            addr: node.transport().local_addr(),
             advertise: node.addr(),
             meta: lossy(&meta),
             tags: tags::decode(&meta),
@@ -369,7 +367,7 @@ impl<T: AgentTransport> Agent<T> {
 const JOIN_FLAG: &str = "--join";
 
 /// Reports the first attempt of the node to join its seeds, if it has any.
-async fn report_seeds<T: AgentTransport>(node: Memberlist<T>, output: Output) {
+async fn report_seeds(node: Memberlist<AnyTransport>, output: Output) {
     match node.seed_results().await {
         Ok(results) if results.is_empty() => {}
         Ok(results) => report_joined(&node, &output, JOIN_FLAG, results).await,
@@ -378,8 +376,8 @@ async fn report_seeds<T: AgentTransport>(node: Memberlist<T>, output: Output) {
 }
 
 /// Reports each failed seed on a line of its own, and then the result of the whole attempt.
-async fn report_joined<T: AgentTransport>(
-    node: &Memberlist<T>,
+async fn report_joined(
+    node: &Memberlist<AnyTransport>,
     output: &Output,
     command: &'static str,
     results: Vec<SeedResult>,
@@ -407,7 +405,7 @@ async fn report_joined<T: AgentTransport>(
 }
 
 /// Returns the counters of the node and its transport.
-pub(crate) async fn counts<T: AgentTransport>(node: &Memberlist<T>) -> Result<Counts, Closed> {
+pub(crate) async fn counts(node: &Memberlist<AnyTransport>) -> Result<Counts, Closed> {
     let own_drops =
         [("messages_dropped", node.drops().messages), ("streams_refused", node.drops().streams)];
     Ok(Counts::new(
@@ -469,9 +467,9 @@ pub(crate) async fn report_events(mut events: Subscription, own: String, output:
 }
 
 /// Reports every message until the node is shut down. Messages of Serf's protocol only go to the log.
-pub(crate) async fn report_messages<T: AgentTransport>(
+pub(crate) async fn report_messages(
     mut messages: Messages,
-    node: Memberlist<T>,
+    node: Memberlist<AnyTransport>,
     output: Output,
 ) {
     let format = node.settings().await.map(|settings| settings.wire_format).unwrap_or_default();
@@ -489,12 +487,12 @@ pub(crate) async fn report_messages<T: AgentTransport>(
 /// Some messages name their origin, such as broadcasts. For all others, the sender is the member at the source address
 /// of the message. A reliable message over TCP comes from a temporary port, so only the IP address is compared. If
 /// several members match, the sender is unknown.
-fn sender_of<T: AgentTransport>(message: &UserMessage, node: &Memberlist<T>) -> Option<String> {
+fn sender_of(message: &UserMessage, node: &Memberlist<AnyTransport>) -> Option<String> {
     if let Some(origin) = &message.origin {
         return Some(origin.to_string());
     }
     let others = node.members().into_iter().filter(|member| member.id().as_str() != node.name());
-    let has_temporary_port = message.reliable && !T::STREAMS_SHARE_PORT;
+    let has_temporary_port = message.reliable && node.transport().kind() == TransportKind::Net;
     let mut at_address = others.filter(|member| match has_temporary_port {
         true => member.addr().ip() == message.from.ip(),
         false => member.addr() == message.from,

@@ -2,17 +2,15 @@
 //!
 //! Without a service manager, nothing is sent.
 
-use memberlist::Memberlist;
+use memberlist::{AnyTransport, Memberlist};
 use sd_notify::NotifyState;
 use tracing::warn;
-
-use crate::transport::AgentTransport;
 
 /// Reports that the agent is ready after its first attempt to join the seeds.
 ///
 /// So services that need the cluster start when this node lists the other members. The agent is also ready if no seed
 /// answered, since it may be the first node.
-pub(crate) fn report_ready<T: AgentTransport>(node: Memberlist<T>) {
+pub(crate) fn report_ready(node: Memberlist<AnyTransport>) {
     tokio::spawn(async move {
         if node.seed_results().await.is_ok() {
             let status = format!("live members: {}", node.member_count());

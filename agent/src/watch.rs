@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use axum::response::sse;
-use memberlist::{Closed, Event, Member, Memberlist, NodeId, NodeState};
+use memberlist::{AnyTransport, Closed, Event, Member, Memberlist, NodeId, NodeState};
 use serde::Serialize;
 use tokio::sync::broadcast;
 use tokio::time::{MissedTickBehavior, interval};
@@ -18,7 +18,6 @@ use tokio::time::{MissedTickBehavior, interval};
 use crate::exporter::Exporter;
 use crate::node::{counts, event_report};
 use crate::report::{MemberReport, Report};
-use crate::transport::AgentTransport;
 
 /// The number of messages that can wait for a viewer. A slower viewer loses the oldest ones.
 pub(crate) const BACKLOG: usize = 256;
@@ -106,15 +105,15 @@ struct Change {
 type NodeName = String;
 
 /// Produces the data of the status page for a node.
-pub(crate) struct PageData<T: AgentTransport> {
-    pub(crate) node: Memberlist<T>,
+pub(crate) struct PageData {
+    pub(crate) node: Memberlist<AnyTransport>,
     /// The label of the cluster.
     label: String,
     started: Instant,
 }
 
-impl<T: AgentTransport> PageData<T> {
-    pub(crate) fn new(node: Memberlist<T>, label: String) -> Self {
+impl PageData {
+    pub(crate) fn new(node: Memberlist<AnyTransport>, label: String) -> Self {
         Self { node, label, started: Instant::now() }
     }
 
@@ -132,7 +131,7 @@ impl<T: AgentTransport> PageData<T> {
         let node = About {
             name: self.node.name().to_owned(),
             addr: self.node.addr(),
-            transport: T::NAME,
+            transport: self.node.transport().kind().as_str(),
             cluster: self.label.clone(),
             version: env!("CARGO_PKG_VERSION"),
         };

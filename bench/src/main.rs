@@ -11,9 +11,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
-use memberlist::net::NetTransport;
-use memberlist::quic::QuicTransport;
-use memberlist::tcp::TcpTransport;
+use memberlist::TransportKind;
 use memberlist_bench::bare::Bare;
 use memberlist_bench::cluster::programs::Library;
 use memberlist_bench::cluster::report::Report;
@@ -184,10 +182,10 @@ fn main() -> ExitCode {
             }
             let window = crash_window_ms.map(Duration::from_millis);
             match library {
-                Library::Quic => serve(Ours::<QuicTransport>::new(window)),
-                Library::Tcp => serve(Ours::<TcpTransport>::new(window)),
+                Library::Quic => serve(Ours::new(TransportKind::Quic, window)),
+                Library::Tcp => serve(Ours::new(TransportKind::Tcp, window)),
                 Library::Bare => serve(Bare::default()),
-                _ => serve(Ours::<NetTransport>::new(window)),
+                _ => serve(Ours::new(TransportKind::Net, window)),
             }
         }
     }

@@ -4,39 +4,19 @@ use std::net::SocketAddr;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use memberlist::net::NetTransport;
+use memberlist::any_transport::BindError;
 use memberlist::protocol::NodeState;
-use memberlist::quic::{ClusterCa, QuicConfig, QuicTransport, TlsConfig};
+use memberlist::quic::{ClusterCa, TlsConfig};
 use memberlist::security::{Keyring, SecretKey};
-use memberlist::tcp::{TcpConfig, TcpTransport};
 use memberlist::{
-    Builder, Config, Encryption, Event, Memberlist, Messages, Subscription, Transport,
+    AnyTransport, Builder, Config, Encryption, Event, Memberlist, Messages, Subscription,
+    TransportConfig, TransportKind,
 };
 use memberlist_bench_fleet::protocol::Hello;
 use memberlist_bench_fleet::{Implementation, KEY, Node, Observer, Spec};
 
 /// The longest time to send a leave message.
 const LEAVE_LIMIT: Duration = Duration::from_secs(30);
-
-/// A transport that is compared.
-pub trait BenchTransport: Transport + Sized {
-    /// The name in the table.
-    const NAME: &'static str;
-
-    /// Binds this address.
-    ///
-    /// # Errors
-    /// Fails if the address is taken.
-    fn listen(bind: SocketAddr) -> Result<Self, String>;
-}
-
-impl BenchTransport for NetTransport {
-    const NAME: &'static str = "net";
-
-    fn listen(bind: SocketAddr) -> Result<Self, String> {
-        Self::bind_addr(bind).map_err(|error| error.to_string())
-    }
-}
 
 static CA: OnceLock<ClusterCa> = OnceLock::new();
 
@@ -56,45 +36,36 @@ fn tls() -> TlsConfig {
     TLS.get_or_init(|| ca().tls("node").expect("a certificate")).clone()
 }
 
-impl BenchTransport for QuicTransport {
-    const NAME: &'static str = "quic";
-
-    fn listen(bind: SocketAddr) -> Result<Self, String> {
-        let mut config = QuicConfig::new(bind, tls());
-        config.shows_crashes = true;
-        Self::bind(config).map_err(|error| error.to_string())
+/// Binds a transport. With `has_tls`, it has the certificate that all nodes share.
+///
+/// # Errors
+/// Fails if the address is taken.
+pub fn bind(config: &TransportConfig, has_tls: bool) -> Result<AnyTransport, BindError> {
+    match has_tls {
+        true => AnyTransport::bind_with_tls(config, tls()),
+        false => AnyTransport::bind(config),
     }
 }
 
-impl BenchTransport for TcpTransport {
-    const NAME: &'static str = "tcp";
-
-    fn listen(bind: SocketAddr) -> Result<Self, String> {
-        let mut config = TcpConfig::new(bind);
-        config.tls = Some(tls());
-        Self::bind(config).map_err(|error| error.to_string())
-    }
-}
-
-/// This library over a transport.
+/// This library over a transport. TCP has TLS.
 #[derive(Debug)]
-pub struct Ours<T> {
+pub struct Ours {
+    kind: TransportKind,
     crash_window: Option<Duration>,
-    transport: std::marker::PhantomData<fn() -> T>,
 }
 
-impl<T> Ours<T> {
+impl Ours {
     /// Creates nodes with this `crash_window`, or the default one.
-    pub fn new(crash_window: Option<Duration>) -> Self {
-        Self { crash_window, transport: std::marker::PhantomData }
+    pub fn new(kind: TransportKind, crash_window: Option<Duration>) -> Self {
+        Self { kind, crash_window }
     }
 }
 
-impl<T: BenchTransport> Implementation for Ours<T> {
-    type Node = OurNode<T>;
+impl Implementation for Ours {
+    type Node = OurNode;
 
     fn hello(&self) -> Hello {
-        Hello { implementation: T::NAME.into(), version: env!("CARGO_PKG_VERSION").into() }
+        Hello { implementation: self.kind.to_string(), version: env!("CARGO_PKG_VERSION").into() }
     }
 
     async fn start(&self, spec: Spec, observer: Observer) -> Result<Self::Node, String> {
@@ -107,7 +78,10 @@ impl<T: BenchTransport> Implementation for Ours<T> {
             config.encryption = Some(Encryption::new(Keyring::new(key)));
         }
         let (builder, messages) = Builder::new(config).messages();
-        let started = builder.start(T::listen(spec.bind)?).await;
+        let mut settings = TransportConfig::new(self.kind, spec.bind);
+        settings.shows_crashes = true;
+        let transport = bind(&settings, self.kind != TransportKind::Net);
+        let started = builder.start(transport.map_err(|error| error.to_string())?).await;
         let node = started.map_err(|error| error.to_string())?;
         tokio::spawn(observe(node.subscribe(), messages, observer));
         Ok(OurNode(node))
@@ -116,7 +90,7 @@ impl<T: BenchTransport> Implementation for Ours<T> {
 
 /// A node of this library.
 #[derive(Debug)]
-pub struct OurNode<T: Transport>(Memberlist<T>);
+pub struct OurNode(Memberlist<AnyTransport>);
 
 async fn observe(mut events: Subscription, mut messages: Messages, observer: Observer) {
     loop {
@@ -141,7 +115,7 @@ async fn observe(mut events: Subscription, mut messages: Messages, observer: Obs
     }
 }
 
-impl<T: BenchTransport> Node for OurNode<T> {
+impl Node for OurNode {
     fn addr(&self) -> SocketAddr {
         self.0.addr()
     }

@@ -29,12 +29,15 @@
 //! - [`Delegate`]: decisions, state and notifications of the application.
 //! - [`Event`] and [`Subscription`]: changes in the cluster.
 //! - [`WireFormat`]: this library's own format, or HashiCorp's for clusters with nodes of Go memberlist.
-//! - [`Transport`]: carries packets and streams. [`net`] is UDP and TCP, [`memory`] is for tests.
+//! - [`Transport`]: carries packets and streams. [`net`] is UDP and TCP, [`memory`] is for tests. [`AnyTransport`] is
+//!   chosen at run time.
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 mod accept;
 pub mod address;
+#[cfg(any(feature = "net", feature = "tcp", feature = "quic"))]
+pub mod any_transport;
 mod bootstrap;
 mod builder;
 mod check;
@@ -85,6 +88,8 @@ pub mod typed;
 mod user_state;
 mod view;
 
+#[cfg(any(feature = "net", feature = "tcp", feature = "quic"))]
+pub use any_transport::{AnyTransport, TransportConfig, TransportKind};
 pub use builder::Builder;
 pub use bytes::Bytes;
 #[cfg(feature = "encryption")]

@@ -7,12 +7,14 @@
 //	go-peer --name a --bind 127.0.0.1:0 --join 127.0.0.1:7946
 //	go-peer --decode
 //	go-peer --fleet
+//	go-peer --reliable MESSAGES SENDERS BYTES
 //
 // The command quit sends a leave message and stops the peer. The command shutdown and the end of the
 // input stop it without a leave message.
 //
 // With --decode, the program starts no node. It decodes the packets and streams of its input with the
-// library. With --fleet, it runs many nodes for the benchmark that compares libraries.
+// library. With --fleet, it runs many nodes for the benchmark that compares libraries. With
+// --reliable, it measures reliable messages between two nodes.
 package main
 
 import (
@@ -40,6 +42,12 @@ func main() {
 	}
 	if len(os.Args) == 2 && os.Args[1] == "--fleet" {
 		if err := runFleet(os.Stdin, os.Stdout); err != nil {
+			fail(statusFailed, err)
+		}
+		return
+	}
+	if len(os.Args) == 5 && os.Args[1] == "--reliable" {
+		if err := runReliable(os.Args[2:], os.Stdout); err != nil {
 			fail(statusFailed, err)
 		}
 		return

@@ -2,12 +2,12 @@
 
 use std::fmt::Display;
 
+use memberlist::AnyTransport;
 use memberlist_serf::{Answer, QueryOptions, Serf};
 
 use super::Tag;
 use crate::output::Output;
 use crate::report::{Report, lossy};
-use crate::transport::AgentTransport;
 
 #[derive(Debug)]
 pub(crate) enum SerfCommand {
@@ -67,7 +67,7 @@ impl SerfCommand {
         }
     }
 
-    pub(crate) async fn execute<T: AgentTransport>(self, serf: &Serf<T>, output: &Output) {
+    pub(crate) async fn execute(self, serf: &Serf<AnyTransport>, output: &Output) {
         let command = self.name();
         let report = match self {
             Self::Event { name, payload } => {
@@ -137,7 +137,7 @@ fn or_error<V, E: Display>(
 }
 
 /// Sends a query, and reports each answer.
-async fn query<T: AgentTransport>(serf: &Serf<T>, name: &str, payload: String, output: &Output) {
+async fn query(serf: &Serf<AnyTransport>, name: &str, payload: String, output: &Output) {
     let mut found = match serf.query(name, payload, &QueryOptions::default()) {
         Ok(answers) => answers,
         Err(error) => return output.send(Report::error(Some("query"), error)).await,

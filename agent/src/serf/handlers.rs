@@ -8,12 +8,11 @@ use std::str::FromStr;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use memberlist::AnyTransport;
 use memberlist_serf::{Event, Member, Query, Serf, Subscription, Tags, UserEvent};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout, timeout_at};
 use tracing::{debug, warn};
-
-use crate::transport::AgentTransport;
 
 /// The types of events that a handler can choose.
 const TYPES: [&str; 8] = [
@@ -231,8 +230,8 @@ impl Waiting {
 }
 
 /// Runs the handlers for all events, one after the other as Serf does, until the member stops.
-pub(super) async fn run<T: AgentTransport>(
-    serf: Serf<T>,
+pub(super) async fn run(
+    serf: Serf<AnyTransport>,
     mut events: Subscription,
     handlers: Vec<Handler>,
 ) {
@@ -259,7 +258,7 @@ pub(super) async fn run<T: AgentTransport>(
     }
 }
 
-async fn run_one<T: AgentTransport>(serf: &Serf<T>, call: &Call, script: &str) {
+async fn run_one(serf: &Serf<AnyTransport>, call: &Call, script: &str) {
     let environment = call.environment(serf.memberlist().name(), &serf.tags());
     let (input, text) = (call.input.clone(), script.to_owned());
     let event = call.kind;

@@ -1,19 +1,18 @@
 //! The agent as a member of a Serf pool.
 
-use memberlist::{Member, NodeState};
+use memberlist::{AnyTransport, Member, NodeState};
 use memberlist_serf::{Config, Event, Serf, StartError, Status, Subscription};
 
 use super::{SerfFlags, handlers};
 use crate::output::Output;
 use crate::report::{Report, lossy};
-use crate::transport::AgentTransport;
 
 /// Starts a member, and runs its handlers.
-pub(crate) async fn start<T: AgentTransport>(
-    transport: T,
+pub(crate) async fn start(
+    transport: AnyTransport,
     config: Config,
     flags: &SerfFlags,
-) -> Result<Serf<T>, StartError> {
+) -> Result<Serf<AnyTransport>, StartError> {
     let serf = Serf::start(transport, config).await?;
     let handlers = flags.handlers().to_vec();
     if !handlers.is_empty() {
@@ -62,7 +61,7 @@ pub(crate) fn corrected(known: &[Member], pool: &[memberlist_serf::Member]) -> V
 }
 
 /// Waits until another node has taken the name of this one.
-pub(crate) async fn name_lost<T: AgentTransport>(serf: Option<&Serf<T>>) {
+pub(crate) async fn name_lost(serf: Option<&Serf<AnyTransport>>) {
     let Some(serf) = serf else { return std::future::pending().await };
     let mut events = serf.subscribe();
     while let Some(event) = events.next().await {

@@ -1,113 +1,90 @@
-//! Compares UDP and TCP with QUIC. Both do the same work.
+//! Compares the transports, which all do the same work. Small reliable messages also have a column for Go `memberlist`.
 //!
 //! Each figure comes from one process on loopback, whose two ends share the cores. So compare only the columns of one
 //! run. Name parts of the table to run only those: `-- ping bulk`.
 #![allow(missing_docs, clippy::print_stdout)]
 
 mod measure;
+mod messages;
 mod node;
 
 use std::time::Duration;
 
-use memberlist::net::NetTransport;
-use memberlist::quic::QuicTransport;
-
-use crate::node::BenchTransport;
-
-/// A row of the table.
-struct Row {
-    what: &'static str,
-    unit: &'static str,
-    /// Over UDP + TCP, and over QUIC.
-    values: [f64; 2],
-}
-
-impl Row {
-    fn print(&self) {
-        let [net, quic] = self.values;
-        let ratio = quic / net;
-        println!("{:<44} {net:>10.3} {quic:>10.3} {ratio:>7.2}  {}", self.what, self.unit);
-    }
-}
+use crate::messages::MESSAGES;
+use crate::node::{COLUMNS, Column};
 
 /// Measures one transport after the other.
-async fn both<A, B>(net: A, quic: B) -> [A::Output; 2]
-where
-    A: Future,
-    B: Future<Output = A::Output>,
-{
-    [net.await, quic.await]
+async fn each<R>(measure: impl AsyncFn(Column) -> R) -> Vec<R> {
+    let mut results = Vec::new();
+    for column in COLUMNS {
+        results.push(measure(column).await);
+    }
+    results
 }
 
-fn row(what: &'static str, unit: &'static str, values: [f64; 2]) {
-    Row { what, unit, values }.print();
+fn row<R>(what: &str, results: &[R], value: impl Fn(&R) -> f64) {
+    let cell = |value: f64| match value.fract() == 0.0 || value >= 100.0 {
+        true => format!(" {value:>9.0}"),
+        false => format!(" {value:>9.3}"),
+    };
+    println!("{what:<52}{}", results.iter().map(value).map(cell).collect::<String>());
 }
 
-fn millis([net, quic]: [Duration; 2]) -> [f64; 2] {
-    [net, quic].map(|time| time.as_secs_f64() * 1e3)
+fn millis(time: Duration) -> f64 {
+    time.as_secs_f64() * 1e3
 }
 
 async fn ping() {
-    let [net, quic] =
-        both(measure::ping::<NetTransport>(None), measure::ping::<QuicTransport>(None)).await;
-    row("ping RTT, idle, median", "ms", millis([net.median, quic.median]));
-    row("ping RTT, idle, 99 %", "ms", millis([net.p99, quic.p99]));
+    let times = each(async |column| measure::ping(column, None).await).await;
+    row("ping RTT, idle, median, ms", &times, |times| millis(times.median));
+    row("ping RTT, idle, 99 %, ms", &times, |times| millis(times.p99));
 }
 
 async fn bulk() {
-    let bulk = Some(measure::BULK_BYTES);
-    let [net, quic] =
-        both(measure::ping::<NetTransport>(bulk), measure::ping::<QuicTransport>(bulk)).await;
-    row("ping RTT beside 50 MB, median", "ms", millis([net.median, quic.median]));
-    row("ping RTT beside 50 MB, 99 %", "ms", millis([net.p99, quic.p99]));
-    row("  pings meanwhile", "", [net.count as f64, quic.count as f64]);
+    let times = each(async |column| measure::ping(column, Some(measure::BULK_BYTES)).await).await;
+    row("ping RTT beside 50 MB, median, ms", &times, |times| millis(times.median));
+    row("ping RTT beside 50 MB, 99 %, ms", &times, |times| millis(times.p99));
+    row("  pings meanwhile", &times, |times| times.count as f64);
 }
 
 async fn packets() {
-    let values =
-        both(measure::packets::<NetTransport>(), measure::packets::<QuicTransport>()).await;
-    row("packets of 1,100 bytes received", "1/s", values);
+    row("packets of 1,100 bytes received, 1/s", &each(measure::packets).await, |rate| *rate);
 }
 
 async fn messages() {
-    let values =
-        both(measure::messages::<NetTransport>(1), measure::messages::<QuicTransport>(1)).await;
-    row("reliable messages of 100 bytes, one by one", "1/s", values);
-    let values =
-        both(measure::messages::<NetTransport>(16), measure::messages::<QuicTransport>(16)).await;
-    row("reliable messages of 100 bytes, 16 at a time", "1/s", values);
-    let values =
-        both(measure::throughput::<NetTransport>(), measure::throughput::<QuicTransport>()).await;
-    row("reliable messages of 16 MB", "MB/s", values);
+    for senders in [1, 100] {
+        let mut outcomes = each(async |column| messages::ours(column, senders).await).await;
+        outcomes.push(messages::go(senders));
+        let what = format!("reliable messages of 100 bytes, {senders} at a time, 1/s");
+        row(&what, &outcomes, |outcome| outcome.per_second);
+        row(&format!("  failed sends of {MESSAGES}"), &outcomes, |outcome| outcome.failed);
+        row("  sockets in TIME_WAIT afterwards", &outcomes, |outcome| outcome.time_wait);
+    }
+    row("reliable messages of 16 MB, MB/s", &each(measure::throughput).await, |rate| *rate);
 }
 
 async fn push_pull() {
-    let values =
-        both(measure::push_pull::<NetTransport>(), measure::push_pull::<QuicTransport>()).await;
-    row("join of a cluster of 1,000, median", "ms", millis(values));
+    let times = each(measure::push_pull).await;
+    row("join of a cluster of 1,000, median, ms", &times, |time| millis(*time));
 }
 
 async fn idle() {
-    let values = both(measure::idle::<NetTransport>(), measure::idle::<QuicTransport>()).await;
-    row("50 nodes idle, processor time of each", "ms/s", values);
+    row("50 nodes idle, CPU time of each, ms/s", &each(measure::idle).await, |share| *share);
 }
 
+/// Only the first measurement of a process counts, since later ones reuse freed memory.
 async fn memory() {
-    let bytes = measure::memory_per_connection().await;
-    println!(
-        "{:<44} {:>10} {:>10.1} {:>7}  KiB",
-        "memory of a QUIC connection, each end",
-        "-",
-        bytes / 1024.0,
-        "-"
-    );
+    let [.., quic] = COLUMNS;
+    let kib = measure::memory_per_connection(quic).await / 1024.0;
+    println!("{:<82} {kib:>9.1}", "memory of a QUIC connection, each end, KiB");
 }
 
 fn main() {
     let wanted: Vec<String> =
         std::env::args().skip(1).filter(|arg| !arg.starts_with('-')).collect();
     let is_wanted = |part: &str| wanted.is_empty() || wanted.iter().any(|name| name == part);
-    println!("{:<44} {:>10} {:>10} {:>7}", "", "net", "quic", "ratio");
+    let names = COLUMNS.iter().map(|column| column.name).chain(["go"]);
+    println!("{:<52}{}", "", names.map(|name| format!("{name:>10}")).collect::<Vec<_>>().concat());
     let run = |part: &str, work: std::pin::Pin<Box<dyn Future<Output = ()>>>| {
         if is_wanted(part) {
             // Each part has its own runtime, so that no task of an earlier part still runs.
@@ -128,10 +105,3 @@ fn main() {
     run("push_pull", Box::pin(push_pull()));
     run("idle", Box::pin(idle()));
 }
-
-/// Checks at compile time that both transports can be measured.
-const _: fn() = || {
-    fn is_measured<T: BenchTransport>() {}
-    is_measured::<NetTransport>();
-    is_measured::<QuicTransport>();
-};

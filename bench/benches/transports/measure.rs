@@ -7,11 +7,10 @@ use std::time::{Duration, Instant};
 use memberlist::protocol::message::{Alive, Message};
 use memberlist::protocol::wire::{PacketWriter, Room};
 use memberlist::protocol::{Dialect, Versions};
-use memberlist::quic::QuicTransport;
 use memberlist::transport::Destination;
-use memberlist::{Config, Transport};
+use memberlist::{AnyTransport, Config, Transport};
 
-use crate::node::{BenchTransport, pair, quiet, start};
+use crate::node::{Column, pair, quiet, start};
 
 pub(crate) const BULK_BYTES: usize = 50_000_000;
 /// The largest reliable message is 20 MiB.
@@ -38,8 +37,8 @@ impl Times {
 }
 
 /// Sends pings one after the other. With `bulk`, that many bytes are sent to the same node meanwhile.
-pub(crate) async fn ping<T: BenchTransport>(bulk: Option<usize>) -> Times {
-    let [a, b] = pair::<T>().await;
+pub(crate) async fn ping(column: Column, bulk: Option<usize>) -> Times {
+    let [a, b] = pair(column).await;
     for _ in 0..100 {
         a.ping("b").await.expect("a warm-up ping");
     }
@@ -67,8 +66,8 @@ pub(crate) async fn ping<T: BenchTransport>(bulk: Option<usize>) -> Times {
 }
 
 /// Returns the packets a second that arrive if one sender is as fast as possible.
-pub(crate) async fn packets<T: BenchTransport>() -> f64 {
-    let (from, to) = (<T as BenchTransport>::bind(), <T as BenchTransport>::bind());
+pub(crate) async fn packets(column: Column) -> f64 {
+    let (from, to) = (column.bind(), column.bind());
     let (from, addr) = (Arc::new(from), Destination::from(to.advertise_addr()));
     let (over, sender) = (Arc::new(AtomicBool::new(false)), Arc::clone(&from));
     let sending = {
@@ -104,37 +103,10 @@ pub(crate) async fn packets<T: BenchTransport>() -> f64 {
     rate
 }
 
-/// Returns the small reliable messages a second, with this many at the same time.
-pub(crate) async fn messages<T: BenchTransport>(at_a_time: usize) -> f64 {
-    let [a, b] = pair::<T>().await;
-    let began = Instant::now();
-    let senders: Vec<_> = (0..at_a_time)
-        .map(|_| {
-            let a = a.clone();
-            tokio::spawn(async move {
-                let mut sent = 0_u32;
-                while began.elapsed() < MEASURED {
-                    a.send_reliable("b", vec![7; 100]).await.expect("a message");
-                    sent += 1;
-                }
-                sent
-            })
-        })
-        .collect();
-    let mut sent = 0;
-    for sender in senders {
-        sent += sender.await.expect("a sender");
-    }
-    let rate = f64::from(sent) / began.elapsed().as_secs_f64();
-    a.shutdown().await;
-    b.shutdown().await;
-    rate
-}
-
 /// Returns the megabytes a second in large reliable messages.
-pub(crate) async fn throughput<T: BenchTransport>() -> f64 {
+pub(crate) async fn throughput(column: Column) -> f64 {
     const PIECES: usize = 8;
-    let [a, b] = pair::<T>().await;
+    let [a, b] = pair(column).await;
     let piece = vec![7; 16_000_000];
     a.send_reliable("b", piece.clone()).await.expect("a warm-up");
     let began = Instant::now();
@@ -148,9 +120,9 @@ pub(crate) async fn throughput<T: BenchTransport>() -> f64 {
 }
 
 /// Returns the median time in which a new node joins a seed with 1,000 members.
-pub(crate) async fn push_pull<T: BenchTransport>() -> Duration {
-    let (seed, _) = start::<T>(quiet("seed")).await;
-    let sender = <T as BenchTransport>::bind();
+pub(crate) async fn push_pull(column: Column) -> Duration {
+    let (seed, _) = start(column, quiet("seed")).await;
+    let sender = column.bind();
     let to = Destination::from(seed.addr());
     for first in (0..MEMBERS - 1).step_by(10) {
         sender.send_packet(&to, &ten_members(first)).await.expect("the updates");
@@ -161,7 +133,7 @@ pub(crate) async fn push_pull<T: BenchTransport>() -> Duration {
     }
     let mut times = Vec::new();
     for i in 0..JOINS {
-        let (joiner, _) = start::<T>(quiet(&format!("joiner{i}"))).await;
+        let (joiner, _) = start(column, quiet(&format!("joiner{i}"))).await;
         let began = Instant::now();
         joiner.join([seed.addr().to_string()]).await.expect("the join");
         times.push(began.elapsed());
@@ -189,12 +161,12 @@ fn ten_members(first: usize) -> Vec<u8> {
     buf
 }
 
-/// Returns the processor time of each node in an idle cluster, in milliseconds a second.
-pub(crate) async fn idle<T: BenchTransport>() -> f64 {
+/// Returns the CPU time of each node in an idle cluster, in milliseconds a second.
+pub(crate) async fn idle(column: Column) -> f64 {
     const WATCHED: Duration = Duration::from_secs(20);
     let mut nodes = Vec::new();
     for i in 0..CLUSTER {
-        nodes.push(start::<T>(Config::lan(format!("n{i}"))).await);
+        nodes.push(start(column, Config::lan(format!("n{i}"))).await);
     }
     let seed = nodes[0].0.addr().to_string();
     for (node, _) in &nodes[1..] {
@@ -205,9 +177,9 @@ pub(crate) async fn idle<T: BenchTransport>() -> f64 {
     }
     // Wait until the updates have been sent and the connections are open.
     tokio::time::sleep(Duration::from_secs(20)).await;
-    let before = processor_time();
+    let before = cpu_time();
     tokio::time::sleep(WATCHED).await;
-    let spent = processor_time() - before;
+    let spent = cpu_time() - before;
     for (node, _) in nodes {
         node.shutdown().await;
     }
@@ -216,35 +188,34 @@ pub(crate) async fn idle<T: BenchTransport>() -> f64 {
 
 /// Returns the memory of each end of a connection, in bytes. It compares the same transports before and after they open
 /// connections between all pairs.
-pub(crate) async fn memory_per_connection() -> f64 {
+pub(crate) async fn memory_per_connection(column: Column) -> f64 {
     const TRANSPORTS: usize = 40;
-    let transports: Vec<_> =
-        (0..TRANSPORTS).map(|_| <QuicTransport as BenchTransport>::bind()).collect();
+    let transports: Vec<_> = (0..TRANSPORTS).map(|_| column.bind()).collect();
     // The first connection of a transport also allocates memory that all its connections share.
     for pair in transports.chunks(2) {
         exchange_packets(&pair[0], &pair[1]).await;
     }
-    let ends = |all: &[QuicTransport]| all.iter().map(|t| t.connections().len()).sum::<usize>();
-    let (before, few) = (resident_bytes(), ends(&transports));
+    let before = resident_bytes();
     for (i, from) in transports.iter().enumerate() {
         for to in &transports[i + 1..] {
             exchange_packets(from, to).await;
         }
     }
-    let (after, many) = (resident_bytes(), ends(&transports));
+    let after = resident_bytes();
     for transport in &transports {
         transport.close().await;
     }
-    (after - before) / (many - few) as f64
+    (after - before) / (TRANSPORTS * (TRANSPORTS - 1) - TRANSPORTS) as f64
 }
 
 /// Sends a packet in each direction.
-async fn exchange_packets(a: &QuicTransport, b: &QuicTransport) {
+async fn exchange_packets(a: &AnyTransport, b: &AnyTransport) {
     for (from, to) in [(a, b), (b, a)] {
         let sent = from.send_packet(&to.advertise_addr().into(), b"hello").await;
         sent.expect("a packet");
         let mut buf = [0; 65_536];
-        std::future::poll_fn(|cx| to.poll_recv_packet(cx, &mut buf)).await.expect("it arrives");
+        let received = std::future::poll_fn(|cx| to.poll_recv_packet(cx, &mut buf)).await;
+        to.confirm_packet(&received.expect("it arrives").1);
     }
 }
 
@@ -259,7 +230,7 @@ fn field(file: &str, name: &str) -> Option<f64> {
 }
 
 /// User and system time of this process so far, in the hundredths of a second that Linux counts in.
-fn processor_time() -> Duration {
+fn cpu_time() -> Duration {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     // The name in brackets may hold spaces; the times are fields 14 and 15 of the line.
     let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();

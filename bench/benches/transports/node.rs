@@ -1,47 +1,44 @@
 //! Nodes and transports for the table.
 
-use std::sync::OnceLock;
+use memberlist::{
+    AnyTransport, Builder, Config, Memberlist, Messages, TransportConfig, TransportKind,
+};
+use memberlist_bench::ours;
 
-use memberlist::net::NetTransport;
-use memberlist::quic::{QuicConfig, QuicTransport, TlsConfig};
-use memberlist::{Builder, Config, Memberlist, Messages, Transport};
+pub(crate) type Node = Memberlist<AnyTransport>;
 
 /// A transport that is measured.
-pub(crate) trait BenchTransport: Transport + Sized {
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Column {
+    pub(crate) name: &'static str,
+    kind: TransportKind,
+    has_tls: bool,
+}
+
+pub(crate) const COLUMNS: [Column; 4] = [
+    Column { name: "net", kind: TransportKind::Net, has_tls: false },
+    Column { name: "tcp", kind: TransportKind::Tcp, has_tls: false },
+    Column { name: "tls", kind: TransportKind::Tcp, has_tls: true },
+    Column { name: "quic", kind: TransportKind::Quic, has_tls: true },
+];
+
+impl Column {
     /// Binds a free port on loopback.
-    fn bind() -> Self;
-}
-
-impl BenchTransport for NetTransport {
-    fn bind() -> Self {
-        Self::bind_addr("127.0.0.1:0".parse().expect("an address")).expect("a free port")
+    pub(crate) fn bind(self) -> AnyTransport {
+        let config = TransportConfig::new(self.kind, ([127, 0, 0, 1], 0).into());
+        ours::bind(&config, self.has_tls).expect("a free port")
     }
 }
 
-/// Returns the certificate that all nodes share.
-fn tls() -> TlsConfig {
-    static TLS: OnceLock<TlsConfig> = OnceLock::new();
-    let make = || TlsConfig::cluster_ca().and_then(|ca| ca.tls("node")).expect("certificates");
-    TLS.get_or_init(make).clone()
-}
-
-impl BenchTransport for QuicTransport {
-    fn bind() -> Self {
-        let addr = "127.0.0.1:0".parse().expect("an address");
-        Self::bind(QuicConfig::new(addr, tls())).expect("a free port")
-    }
-}
-
-pub(crate) async fn start<T: BenchTransport>(config: Config) -> (Memberlist<T>, Messages) {
+pub(crate) async fn start(column: Column, config: Config) -> (Node, Messages) {
     let (builder, messages) = Builder::new(config).messages();
-    let node = builder.start(<T as BenchTransport>::bind()).await.expect("the settings");
-    (node, messages)
+    (builder.start(column.bind()).await.expect("the settings"), messages)
 }
 
 /// Starts two nodes that know each other, without periodic tasks. The second one receives all messages.
-pub(crate) async fn pair<T: BenchTransport>() -> [Memberlist<T>; 2] {
-    let (a, _) = start::<T>(quiet("a")).await;
-    let (b, mut messages) = start::<T>(quiet("b")).await;
+pub(crate) async fn pair(column: Column) -> [Node; 2] {
+    let (a, _) = start(column, quiet("a")).await;
+    let (b, mut messages) = start(column, quiet("b")).await;
     tokio::spawn(async move { while messages.next().await.is_some() {} });
     a.join([b.addr().to_string()]).await.expect("the join");
     [a, b]

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use memberlist::security::{KeySize, Keyring, SecretKey};
 use memberlist::{
-    Builder, Bytes, Config, Delegate, Encryption, Event, Memberlist, NodeState, UserMessage,
-    WireFormat,
+    AnyTransport, Builder, Bytes, Config, Delegate, Encryption, Event, Memberlist, NodeState,
+    UserMessage, WireFormat,
 };
 use tokio::sync::Notify;
 
@@ -19,22 +19,22 @@ use crate::{Flags, Preset, Wire};
 /// The text of the broadcast.
 pub(crate) const HELLO: &str = "hello, cluster";
 
-pub(crate) type Node<N> = Memberlist<<N as Network>::Transport>;
+pub(crate) type Node = Memberlist<AnyTransport>;
 
 /// The place of a node, which may be stopped.
-pub(crate) struct Slot<N: Network> {
+pub(crate) struct Slot {
     pub(crate) name: String,
     pub(crate) addr: SocketAddr,
-    pub(crate) node: Option<Node<N>>,
+    pub(crate) node: Option<Node>,
 }
 
 /// All nodes, and their reports so far.
-pub(crate) struct Cluster<N: Network> {
-    pub(crate) slots: Vec<Slot<N>>,
+pub(crate) struct Cluster {
+    pub(crate) slots: Vec<Slot>,
     pub(crate) watch: Arc<Watch>,
     /// The key for nodes that are started now.
     pub(crate) key: Option<SecretKey>,
-    network: N,
+    pub(crate) network: Network,
     preset: Preset,
     pub(crate) wire: Wire,
     label: String,
@@ -160,14 +160,14 @@ impl Delegate for Reporter {
     }
 }
 
-impl<N: Network> Cluster<N> {
+impl Cluster {
     pub(crate) async fn start(flags: &Flags) -> Result<Self, Box<dyn Error>> {
         let names: Vec<String> = (0..flags.nodes).map(|i| format!("node-{i}")).collect();
         let mut cluster = Self {
             slots: Vec::new(),
             watch: Arc::new(Watch::default()),
             key: flags.encrypt.then(|| SecretKey::generate(KeySize::Bits256)).transpose()?,
-            network: N::new(&names)?,
+            network: Network::new(flags.transport, &names)?,
             preset: flags.preset,
             wire: flags.wire,
             label: flags.label.clone(),
@@ -181,7 +181,7 @@ impl<N: Network> Cluster<N> {
         Ok(cluster)
     }
 
-    async fn start_node(&self, name: &str, addr: SocketAddr) -> Result<Node<N>, Box<dyn Error>> {
+    async fn start_node(&self, name: &str, addr: SocketAddr) -> Result<Node, Box<dyn Error>> {
         let mut config = match self.preset {
             Preset::Local => Config::local(name),
             Preset::Lan => Config::lan(name),
@@ -228,11 +228,11 @@ impl<N: Network> Cluster<N> {
         self.slots[0].addr.to_string()
     }
 
-    pub(crate) fn running(&self) -> impl Iterator<Item = &Node<N>> {
+    pub(crate) fn running(&self) -> impl Iterator<Item = &Node> {
         self.slots.iter().filter_map(|slot| slot.node.as_ref())
     }
 
-    pub(crate) fn node(&self, at: usize) -> Result<&Node<N>, Box<dyn Error>> {
+    pub(crate) fn node(&self, at: usize) -> Result<&Node, Box<dyn Error>> {
         self.slots[at].node.as_ref().ok_or_else(|| "that node is not running".into())
     }
 

@@ -10,7 +10,6 @@ use memberlist::{Member, NodeState};
 
 use crate::Summary;
 use crate::cluster::Cluster;
-use crate::network::Network;
 
 /// The rows of the table. Members that are not alive come first.
 const ROWS: usize = 10;
@@ -80,7 +79,7 @@ impl Display {
     }
 
     /// Draws the members from the view of the first node.
-    pub(crate) fn show<N: Network>(&self, cluster: &Cluster<N>) {
+    pub(crate) fn show(&self, cluster: &Cluster) {
         if let (Some(table), Some(node)) = (&self.table, cluster.running().next()) {
             table.draw(|| node.known_members().to_vec(), self.began.elapsed());
         }

@@ -32,13 +32,8 @@ mod steps;
 use std::process::ExitCode;
 
 use clap::{Parser, ValueEnum};
+use memberlist::TransportKind;
 use serde::Serialize;
-
-use crate::network::Net;
-#[cfg(feature = "quic")]
-use crate::network::Quic;
-#[cfg(feature = "tcp")]
-use crate::network::Tcp;
 
 /// Runs a cluster in one process: joins, messages, a failure, a return and a leave.
 #[derive(Parser, Debug)]
@@ -49,8 +44,8 @@ struct Flags {
     /// The timing of the protocol.
     #[arg(long, value_enum, default_value_t = Preset::Local)]
     preset: Preset,
-    /// The transport.
-    #[arg(long, value_enum, default_value_t = TransportKind::Net)]
+    /// The transport: net (UDP and TCP), quic, or tcp (with TLS). The last two need the cargo feature of their name.
+    #[arg(long, default_value_t)]
     transport: TransportKind,
     /// The format on the wire.
     #[arg(long, value_enum, default_value_t = Wire::Native)]
@@ -67,18 +62,6 @@ struct Flags {
     /// Print one JSON object instead of a report.
     #[arg(long)]
     json: bool,
-}
-
-#[derive(Clone, Copy, Debug, Default, Serialize, ValueEnum)]
-#[serde(rename_all = "snake_case")]
-enum TransportKind {
-    /// UDP and TCP.
-    #[default]
-    Net,
-    /// QUIC, with a certificate for each node. Needs the cargo feature `quic`.
-    Quic,
-    /// TCP with TLS, with a certificate for each node. Needs the cargo feature `tcp`.
-    Tcp,
 }
 
 #[derive(Clone, Copy, PartialEq, Debug, Default, Serialize, ValueEnum)]
@@ -107,7 +90,7 @@ enum Preset {
 #[derive(Debug, Default, Serialize)]
 struct Summary {
     nodes: u16,
-    transport: TransportKind,
+    transport: &'static str,
     wire: Wire,
     /// From the first join until all nodes know each other.
     converge_s: Option<f64>,
@@ -128,6 +111,8 @@ struct Summary {
     rejoin_s: Option<f64>,
     /// From the leave message of a node until all others know that it has left.
     leave_s: Option<f64>,
+    /// The shutdown of all nodes.
+    shutdown_s: Option<f64>,
     /// How often a healthy node was declared dead.
     false_deaths: usize,
     ok: bool,
@@ -139,22 +124,8 @@ pub async fn main() -> ExitCode {
     let flags = Flags::parse();
     let display = display::Display::new(flags.json);
     let Flags { nodes, transport, wire, .. } = flags;
-    let mut summary = Summary { nodes, transport, wire, ..Summary::default() };
-    let outcome = match flags.transport {
-        TransportKind::Net => steps::run::<Net>(&flags, &display, &mut summary).await,
-        #[cfg(feature = "quic")]
-        TransportKind::Quic => steps::run::<Quic>(&flags, &display, &mut summary).await,
-        #[cfg(not(feature = "quic"))]
-        TransportKind::Quic => {
-            Err("this program was built without QUIC; add `--features quic` before `--`".into())
-        }
-        #[cfg(feature = "tcp")]
-        TransportKind::Tcp => steps::run::<Tcp>(&flags, &display, &mut summary).await,
-        #[cfg(not(feature = "tcp"))]
-        TransportKind::Tcp => {
-            Err("this program was built without TCP; add `--features tcp` before `--`".into())
-        }
-    };
+    let mut summary = Summary { nodes, transport: transport.as_str(), wire, ..Summary::default() };
+    let outcome = steps::run(&flags, &display, &mut summary).await;
     summary.ok = outcome.is_ok() && summary.false_deaths == 0;
     if let Err(error) = outcome {
         display.failed(&error.to_string());

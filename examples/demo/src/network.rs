@@ -1,104 +1,68 @@
-//! The transports of the demo.
+//! The transports of the demo's nodes.
 
 #[cfg(any(feature = "quic", feature = "tcp"))]
 use std::collections::HashMap;
 use std::error::Error;
 use std::net::SocketAddr;
 
-use memberlist::Transport;
-use memberlist::net::NetTransport;
+use memberlist::any_transport::BindError;
 #[cfg(any(feature = "quic", feature = "tcp"))]
 use memberlist::quic::TlsConfig;
-#[cfg(feature = "quic")]
-use memberlist::quic::{QuicConfig, QuicTransport};
-#[cfg(feature = "tcp")]
-use memberlist::tcp::{TcpConfig, TcpTransport};
+use memberlist::{AnyTransport, TransportConfig, TransportKind};
 
 /// Creates the transport of each node.
-pub(crate) trait Network: Sized {
-    /// The transport of the nodes.
-    type Transport: Transport;
+pub(crate) struct Network {
+    kind: TransportKind,
+    /// A certificate for the name of each node. A node keeps it after a restart.
+    #[cfg(any(feature = "quic", feature = "tcp"))]
+    certificates: HashMap<String, TlsConfig>,
+}
 
-    /// The end of the first line of the demo.
-    const ABOUT: &'static str;
-
+impl Network {
     /// Prepares the transports for nodes with these names.
-    fn new(names: &[String]) -> Result<Self, Box<dyn Error>>;
+    #[cfg(any(feature = "quic", feature = "tcp"))]
+    pub(crate) fn new(kind: TransportKind, names: &[String]) -> Result<Self, Box<dyn Error>> {
+        let mut certificates = HashMap::new();
+        if kind != TransportKind::Net {
+            let ca = TlsConfig::cluster_ca()?;
+            for name in names {
+                certificates.insert(name.clone(), ca.tls(name)?.bind_names(true)?);
+            }
+        }
+        Ok(Self { kind, certificates })
+    }
+
+    #[cfg(not(any(feature = "quic", feature = "tcp")))]
+    pub(crate) fn new(kind: TransportKind, _: &[String]) -> Result<Self, Box<dyn Error>> {
+        Ok(Self { kind })
+    }
+
+    /// Returns the end of the first line of the demo.
+    pub(crate) fn about(&self) -> &'static str {
+        match self.kind {
+            TransportKind::Quic => " over QUIC, each with a certificate for its name",
+            TransportKind::Tcp => " over TCP with TLS, each with a certificate for its name",
+            _ => "",
+        }
+    }
 
     /// Binds the transport of a node. Port 0 selects a free port.
-    fn bind(&self, name: &str, addr: SocketAddr) -> Result<Self::Transport, Box<dyn Error>>;
-}
-
-/// UDP and TCP.
-pub(crate) struct Net;
-
-impl Network for Net {
-    type Transport = NetTransport;
-
-    const ABOUT: &'static str = "";
-
-    fn new(_: &[String]) -> Result<Self, Box<dyn Error>> {
-        Ok(Self)
-    }
-
-    fn bind(&self, _: &str, addr: SocketAddr) -> Result<NetTransport, Box<dyn Error>> {
-        Ok(NetTransport::bind_addr(addr)?)
+    #[cfg_attr(not(any(feature = "quic", feature = "tcp")), allow(unused_variables))]
+    pub(crate) fn bind(&self, name: &str, addr: SocketAddr) -> Result<AnyTransport, String> {
+        let config = TransportConfig::new(self.kind, addr);
+        #[cfg(any(feature = "quic", feature = "tcp"))]
+        if let Some(tls) = self.certificates.get(name) {
+            return AnyTransport::bind_with_tls(&config, tls.clone()).map_err(describe);
+        }
+        AnyTransport::bind(&config).map_err(describe)
     }
 }
 
-/// A certificate for the name of each node. A node keeps it after a restart.
-#[cfg(any(feature = "quic", feature = "tcp"))]
-struct Certificates(HashMap<String, TlsConfig>);
-
-#[cfg(any(feature = "quic", feature = "tcp"))]
-impl Certificates {
-    fn new(names: &[String]) -> Result<Self, Box<dyn Error>> {
-        let ca = TlsConfig::cluster_ca()?;
-        let bound = |name: &String| Ok((name.clone(), ca.tls(name)?.bind_names(true)?));
-        Ok(Self(names.iter().map(bound).collect::<Result<_, Box<dyn Error>>>()?))
-    }
-
-    fn of(&self, name: &str) -> Result<TlsConfig, Box<dyn Error>> {
-        Ok(self.0.get(name).ok_or("there is no certificate for this node")?.clone())
-    }
-}
-
-/// QUIC, with certificates.
-#[cfg(feature = "quic")]
-pub(crate) struct Quic(Certificates);
-
-#[cfg(feature = "quic")]
-impl Network for Quic {
-    type Transport = QuicTransport;
-
-    const ABOUT: &'static str = " over QUIC, each with a certificate for its name";
-
-    fn new(names: &[String]) -> Result<Self, Box<dyn Error>> {
-        Certificates::new(names).map(Self)
-    }
-
-    fn bind(&self, name: &str, addr: SocketAddr) -> Result<QuicTransport, Box<dyn Error>> {
-        Ok(QuicTransport::bind(QuicConfig::new(addr, self.0.of(name)?))?)
-    }
-}
-
-/// TCP with TLS.
-#[cfg(feature = "tcp")]
-pub(crate) struct Tcp(Certificates);
-
-#[cfg(feature = "tcp")]
-impl Network for Tcp {
-    type Transport = TcpTransport;
-
-    const ABOUT: &'static str = " over TCP with TLS, each with a certificate for its name";
-
-    fn new(names: &[String]) -> Result<Self, Box<dyn Error>> {
-        Certificates::new(names).map(Self)
-    }
-
-    fn bind(&self, name: &str, addr: SocketAddr) -> Result<TcpTransport, Box<dyn Error>> {
-        let mut config = TcpConfig::new(addr);
-        config.tls = Some(self.0.of(name)?);
-        Ok(TcpTransport::bind(config)?)
+fn describe(error: BindError) -> String {
+    match error {
+        BindError::NotCompiled(kind) => {
+            format!("this program was built without {kind}; add `--features {kind}` before `--`")
+        }
+        error => error.to_string(),
     }
 }

@@ -14,7 +14,6 @@ use tokio::time::sleep;
 use crate::Wire;
 use crate::cluster::{Cluster, Node};
 use crate::display::Display;
-use crate::network::Network;
 
 /// The reliable messages of each node before the rotation, and again after it.
 const MESSAGES_AROUND: usize = 10;
@@ -38,8 +37,8 @@ pub(crate) struct Rotation {
     broadcast_copies_received: usize,
 }
 
-pub(crate) async fn rotate<N: Network>(
-    cluster: &mut Cluster<N>,
+pub(crate) async fn rotate(
+    cluster: &mut Cluster,
     display: &Display,
     patience: Duration,
 ) -> Result<Rotation, Box<dyn Error>> {
@@ -50,7 +49,7 @@ pub(crate) async fn rotate<N: Network>(
     let deaths_before = watch.seen().false_deaths.len();
 
     let stop = Arc::new(AtomicBool::new(false));
-    let nodes: Vec<Node<N>> = cluster.running().cloned().collect();
+    let nodes: Vec<Node> = cluster.running().cloned().collect();
     let senders = start_senders(&nodes, &stop);
     let received = || watch.seen().traffic.reliable.len();
     let around = nodes.len() * MESSAGES_AROUND;
@@ -208,7 +207,7 @@ async fn send_messages<T: Transport>(
 }
 
 /// Returns the number of suspicions of all nodes so far.
-async fn suspicions<N: Network>(cluster: &Cluster<N>) -> Result<u64, Box<dyn Error>> {
+async fn suspicions(cluster: &Cluster) -> Result<u64, Box<dyn Error>> {
     let mut sum = 0;
     for node in cluster.running() {
         sum += node.stats().await?.suspicions;

@@ -4,39 +4,43 @@ use std::error::Error;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
 use memberlist::NodeState;
 
 use crate::cluster::{Cluster, HELLO};
 use crate::display::Display;
-use crate::network::Network;
 use crate::rotate::rotate;
 use crate::{Flags, Preset, Summary};
 
-pub(crate) async fn run<N: Network>(
+pub(crate) async fn run(
     flags: &Flags,
     display: &Display,
     summary: &mut Summary,
 ) -> Result<(), Box<dyn Error>> {
-    let mut cluster = Cluster::<N>::start(flags).await?;
+    let mut cluster = Cluster::start(flags).await?;
     let encrypted = if flags.encrypt { ", encrypted with a shared key" } else { "" };
-    display.begin(format!("{} nodes started on loopback{}{encrypted}", flags.nodes, N::ABOUT));
+    let about = cluster.network.about();
+    display.begin(format!("{} nodes started on loopback{about}{encrypted}", flags.nodes));
     let outcome = live(flags, &mut cluster, display, summary).await;
     let false_deaths = cluster.watch.seen().false_deaths.clone();
     summary.false_deaths = false_deaths.len();
     for (dead, by) in false_deaths {
         display.failed(&format!("{by} declared {dead} dead, although it was healthy"));
     }
-    shut_down(&cluster).await;
+    let began = Instant::now();
+    // A transport waits for its last packets, so the waits of the nodes must overlap.
+    join_all(cluster.running().map(|node| node.shutdown())).await;
     if outcome.is_ok() {
-        display.done("shut down", Duration::ZERO);
+        summary.shutdown_s = Some(began.elapsed().as_secs_f64());
+        display.done("shut down", began.elapsed());
     }
     outcome
 }
 
-async fn live<N: Network>(
+async fn live(
     flags: &Flags,
-    cluster: &mut Cluster<N>,
+    cluster: &mut Cluster,
     display: &Display,
     summary: &mut Summary,
 ) -> Result<(), Box<dyn Error>> {
@@ -51,12 +55,6 @@ async fn live<N: Network>(
     summary.rejoin_s = Some(rejoin(cluster, display, &patience).await?);
     summary.leave_s = Some(leave(cluster, display, &patience).await?);
     Ok(())
-}
-
-async fn shut_down<N: Network>(cluster: &Cluster<N>) {
-    for node in cluster.running() {
-        node.shutdown().await;
-    }
 }
 
 /// The longest times of the steps. They are long, so that the demo also succeeds on a busy machine.
@@ -85,8 +83,8 @@ impl Patience {
     }
 }
 
-async fn converge<N: Network>(
-    cluster: &Cluster<N>,
+async fn converge(
+    cluster: &Cluster,
     display: &Display,
     patience: &Patience,
 ) -> Result<f64, Box<dyn Error>> {
@@ -108,8 +106,8 @@ async fn converge<N: Network>(
     Ok(took.as_secs_f64())
 }
 
-async fn broadcast<N: Network>(
-    cluster: &Cluster<N>,
+async fn broadcast(
+    cluster: &Cluster,
     display: &Display,
     patience: &Patience,
 ) -> Result<f64, Box<dyn Error>> {
@@ -126,8 +124,8 @@ async fn broadcast<N: Network>(
     Ok(took.as_secs_f64())
 }
 
-async fn meta<N: Network>(
-    cluster: &Cluster<N>,
+async fn meta(
+    cluster: &Cluster,
     display: &Display,
     patience: &Patience,
 ) -> Result<f64, Box<dyn Error>> {
@@ -149,8 +147,8 @@ async fn meta<N: Network>(
     Ok(took.as_secs_f64())
 }
 
-async fn fail<N: Network>(
-    cluster: &mut Cluster<N>,
+async fn fail(
+    cluster: &mut Cluster,
     display: &Display,
     patience: &Patience,
     summary: &mut Summary,
@@ -195,8 +193,8 @@ async fn fail<N: Network>(
     Ok(())
 }
 
-async fn rejoin<N: Network>(
-    cluster: &mut Cluster<N>,
+async fn rejoin(
+    cluster: &mut Cluster,
     display: &Display,
     patience: &Patience,
 ) -> Result<f64, Box<dyn Error>> {
@@ -214,8 +212,8 @@ async fn rejoin<N: Network>(
     Ok(took.as_secs_f64())
 }
 
-async fn leave<N: Network>(
-    cluster: &mut Cluster<N>,
+async fn leave(
+    cluster: &mut Cluster,
     display: &Display,
     patience: &Patience,
 ) -> Result<f64, Box<dyn Error>> {

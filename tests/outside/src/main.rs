@@ -16,7 +16,13 @@ async fn main() -> Result<(), Box<dyn Error>> {
     b.shutdown().await;
     #[cfg(feature = "net")]
     {
-        let transport = memberlist::net::NetTransport::bind_addr("127.0.0.1:0".parse()?)?;
+        use memberlist::{AnyTransport, TransportConfig};
+
+        let bind = |kind: &str| {
+            AnyTransport::bind(&TransportConfig::new(kind.parse()?, ([127, 0, 0, 1], 0).into()))
+        };
+        assert!(bind("quic").unwrap_err().to_string().contains("cargo feature `quic`"));
+        let transport = bind("net")?;
         let node = Memberlist::start(transport, config("net")?).await?;
         println!("{} over UDP and TCP", node.addr());
         node.shutdown().await;

@@ -1,6 +1,7 @@
 //! Tests of whole nodes that can share a process, and need no other program.
 
 mod addresses;
+mod any_transport;
 mod cluster;
 mod explain;
 mod faulty;

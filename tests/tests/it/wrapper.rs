@@ -10,6 +10,7 @@ use memberlist_tests::transport::Inner;
 use memberlist_tests::{Cluster, Rules, Setup, TestTransport, Traffic};
 
 const TRAIT: &str = include_str!("../../../transport/src/transport.rs");
+const ANY_TRANSPORT: &str = include_str!("../../../memberlist/src/any_transport/mod.rs");
 const WRAPPER: &str = include_str!("../../src/transport.rs");
 
 /// Returns the name and the remaining code of each method in the item that starts with `header`.
@@ -21,7 +22,7 @@ fn methods<'a>(source: &'a str, header: &str) -> Vec<(&'a str, &'a str)> {
 
 /// Returns the methods of the trait that the wrapper does not pass to its inner transport.
 fn not_forwarded<'a>(definition: &'a str, wrapper: &str) -> Vec<&'a str> {
-    let implemented = methods(wrapper, "impl Transport for TestTransport");
+    let implemented = methods(wrapper, "impl Transport for ");
     let is_forwarded = |name: &str| {
         let call = format!("inner.{name}(");
         implemented.iter().any(|(other, code)| *other == name && code.contains(&call))
@@ -34,6 +35,7 @@ fn not_forwarded<'a>(definition: &'a str, wrapper: &str) -> Vec<&'a str> {
 #[test]
 fn every_method_of_the_trait_is_forwarded() {
     assert_eq!(not_forwarded(TRAIT, WRAPPER), [""; 0]);
+    assert_eq!(not_forwarded(TRAIT, ANY_TRANSPORT), [""; 0]);
 }
 
 #[test]

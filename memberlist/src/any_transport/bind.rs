@@ -1,0 +1,114 @@
+//! Binds the transport that the settings name.
+
+#[cfg(any(feature = "tcp", feature = "quic"))]
+use super::tls::{TlsConfig, TlsError, TlsFiles};
+use super::{AnyTransport, TransportConfig, TransportKind};
+
+/// The reason why [`AnyTransport::bind`] failed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum BindError {
+    /// No transport has this name.
+    #[error("unknown transport {0:?}; use \"net\", \"tcp\" or \"quic\"")]
+    UnknownKind(String),
+    /// The program was built without the transport.
+    #[error("the transport {0} is not compiled in; enable the cargo feature `{0}` of memberlist")]
+    NotCompiled(TransportKind),
+    /// The settings name QUIC, but no certificates.
+    #[error("the transport quic needs certificates; set `cert`, `key` and `ca` in `tls`")]
+    MissingTls,
+    /// The settings name certificates for the transport over UDP and TCP.
+    #[error("the transport net has no TLS; remove `tls`, or use the transport tcp or quic")]
+    UnusedTls,
+    /// A certificate file cannot be used.
+    #[cfg(any(feature = "tcp", feature = "quic"))]
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+    /// The transport over UDP and TCP could not be bound.
+    #[cfg(feature = "net")]
+    #[error(transparent)]
+    Net(#[from] crate::net::BindError),
+    /// The transport over TCP could not be bound.
+    #[cfg(feature = "tcp")]
+    #[error(transparent)]
+    Tcp(#[from] crate::tcp::BindError),
+    /// The transport over QUIC could not be bound.
+    #[cfg(feature = "quic")]
+    #[error(transparent)]
+    Quic(#[from] crate::quic::BindError),
+}
+
+impl AnyTransport {
+    /// Binds the transport that the settings name. The caller must be within a tokio runtime.
+    ///
+    /// The transport reads its certificate files again when they change.
+    ///
+    /// # Errors
+    /// Fails if the transport is not compiled in, or if the settings, the files or the address cannot be used.
+    pub fn bind(config: &TransportConfig) -> Result<Self, BindError> {
+        check(config.kind, config.tls.is_some())?;
+        #[cfg(any(feature = "tcp", feature = "quic"))]
+        if let Some(paths) = &config.tls {
+            let files = TlsFiles::new(&paths.cert, &paths.key, &paths.ca);
+            let files = paths.crl.iter().fold(files, TlsFiles::with_crl);
+            let files = files.bind_names(paths.bind_names);
+            let transport = Self::bind_with_tls(config, files.load()?)?;
+            transport.reloader().into_iter().for_each(|reloader| reloader.watch(files.clone()));
+            return Ok(transport);
+        }
+        match config.kind {
+            #[cfg(feature = "net")]
+            TransportKind::Net => {
+                let mut net = crate::net::NetConfig::new(config.bind_addr);
+                net.advertise_addr = config.advertise_addr;
+                Ok(crate::net::NetTransport::bind(net)?.into())
+            }
+            #[cfg(feature = "tcp")]
+            TransportKind::Tcp => bind_tcp(config, None),
+            _ => Err(BindError::MissingTls),
+        }
+    }
+
+    /// Works like [`bind`](Self::bind), but uses these certificates instead of the files of the settings.
+    ///
+    /// # Errors
+    /// The same as for `bind`.
+    #[cfg(any(feature = "tcp", feature = "quic"))]
+    pub fn bind_with_tls(config: &TransportConfig, tls: TlsConfig) -> Result<Self, BindError> {
+        check(config.kind, true)?;
+        match config.kind {
+            #[cfg(feature = "tcp")]
+            TransportKind::Tcp => bind_tcp(config, Some(tls)),
+            #[cfg(feature = "quic")]
+            TransportKind::Quic => {
+                let mut quic = crate::quic::QuicConfig::new(config.bind_addr, tls);
+                quic.advertise_addr = config.advertise_addr;
+                quic.shows_crashes = config.shows_crashes;
+                Ok(crate::quic::QuicTransport::bind(quic)?.into())
+            }
+            _ => Err(BindError::UnusedTls),
+        }
+    }
+}
+
+/// Checks the choice before any file is read.
+fn check(kind: TransportKind, has_tls: bool) -> Result<(), BindError> {
+    let is_compiled = match kind {
+        TransportKind::Net => cfg!(feature = "net"),
+        TransportKind::Tcp => cfg!(feature = "tcp"),
+        TransportKind::Quic => cfg!(feature = "quic"),
+    };
+    match kind {
+        _ if !is_compiled => Err(BindError::NotCompiled(kind)),
+        TransportKind::Net if has_tls => Err(BindError::UnusedTls),
+        _ => Ok(()),
+    }
+}
+
+#[cfg(feature = "tcp")]
+fn bind_tcp(config: &TransportConfig, tls: Option<TlsConfig>) -> Result<AnyTransport, BindError> {
+    let mut tcp = crate::tcp::TcpConfig::new(config.bind_addr);
+    tcp.advertise_addr = config.advertise_addr;
+    tcp.tls = tls;
+    Ok(crate::tcp::TcpTransport::bind(tcp)?.into())
+}

@@ -1,0 +1,140 @@
+//! The settings that choose and bind a transport.
+
+use std::fmt;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::str::FromStr;
+
+use super::BindError;
+
+/// One of the library's transports. Its name is also the name of its cargo feature.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Default, Debug)]
+#[cfg_attr(
+    feature = "serde",
+    derive(serde::Serialize, serde::Deserialize),
+    serde(rename_all = "lowercase", try_from = "String")
+)]
+#[non_exhaustive]
+pub enum TransportKind {
+    /// UDP and TCP on one port.
+    #[default]
+    Net,
+    /// TCP alone, with TLS if there are certificates.
+    Tcp,
+    /// QUIC, which needs certificates.
+    Quic,
+}
+
+impl TransportKind {
+    /// Returns the name: `net`, `tcp` or `quic`.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Net => "net",
+            Self::Tcp => "tcp",
+            Self::Quic => "quic",
+        }
+    }
+}
+
+impl fmt::Display for TransportKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.as_str())
+    }
+}
+
+/// Accepts a name in upper or lower case.
+impl FromStr for TransportKind {
+    type Err = BindError;
+
+    fn from_str(name: &str) -> Result<Self, BindError> {
+        let mut all = [Self::Net, Self::Tcp, Self::Quic].into_iter();
+        let found = all.find(|kind| kind.as_str().eq_ignore_ascii_case(name.trim()));
+        found.ok_or_else(|| BindError::UnknownKind(name.to_owned()))
+    }
+}
+
+impl TryFrom<String> for TransportKind {
+    type Error = BindError;
+
+    fn try_from(name: String) -> Result<Self, BindError> {
+        name.parse()
+    }
+}
+
+/// The settings of an [`AnyTransport`](super::AnyTransport). With the feature `serde`, they can come from a file.
+///
+/// ```toml
+/// kind = "tcp"
+/// bind_addr = "0.0.0.0:7946"
+/// tls = { cert = "node.pem", key = "node.key", ca = "ca.pem" }
+/// ```
+///
+/// All fields are optional in a file, and an unknown field is an error. Limits and timeouts have their defaults. To change
+/// these, bind the transport itself, and convert it with `into`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[cfg_attr(
+    feature = "serde",
+    derive(serde::Serialize, serde::Deserialize),
+    serde(default, deny_unknown_fields)
+)]
+#[non_exhaustive]
+pub struct TransportConfig {
+    /// The transport. Default `net`.
+    pub kind: TransportKind,
+    /// The address to bind. Default `0.0.0.0:7946`. Port 0 selects a free port.
+    pub bind_addr: SocketAddr,
+    /// The address at which other nodes reach this node. Default `None`: [an address of this
+    /// machine](crate::guide::transports#the-default-advertise-address).
+    #[cfg_attr(feature = "serde", serde(skip_serializing_if = "Option::is_none"))]
+    pub advertise_addr: Option<SocketAddr>,
+    /// Whether QUIC also listens on the TCP port, for crash detection. Default `false`. The other transports always show
+    /// crashes.
+    pub shows_crashes: bool,
+    /// The certificate files. `quic` needs them, `tcp` can have them, and `net` rejects them.
+    #[cfg_attr(feature = "serde", serde(skip_serializing_if = "Option::is_none"))]
+    pub tls: Option<TlsPaths>,
+}
+
+impl TransportConfig {
+    /// Creates the settings of a transport without certificates.
+    pub fn new(kind: TransportKind, bind_addr: SocketAddr) -> Self {
+        Self { kind, bind_addr, advertise_addr: None, shows_crashes: false, tls: None }
+    }
+}
+
+impl Default for TransportConfig {
+    fn default() -> Self {
+        Self::new(TransportKind::default(), ([0, 0, 0, 0], 7946).into())
+    }
+}
+
+/// The paths of a node's certificate files, as PEM or DER. Relative paths start at the working directory.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[cfg_attr(
+    feature = "serde",
+    derive(serde::Serialize, serde::Deserialize),
+    serde(deny_unknown_fields)
+)]
+#[non_exhaustive]
+pub struct TlsPaths {
+    /// The certificate of this node, and its chain.
+    pub cert: PathBuf,
+    /// The private key of the certificate.
+    pub key: PathBuf,
+    /// The certificates of the CAs whose nodes are accepted.
+    pub ca: PathBuf,
+    /// The revocation lists of the CAs. Default `None`.
+    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Option::is_none"))]
+    pub crl: Option<PathBuf>,
+    /// Whether a certificate is valid only for [the member that it names](crate::guide::transports#certificates).
+    /// Default `false`.
+    #[cfg_attr(feature = "serde", serde(default))]
+    pub bind_names: bool,
+}
+
+impl TlsPaths {
+    /// Names the files, without revocation lists and bound names.
+    pub fn new(cert: impl Into<PathBuf>, key: impl Into<PathBuf>, ca: impl Into<PathBuf>) -> Self {
+        Self { cert: cert.into(), key: key.into(), ca: ca.into(), crl: None, bind_names: false }
+    }
+}

@@ -1,0 +1,323 @@
+//! A transport that is chosen at run time, for example by a settings file.
+
+mod bind;
+mod config;
+
+use std::io;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use memberlist_transport::{
+    CertificateStatus, Destination, EcoString, IdleStream, OpenError, RecvError, SendError, Source,
+    Transport,
+};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+pub use self::bind::BindError;
+pub use self::config::{TlsPaths, TransportConfig, TransportKind};
+#[cfg(all(feature = "quic", not(feature = "tcp")))]
+use crate::quic as tls;
+#[cfg(feature = "tcp")]
+use crate::tcp as tls;
+
+/// Any of the transports that the cargo features enable.
+///
+/// A node behaves as it does on the transport itself.
+///
+/// ```
+/// use memberlist::{AnyTransport, Config, Memberlist, TransportConfig};
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// let settings = TransportConfig::new("net".parse()?, "127.0.0.1:0".parse()?);
+/// let node = Memberlist::start(AnyTransport::bind(&settings)?, Config::lan("a")).await?;
+/// # node.shutdown().await;
+/// # Ok(()) }
+/// ```
+#[derive(Debug)]
+#[non_exhaustive]
+#[allow(clippy::large_enum_variant, reason = "a node has one transport")]
+pub enum AnyTransport {
+    /// UDP and TCP.
+    #[cfg(feature = "net")]
+    Net(crate::net::NetTransport),
+    /// TCP alone.
+    #[cfg(feature = "tcp")]
+    Tcp(crate::tcp::TcpTransport),
+    /// QUIC.
+    #[cfg(feature = "quic")]
+    Quic(crate::quic::QuicTransport),
+}
+
+/// A stream of an [`AnyTransport`].
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum AnyStream {
+    /// A stream of the transport over UDP and TCP.
+    #[cfg(feature = "net")]
+    Net(crate::net::NetStream),
+    /// A stream of the transport over TCP alone.
+    #[cfg(feature = "tcp")]
+    Tcp(crate::tcp::TcpStream),
+    /// A QUIC stream.
+    #[cfg(feature = "quic")]
+    Quic(crate::quic::QuicStream),
+}
+
+/// Evaluates `$call` with the content of any variant. `$stream` is the constructor of the matching stream.
+macro_rules! dispatch {
+    ($value:expr, |$inner:ident $(, $stream:ident)?| $call:expr) => {
+        match $value {
+            #[cfg(feature = "net")]
+            Self::Net($inner) => {
+                $(let $stream = AnyStream::Net;)?
+                $call
+            }
+            #[cfg(feature = "tcp")]
+            Self::Tcp($inner) => {
+                $(let $stream = AnyStream::Tcp;)?
+                $call
+            }
+            #[cfg(feature = "quic")]
+            Self::Quic($inner) => {
+                $(let $stream = AnyStream::Quic;)?
+                $call
+            }
+        }
+    };
+}
+
+macro_rules! convert {
+    ($feature:literal, $variant:ident, $transport:ty) => {
+        #[cfg(feature = $feature)]
+        impl From<$transport> for AnyTransport {
+            fn from(transport: $transport) -> Self {
+                Self::$variant(transport)
+            }
+        }
+    };
+}
+
+convert!("net", Net, crate::net::NetTransport);
+convert!("tcp", Tcp, crate::tcp::TcpTransport);
+convert!("quic", Quic, crate::quic::QuicTransport);
+
+impl AnyTransport {
+    /// Returns which transport this is.
+    pub fn kind(&self) -> TransportKind {
+        match self {
+            #[cfg(feature = "net")]
+            Self::Net(_) => TransportKind::Net,
+            #[cfg(feature = "tcp")]
+            Self::Tcp(_) => TransportKind::Tcp,
+            #[cfg(feature = "quic")]
+            Self::Quic(_) => TransportKind::Quic,
+        }
+    }
+
+    /// Returns the bound address with its port. If there are several, this is the first one.
+    pub fn local_addr(&self) -> SocketAddr {
+        match self {
+            // `bind` rejects settings without an address.
+            #[cfg(feature = "net")]
+            Self::Net(inner) => inner.local_addrs()[0],
+            #[cfg(feature = "tcp")]
+            Self::Tcp(inner) => inner.local_addr(),
+            #[cfg(feature = "quic")]
+            Self::Quic(inner) => inner.local_addr(),
+        }
+    }
+
+    /// Returns the counters of the transport by name.
+    pub fn counts(&self) -> Vec<(&'static str, u64)> {
+        dispatch!(self, |inner| inner.stats().counts().collect())
+    }
+
+    /// Returns the handle that replaces the certificates. The transport over UDP and TCP has none.
+    #[cfg(any(feature = "tcp", feature = "quic"))]
+    pub fn reloader(&self) -> Option<&tls::Reloader> {
+        match self {
+            #[cfg(feature = "net")]
+            Self::Net(_) => None,
+            #[cfg(feature = "tcp")]
+            Self::Tcp(inner) => Some(inner.reloader()),
+            #[cfg(feature = "quic")]
+            Self::Quic(inner) => Some(inner.reloader()),
+        }
+    }
+
+    /// Writes the metrics of TCP or QUIC to the current recorder. Call it as often as the exporter is read.
+    #[cfg(feature = "metrics")]
+    pub fn record_metrics(&self) {
+        match self {
+            #[cfg(feature = "net")]
+            Self::Net(_) => {}
+            #[cfg(feature = "tcp")]
+            Self::Tcp(inner) => inner.record_metrics(),
+            #[cfg(feature = "quic")]
+            Self::Quic(inner) => inner.record_metrics(),
+        }
+    }
+
+    /// Describes these metrics to the recorder. Call it once, before the first [`record_metrics`](Self::record_metrics).
+    #[cfg(feature = "metrics")]
+    pub fn describe_metrics(&self) {
+        match self {
+            #[cfg(feature = "net")]
+            Self::Net(_) => {}
+            #[cfg(feature = "tcp")]
+            Self::Tcp(inner) => inner.describe_metrics(),
+            #[cfg(feature = "quic")]
+            Self::Quic(inner) => inner.describe_metrics(),
+        }
+    }
+}
+
+impl Transport for AnyTransport {
+    type Stream = AnyStream;
+
+    async fn open_stream(
+        &self,
+        to: &Destination,
+        timeout: Duration,
+    ) -> Result<AnyStream, OpenError> {
+        // Without the box, each exchange would need the memory of the largest handshake.
+        dispatch!(self, |inner, stream| Box::pin(inner.open_stream(to, timeout)).await.map(stream))
+    }
+
+    async fn accept_stream(&self) -> Result<(AnyStream, Source), RecvError> {
+        dispatch!(self, |inner, stream| {
+            let (accepted, source) = inner.accept_stream().await?;
+            Ok((stream(accepted), source))
+        })
+    }
+
+    async fn make_idle(
+        &self,
+        stream: AnyStream,
+        to: Option<&Destination>,
+    ) -> io::Result<IdleStream> {
+        match (self, stream) {
+            #[cfg(feature = "net")]
+            (Self::Net(inner), AnyStream::Net(stream)) => inner.make_idle(stream, to).await,
+            #[cfg(feature = "tcp")]
+            (Self::Tcp(inner), AnyStream::Tcp(stream)) => inner.make_idle(stream, to).await,
+            #[cfg(feature = "quic")]
+            (Self::Quic(inner), AnyStream::Quic(stream)) => {
+                Box::pin(inner.make_idle(stream, to)).await
+            }
+            #[allow(unreachable_patterns, reason = "only one transport may be compiled in")]
+            _ => Err(io::Error::other("the stream belongs to another transport")),
+        }
+    }
+
+    fn advertise_addr(&self) -> SocketAddr {
+        dispatch!(self, |inner| inner.advertise_addr())
+    }
+
+    fn renew_advertise_addr(&self) -> io::Result<SocketAddr> {
+        dispatch!(self, |inner| inner.renew_advertise_addr())
+    }
+
+    async fn interfaces_changed(&self) {
+        dispatch!(self, |inner| inner.interfaces_changed().await);
+    }
+
+    async fn send_packet(&self, to: &Destination, packet: &[u8]) -> Result<(), SendError> {
+        dispatch!(self, |inner| inner.send_packet(to, packet).await)
+    }
+
+    fn poll_recv_packet(
+        &self,
+        cx: &mut Context<'_>,
+        buf: &mut [u8],
+    ) -> Poll<Result<(usize, Source), RecvError>> {
+        dispatch!(self, |inner| inner.poll_recv_packet(cx, buf))
+    }
+
+    fn confirm_packet(&self, source: &Source) {
+        dispatch!(self, |inner| inner.confirm_packet(source));
+    }
+
+    fn shows_crashes(&self) -> bool {
+        dispatch!(self, |inner| inner.shows_crashes())
+    }
+
+    async fn check_process(&self, to: &Destination, timeout: Duration) -> Result<(), OpenError> {
+        dispatch!(self, |inner| inner.check_process(to, timeout).await)
+    }
+
+    fn needs_connections(&self) -> bool {
+        dispatch!(self, |inner| inner.needs_connections())
+    }
+
+    fn streams_need_connections(&self) -> bool {
+        dispatch!(self, |inner| inner.streams_need_connections())
+    }
+
+    fn max_packet_bytes(&self, to: &Destination) -> usize {
+        dispatch!(self, |inner| inner.max_packet_bytes(to))
+    }
+
+    fn assured_packet_bytes(&self) -> usize {
+        dispatch!(self, |inner| inner.assured_packet_bytes())
+    }
+
+    fn safe_packet_bytes(&self) -> Option<usize> {
+        dispatch!(self, |inner| inner.safe_packet_bytes())
+    }
+
+    fn rtt(&self, to: &Destination) -> Option<Duration> {
+        dispatch!(self, |inner| inner.rtt(to))
+    }
+
+    fn is_encrypted(&self) -> bool {
+        dispatch!(self, |inner| inner.is_encrypted())
+    }
+
+    fn own_name(&self) -> Option<EcoString> {
+        dispatch!(self, |inner| inner.own_name())
+    }
+
+    fn certificate_status(&self) -> Option<CertificateStatus> {
+        dispatch!(self, |inner| inner.certificate_status())
+    }
+
+    fn set_metrics_labels(&self, labels: &[(String, String)]) {
+        dispatch!(self, |inner| inner.set_metrics_labels(labels));
+    }
+
+    async fn close(&self) {
+        dispatch!(self, |inner| inner.close().await);
+    }
+}
+
+impl AsyncRead for AnyStream {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        dispatch!(self.get_mut(), |inner| Pin::new(inner).poll_read(cx, buf))
+    }
+}
+
+impl AsyncWrite for AnyStream {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        data: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        dispatch!(self.get_mut(), |inner| Pin::new(inner).poll_write(cx, data))
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        dispatch!(self.get_mut(), |inner| Pin::new(inner).poll_flush(cx))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        dispatch!(self.get_mut(), |inner| Pin::new(inner).poll_shutdown(cx))
+    }
+}
