@@ -25,7 +25,7 @@ pub struct Assembler {
     /// The number of the next frame. It is wider than in the frame, so that it never repeats.
     expected: u64,
     open: Option<Open>,
-    failed: Option<StreamError>,
+    pub(super) failed: Option<StreamError>,
     pub(super) answers_challenge: bool,
 }
 

@@ -60,6 +60,7 @@ impl MessageReader {
             self.reader = self.reader_of(first);
         }
         match &mut self.reader {
+            Reader::Native(native) if native.1.failed.is_some() => {}
             Reader::Native(native) => native.0.push(arrived),
             Reader::Hashicorp(hashicorp) => hashicorp.push(arrived),
             Reader::Unknown | Reader::Refused(_) => {}
@@ -114,6 +115,9 @@ impl MessageReader {
             Reader::Refused(error) => Err(*error),
             Reader::Native(native) => {
                 let (frames, assembler) = native.as_mut();
+                if let Some(error) = assembler.failed {
+                    return Err(error);
+                }
                 while let Some(payload) = frames.next_frame()? {
                     if let Some(item) = assembler.push(&payload)? {
                         return Ok(Some(item));
@@ -151,6 +155,7 @@ impl MessageReader {
         match &self.reader {
             Reader::Unknown => Ok(()),
             Reader::Refused(error) => Err(*error),
+            Reader::Native(native) if native.1.failed.is_some() => native.1.finish(),
             Reader::Native(native) => native.0.finish().and_then(|()| native.1.finish()),
             Reader::Hashicorp(hashicorp) => hashicorp.finish(),
         }

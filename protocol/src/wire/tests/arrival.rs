@@ -7,8 +7,8 @@ use proptest::prelude::*;
 use super::hex;
 use super::samples::{Sending, record, sending};
 use crate::node::NodeId;
-use crate::wire::Dialect;
 use crate::wire::stream::*;
+use crate::wire::{Dialect, WireFormat};
 
 const FORMAT: Dialect = Dialect::Native;
 
@@ -64,6 +64,19 @@ fn memory_grows_with_the_received_bytes() {
         reader.push(&[0; 100_000]);
         assert_eq!(reader.next_frame(), Err(error));
         assert!(reader.reserved_bytes() < 1024, "{}", reader.reserved_bytes());
+    }
+}
+
+#[test]
+fn an_invalid_message_ends_the_stream() {
+    let mut reader = MessageReader::new(WireFormat::Native, StreamLimits::default(), 7946);
+    // The first frame has the number 1. The length of the next frame is incomplete.
+    reader.push(&hex("4d 01 00000006 00000001 01 13 ff"));
+    let error = StreamError::OutOfOrder { expected: 0, got: 1 };
+    for _ in 0..3 {
+        assert_eq!(reader.next_item(), Err(error));
+        assert_eq!(reader.finish(), Err(error));
+        reader.push(&[0xFF; 2]);
     }
 }
 
