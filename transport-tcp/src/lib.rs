@@ -25,6 +25,9 @@ mod connection;
 mod descriptors;
 mod dial;
 mod error;
+#[cfg(any(test, feature = "fuzzing"))]
+#[doc(hidden)]
+pub mod fuzzing;
 mod hello;
 mod liveness;
 #[cfg(feature = "metrics")]

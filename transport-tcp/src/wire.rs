@@ -168,6 +168,13 @@ impl Wire {
         outcome.map(|()| arrived)
     }
 
+    /// Processes bytes as if [`read`](Self::read) had taken them from the socket.
+    #[cfg(any(test, feature = "fuzzing"))]
+    pub(crate) fn receive(&mut self, bytes: &[u8], arrived: &mut Arrived) -> io::Result<()> {
+        self.decrypt(bytes, arrived)?;
+        self.take_frames(arrived)
+    }
+
     fn read_with(
         &mut self,
         tcp: &TcpStream,
