@@ -2,6 +2,9 @@
 //!
 //! `docs/WIRE.md` specifies them.
 
+#[cfg(any(test, feature = "fuzzing"))]
+#[doc(hidden)]
+pub mod fuzzing;
 pub(crate) mod value;
 
 use std::collections::BTreeMap;

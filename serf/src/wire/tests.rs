@@ -81,6 +81,19 @@ proptest! {
         }
     }
 
+    /// Random bytes are rarely valid, so they do not reach the fields.
+    #[test]
+    fn damaged_values_are_rejected_or_survive_a_round_trip(
+        mut bytes in prop::sample::select(fuzzing::samples()),
+        damage in prop::collection::vec(any::<(prop::sample::Index, u8)>(), 1..4),
+    ) {
+        prop_assert!(fuzzing::check(&bytes));
+        for (at, byte) in damage {
+            *at.get_mut(&mut bytes) = byte;
+            fuzzing::check(&bytes);
+        }
+    }
+
     #[test]
     fn numbers_of_any_size_are_read_back(time in any::<u64>(), timeout in any::<i64>(), port in any::<u16>()) {
         let query = Query { time, timeout, port, ..Query::default() };
