@@ -7,6 +7,7 @@ mod explain;
 mod faulty;
 mod join_burst;
 mod key_attacks;
+mod key_messages;
 mod key_rotations;
 mod key_search;
 mod keyring_file;
