@@ -144,6 +144,16 @@ impl Extensions {
         std::iter::from_fn(|| read_addr(&mut value)).any(|former| former == addr)
     }
 
+    /// Reads a list of former addresses up to its first invalid entry, and writes it again.
+    #[cfg(feature = "fuzzing")]
+    #[doc(hidden)]
+    pub fn reencode_addrs(mut value: &[u8]) -> Vec<u8> {
+        let mut written = Vec::new();
+        std::iter::from_fn(|| read_addr(&mut value))
+            .for_each(|addr| write_addr(&mut written, addr));
+        written
+    }
+
     /// Returns the bytes of the field on the wire.
     pub fn as_bytes(&self) -> &[u8] {
         match &self.0 {
