@@ -12,7 +12,7 @@ use crate::wire::{Arrived, Control, Wire};
 
 const AT_ONCE: &[usize] = &[usize::MAX];
 
-/// The frames of a connection up to its end or its first error.
+/// The frames that a connection delivers before it closes or fails.
 #[derive(PartialEq, Debug)]
 struct Frames {
     packets: Vec<Bytes>,
