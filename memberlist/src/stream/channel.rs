@@ -149,6 +149,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Channel<S> {
                 Err(StreamFault::Refused(message))
             }
             Err(StreamFault::Busy(busy)) => Err(StreamFault::Busy(busy)),
+            // A TLS alert, such as the rejection of this node's certificate.
+            Err(StreamFault::Io(alert)) if alert.kind() == io::ErrorKind::InvalidData => {
+                Err(alert.into())
+            }
             _ => Err(self.unanswered(error)),
         }
     }
@@ -537,5 +541,28 @@ mod tests {
         let (_, (received, took)) = tokio::join!(trickle, received);
         assert!(matches!(received, Err(StreamFault::Stalled(_))), "{received:?}");
         assert!(took <= 2 * context.timeout, "{took:?}");
+    }
+
+    /// The reading half of a TLS connection whose peer has sent an alert.
+    struct Alert;
+
+    impl AsyncRead for Alert {
+        fn poll_read(
+            self: std::pin::Pin<&mut Self>,
+            _: &mut std::task::Context<'_>,
+            _: &mut tokio::io::ReadBuf<'_>,
+        ) -> std::task::Poll<io::Result<()>> {
+            Err(io::Error::new(io::ErrorKind::InvalidData, "certificate rejected")).into()
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_failed_request_reports_the_alert_of_the_peer() {
+        let (closed, _) = duplex(64);
+        let stream = tokio::io::join(Alert, closed);
+        let context = StreamContext::testing("a", Default::default());
+        let mut channel = Channel::dialled(stream, context, Dialect::Native, None);
+        let error = channel.ask(MessageFrames::user(Dialect::Native, "hello".into())).await;
+        assert_eq!(error.unwrap_err().to_string(), "certificate rejected");
     }
 }
