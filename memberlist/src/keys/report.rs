@@ -244,7 +244,8 @@ pub enum KeysError {
     /// for good, use [`forced`](crate::Keys::forced).
     #[error(
         "kept key {key}, because its removal would lock out {}; they get the new key when they return. Then finish \
-         with `keys rotate`. To lock them out, as for a stolen key, repeat this step with `--force` (`Keys::forced`){}",
+         with `keys rotate`. The live members already use the new key. To lock the others out, as for a stolen key, \
+         repeat this step with `--force` (`Keys::forced`){}",
         locked_out(seeds, report),
         unsaved(report)
     )]

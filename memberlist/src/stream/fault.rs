@@ -14,7 +14,7 @@ pub(crate) enum StreamFault {
     #[error("{0}")]
     Io(#[from] io::Error),
     #[error(
-        "the peer closed the stream without an answer; it may use another label, other keys or another wire format, or be overloaded"
+        "the peer closed the stream without an answer; it may use another label, other keys or another wire format, be overloaded, or have crashed behind a proxy"
     )]
     Eof,
     /// The same as `Eof`, from a peer that had not read the whole request.

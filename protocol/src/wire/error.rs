@@ -187,6 +187,12 @@ const LABEL_HEADER: u8 = 244;
 /// The first byte of a TLS handshake.
 const TLS_HANDSHAKE: u8 = 0x16;
 
+/// The first byte of a TLS alert.
+const TLS_ALERT: u8 = 0x15;
+
+/// The first byte of the hello of the transport `tcp`.
+const TCP_HELLO: u8 = b'm';
+
 /// Describes what data with this first byte probably is, so that the log shows what to change.
 struct LooksLike {
     first: u8,
@@ -214,6 +220,8 @@ impl fmt::Display for LooksLike {
             native::MAGIC => "it has the native format, which this node does not read",
             LABEL_HEADER => "it looks like a label header, but this node has no label",
             TLS_HANDSHAKE if self.stream => "it looks like a TLS handshake",
+            TLS_ALERT if self.stream => "the peer seems to use TLS, and this node does not",
+            TCP_HELLO if self.stream => "the peer seems to use the transport tcp",
             _ => "it may be encrypted, or belong to another protocol",
         })
     }
@@ -235,6 +243,8 @@ mod tests {
         assert!(stream(6).contains("hashicorp stream (message type 6, push/pull)"));
         assert!(stream(10).contains("this node has no key"), "{}", stream(10));
         assert!(stream(0x16).contains("TLS"), "{}", stream(0x16));
+        assert!(stream(0x15).contains("TLS"), "{}", stream(0x15));
+        assert!(stream(b'm').contains("transport tcp"), "{}", stream(b'm'));
         assert!(stream(244).contains("label"), "{}", stream(244));
     }
 }
