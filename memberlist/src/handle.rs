@@ -587,7 +587,7 @@ impl<T: Transport> Memberlist<T> {
     ///
     /// The receiver gets the sender's name, and delivers the message once: see
     /// [`UserMessage::origin`](crate::UserMessage::origin). If a stream breaks without a receipt, the message
-    /// is sent again for up to [`stream_timeout`](memberlist_protocol::Config::stream_timeout).
+    /// is sent again for up to [`stream_timeout`](memberlist_protocol::Config::stream_timeout) after the first break.
     ///
     /// Two kinds of members receive the message without a name, and in one attempt only:
     ///
