@@ -121,19 +121,29 @@ pub(crate) async fn throughput(column: Column) -> f64 {
 
 /// Returns the median time in which a new node joins a seed with 1,000 members.
 pub(crate) async fn push_pull(column: Column) -> Duration {
-    let (seed, _) = start(column, quiet("seed")).await;
-    let sender = column.bind();
+    // The listed members do not exist, so nothing may be sent to them.
+    let silent = |name: &str| {
+        let mut config = quiet(name);
+        config.protocol.gossip_interval = Duration::ZERO;
+        config.protocol.crash_detection = false;
+        config
+    };
+    let (seed, _) = start(column, silent("seed")).await;
+    // The seed accepts updates only from a member.
+    let (sender, _) = start(column, silent("sender")).await;
+    sender.join([seed.addr().to_string()]).await.expect("the join");
     let to = Destination::from(seed.addr());
-    for first in (0..MEMBERS - 1).step_by(10) {
-        sender.send_packet(&to, &ten_members(first)).await.expect("the updates");
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
-    while seed.member_count() < MEMBERS {
-        tokio::time::sleep(Duration::from_millis(10)).await;
+    for first in (0..MEMBERS).step_by(10) {
+        sender.transport().send_packet(&to, &ten_members(first)).await.expect("the updates");
+        let deadline = Instant::now() + Duration::from_secs(10);
+        while seed.member_count() < first + 10 {
+            assert!(Instant::now() < deadline, "the seed has not accepted the updates");
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
     }
     let mut times = Vec::new();
     for i in 0..JOINS {
-        let (joiner, _) = start(column, quiet(&format!("joiner{i}"))).await;
+        let (joiner, _) = start(column, silent(&format!("joiner{i}"))).await;
         let began = Instant::now();
         joiner.join([seed.addr().to_string()]).await.expect("the join");
         times.push(began.elapsed());
@@ -141,7 +151,7 @@ pub(crate) async fn push_pull(column: Column) -> Duration {
         joiner.shutdown().await;
     }
     seed.shutdown().await;
-    sender.close().await;
+    sender.shutdown().await;
     Times::of(times).median
 }
 
@@ -152,7 +162,7 @@ fn ten_members(first: usize) -> Vec<u8> {
     let mut buf = Vec::new();
     let mut writer = PacketWriter::new(&mut buf, Dialect::Native, true, room);
     for (i, node) in (first..).zip(&names) {
-        let addr = ([10, 9, (i >> 8) as u8, i as u8], 7946).into();
+        let addr = ([127, 9, (i >> 8) as u8, i as u8], 7946).into();
         let (meta, versions) = (&b"some meta of a member"[..], Versions::default());
         let alive = Alive { incarnation: 1, node, addr, wide_ipv4: false, meta, versions };
         assert!(writer.push(&Message::Alive(alive)));
