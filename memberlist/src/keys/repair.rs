@@ -1,27 +1,33 @@
 //! Brings back members that have missed a rotation.
 //!
 //! A node that cannot decrypt a member's packet, or whose stream a peer cannot decrypt, requests the peer's status under
-//! each of its own keys. Under a common key, each side sends its primary key if that one is newer. This also works if
-//! both sides of a partition have rotated.
+//! each of its own keys. If the peer lacks this node's primary key, the newer key wins:
+//!
+//! - If this node's primary key is newer than a common key, the node sends it under that key.
+//! - Otherwise, the node activates the peer's primary key, if it has received that key after its own.
+//!
+//! This also works if both sides of a partition have rotated.
 
 use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt};
 use memberlist_protocol::{ExchangeError, Peer, Shown};
+use memberlist_security::KeyInfo;
 use memberlist_transport::Transport;
 use tokio::time::sleep;
 
 use super::newcomer::Newcomer;
 use super::roster::Roster;
-use super::{KeyFailure, status};
+use super::serve::{apply, newer_primary, succeeds_primary};
+use super::{KeyFailure, KeyRequest, status};
 use crate::command::Command;
 use crate::layers::Keys;
 use crate::layers::mismatches::Mismatch;
-use crate::log_macros::debug;
+use crate::log_macros::{debug, info};
 use crate::stream::context::StreamContext;
 
 const CONCURRENCY: usize = 4;
-/// The pause after each mismatch. It limits the work that forged packets can cause.
+/// The delay after each mismatch. It limits the work that forged packets can cause.
 const SPACING: Duration = Duration::from_millis(500);
 
 /// Handles mismatches until the future is dropped.
@@ -63,7 +69,13 @@ async fn compare<T: Transport>(
         let primary = keys.keyring.primary().to_bytes();
         let lacking = match status::ask(transport, context, peer, key, true).await {
             Ok(Some(status)) => {
-                status.keys.iter().all(|key| key.id != primary).then_some(status.name)
+                let is_lacking = status.keys.iter().all(|key| key.id != primary);
+                let is_peers_primary =
+                    status.keys.iter().any(|theirs| theirs.primary && theirs.id == key.to_bytes());
+                if is_lacking && is_peers_primary && activate_if_newer(keys, &held).await {
+                    return roster.send(Command::CheckSeeds(vec![peer.clone()])).await;
+                }
+                is_lacking.then_some(status.name)
             }
             // An earlier release sends its key only after a push/pull.
             Ok(None) if held.primary => {
@@ -87,4 +99,17 @@ async fn compare<T: Transport>(
                 .await;
         }
     }
+}
+
+/// Activates a key that succeeds the primary key, unless the primary key may be sent under it. Returns whether it has.
+async fn activate_if_newer(keys: &Keys, held: &KeyInfo) -> bool {
+    let key = held.fingerprint;
+    if !succeeds_primary(keys, key) || newer_primary(keys, key).is_some() {
+        return false;
+    }
+    match apply(keys, &KeyRequest::Activate(key.to_bytes(), Some(held.revision))).await {
+        Ok(_) => info!(%key, "activated a newer key, because a member lacks the primary key"),
+        Err(failure) => debug!(%key, failure = %Shown(failure), "could not activate a newer key"),
+    }
+    keys.keyring.primary() == key
 }

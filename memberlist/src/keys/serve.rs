@@ -376,12 +376,13 @@ pub(super) fn newer_primary(keys: &Keys, than: Fingerprint) -> Option<SecretKey>
 pub(super) fn was_never_activated(keys: &Keys, key: Fingerprint) -> bool {
     let is_unused =
         keys.keyring.list().iter().any(|held| held.fingerprint == key && held.sealed == 0);
+    is_unused && succeeds_primary(keys, key)
+}
+
+/// Returns whether a key has arrived over the network after the primary key.
+pub(super) fn succeeds_primary(keys: &Keys, key: Fingerprint) -> bool {
     let primary = keys.keyring.primary();
-    is_unused
-        && lock(&keys.changes)
-            .successors
-            .older_than(&key)
-            .is_some_and(|older| older.contains(&primary))
+    lock(&keys.changes).successors.older_than(&key).is_some_and(|older| older.contains(&primary))
 }
 
 #[cfg(test)]

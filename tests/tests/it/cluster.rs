@@ -163,6 +163,7 @@ macro_rules! every_scenario {
             ],
             lockouts: [
                 a_region_returns_after_a_rotation_during_its_cut,
+                a_member_whose_older_key_no_peer_has_takes_the_newer_one,
                 a_forced_rotation_locks_out_and_health_names_the_key,
                 a_restart_during_a_rotation_forgets_no_failed_member,
                 edits_of_a_secret_rotate_the_key,

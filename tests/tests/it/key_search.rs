@@ -1,6 +1,7 @@
 //! A fault search over whole nodes in virtual time: key steps, partitions and restarts in random order.
 //!
-//! Without `force`, the cluster must become whole again, and a rotation must then finish.
+//! Without `force`, the cluster must become whole again, and a rotation must then finish. A seed fixes the steps, but not
+//! the random choices of the nodes. So repeat a failed seed a hundred times to see it fail again.
 
 use std::net::SocketAddr;
 use std::time::Duration;

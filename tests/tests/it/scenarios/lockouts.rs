@@ -57,6 +57,22 @@ pub(crate) async fn a_region_returns_after_a_rotation_during_its_cut(setup: Setu
     assert!(keys(&nodes[4]).status().is_unsaved);
 }
 
+pub(crate) async fn a_member_whose_older_key_no_peer_has_takes_the_newer_one(setup: Setup) {
+    let cluster = Cluster::new(setup);
+    let nodes = split(&cluster).await;
+    // The small side receives the key of the large side after its own, so it may not send its own.
+    assert!(keys(&nodes[3]).install(key(3)).await.is_complete());
+    assert!(keys(&nodes[3]).activate(fingerprint(3)).await.unwrap().is_complete());
+    assert!(keys(&nodes[3]).install(key(2)).await.is_complete());
+    keys(&nodes[0]).forced().rotate_to(key(2)).await.unwrap();
+
+    cluster.rules().heal();
+    until("all use the newer key", || nodes.iter().all(|node| held(node)[0] == fingerprint(2)))
+        .await;
+    agree(&nodes.iter().collect::<Vec<_>>()).await;
+    assert_eq!(held(&nodes[0]), [fingerprint(2)]);
+}
+
 pub(crate) async fn a_forced_rotation_locks_out_and_health_names_the_key(setup: Setup) {
     let cluster = Cluster::new(setup);
     let nodes = split(&cluster).await;
