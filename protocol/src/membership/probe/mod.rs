@@ -10,6 +10,7 @@
 //! A degraded node lengthens the probe interval. It does not lengthen the timeout of the direct ping. Go does the same.
 //! The paper lengthens both.
 
+mod flapping;
 mod schedule;
 
 use std::net::SocketAddr;
@@ -405,12 +406,12 @@ impl Membership {
         let own = self.id.clone();
         self.stats.probes_failed += 1;
         self.prober.failures += usize::from(has_contact);
-        if counts {
+        if !counts {
+            self.isolation.begin(self.awareness.score());
+        } else if !self.excuse_failure(&id, incarnation, now) {
             self.select(now).note_failed_probe(&id);
             let suspect = Suspect { incarnation, node: id.as_str(), from: own.as_str() };
             self.suspect_with(&suspect, Some(Arc::clone(&failed)), is_witnessed, now);
-        } else {
-            self.isolation.begin(self.awareness.score());
         }
         self.end_probe(sequence, ProbeOutcome::Failed(failed), health_delta, silent_relays, now);
     }
@@ -439,6 +440,9 @@ impl Membership {
         {
             record.set_rtt(*rtt);
             self.prober.note_rtt(&node, *rtt);
+        }
+        if outcome.is_answered() {
+            self.prober.flapping.note_answer(&node);
         }
         probe.cancel_timers(&mut self.timers);
         let has_ack = outcome.is_by_packet();

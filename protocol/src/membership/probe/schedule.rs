@@ -10,9 +10,11 @@
 use std::time::{Duration, Instant};
 
 use super::super::Membership;
+use super::super::members::Record;
 use super::super::timer::Timer;
 use super::Probe;
-use crate::node::NodeId;
+use super::flapping::Flapping;
+use crate::node::{NodeId, NodeState};
 use crate::wire::WireFormat;
 
 /// The maximum number of alive members on the ring that one round probes. The same limit holds for suspects.
@@ -30,6 +32,7 @@ pub(crate) struct Prober {
     pub(super) running: Vec<Probe>,
     /// The number of probes of this round that failed while another member answered.
     pub(super) failures: usize,
+    pub(super) flapping: Flapping,
     /// A member that the next round probes in any case.
     preferred: Option<NodeId>,
     /// Whether a round was due while the last one was running.
@@ -160,8 +163,28 @@ impl Membership {
         let timeout = ((*rtt)? * QUICK_ROUND_TRIPS).max(longest / MAX_SPEEDUP);
         let has_witnesses =
             self.config.lifeguard.health_aware_probe && self.config.indirect_probes > 1;
-        (self.probes_on_ring() && has_witnesses && self.is_fit(now) && timeout < longest)
-            .then_some(timeout)
+        let is_steady = !self.prober.flapping.has_failed_recently(member, now);
+        let applies = self.probes_on_ring() && has_witnesses && is_steady && self.is_fit(now);
+        (applies && timeout < longest).then_some(timeout)
+    }
+
+    /// Records a failed probe. Returns `true` if the member is a flapping successor, which the next round probes again.
+    pub(super) fn excuse_failure(
+        &mut self,
+        member: &NodeId,
+        incarnation: u32,
+        now: Instant,
+    ) -> bool {
+        if !self.probes_on_ring() {
+            return false;
+        }
+        let flapping = &mut self.prober.flapping;
+        let has_recovered = flapping.has_recovered(member, incarnation, now);
+        flapping.note_failure(member.clone(), incarnation, self.config.probe_interval, now);
+        let is_alive = |record: &Record| record.state() == NodeState::Alive;
+        has_recovered
+            && self.prober.is_successor(member.as_str())
+            && self.members.get(member.as_str()).is_some_and(is_alive)
     }
 
     /// Returns the next member of the round robin, and reaps members at the end of a round.

@@ -88,6 +88,25 @@ fn a_pause_of_three_seconds_costs_no_member() {
 }
 
 #[test]
+fn a_flapping_member_is_rarely_suspect_and_its_loss_is_still_found() {
+    for seed in 0..10 {
+        let mut net = warm(Net::cluster(21, Config::lan(), seed));
+        for _ in 0..20 {
+            net.pause(1);
+            net.run(ms(1700));
+            net.resume(1);
+            net.run(ms(2450));
+        }
+        let is_suspicion = |event: &Event| matches!(event, Event::Suspected(_));
+        let suspicions = net.hosts[0].events.iter().filter(|(_, it)| is_suspicion(it)).count();
+        assert!((1..=8).contains(&suspicions), "seed {seed}: {suspicions} of 20 pauses");
+        net.crash(1);
+        net.run(ms(3500));
+        assert!((2..21).all(|i| net.state(i, 1) == Some(NodeState::Suspect)), "seed {seed}");
+    }
+}
+
+#[test]
 fn tiny_clusters_declare_a_lost_host_dead_no_later_than_the_papers() {
     for (n, seed) in (0..20).flat_map(|seed| [(2, seed), (3, seed)]) {
         let [ours, published] = [Config::lan(), as_published(Config::lan())].map(|config| {
