@@ -25,6 +25,8 @@ use crate::stream::memory::{Excess, Share, StreamMemory};
 
 /// The size of one read, and the least number of bytes that a peer must send within a timeout.
 const READ_BYTES: usize = 16 * 1024;
+/// The size of the first read of a message. A stream holds this buffer while it waits for the peer.
+const FIRST_READ_BYTES: usize = 512;
 /// The first bytes of a stream, which do not count towards the shared memory limit.
 ///
 /// So a few large streams cannot block small exchanges. The number of streams limits the total of these
@@ -347,8 +349,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Channel<S> {
             if self.received > self.context.max_question_bytes && self.dialled.is_none() {
                 return Err(StreamFault::TooMuch);
             }
+            let wanted = if buf.is_empty() { FIRST_READ_BYTES } else { READ_BYTES };
             buf.clear();
-            buf.reserve_exact(READ_BYTES);
+            buf.reserve_exact(wanted);
             let read = self.stream.read_buf(&mut buf);
             let read = in_time(deadline, read, &self.context.memory, &self.excess).await;
             let read = read.ok_or_else(|| self.too_late(deadline))?;

@@ -40,6 +40,9 @@ use crate::stats::Counters;
 use crate::stream::QuicStream;
 use crate::{BindError, ConnectionStats, QuicConfig, QuicStats, Reloader, TlsConfig, TlsError};
 
+/// An accepted stream. It is boxed, because a channel allocates 32 places at once.
+type Accepted = Box<(QuicStream, Source)>;
+
 /// The largest packet that fits a datagram on every path: QUIC's minimum UDP payload of 1200 bytes without the
 /// longest headers.
 pub(crate) const MIN_PACKET_BYTES: usize = 1150;
@@ -69,7 +72,7 @@ const WARN_EVERY: Duration = Duration::from_secs(1);
 /// Call its asynchronous methods within the tokio runtime in which it was bound.
 pub struct QuicTransport {
     pub(crate) shared: Arc<Shared>,
-    accepted: tokio::sync::Mutex<mpsc::Receiver<(QuicStream, Source)>>,
+    accepted: tokio::sync::Mutex<mpsc::Receiver<Accepted>>,
     #[cfg(feature = "metrics")]
     pub(crate) series: memberlist_transport::metrics::Series,
 }
@@ -299,7 +302,7 @@ impl Transport for QuicTransport {
         tokio::select! {
             biased;
             () = self.shared.until_closed() => Err(RecvError::Closed),
-            accepted = accept => accepted.ok_or(RecvError::Closed),
+            accepted = accept => accepted.map(|accepted| *accepted).ok_or(RecvError::Closed),
         }
     }
 
@@ -380,7 +383,7 @@ pub(crate) struct Shared {
     pub(crate) certificates: ArcSwap<Certificates>,
     pub(crate) pool: Mutex<Pool>,
     pub(crate) packets: PacketQueue,
-    pub(crate) streams: mpsc::Sender<(QuicStream, Source)>,
+    pub(crate) streams: mpsc::Sender<Accepted>,
     pub(crate) inbound_slots: Arc<Semaphore>,
     /// Limits handshakes for waiting packets.
     pub(crate) dial_limits: DialLimits,

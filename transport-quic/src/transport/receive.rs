@@ -80,7 +80,7 @@ impl Conn {
     /// stalled stream delays only packets of the same peer.
     async fn receive_packet_streams(self: &Arc<Self>, shared: &Arc<Shared>) {
         if !self.dialled && hello::is_agreed(&self.quinn) {
-            match timeout(PACKET_STREAM_TIMEOUT, Box::pin(hello::receive(&self.quinn))).await {
+            match Box::pin(timeout(PACKET_STREAM_TIMEOUT, hello::receive(&self.quinn))).await {
                 Ok(Some(addr)) => _ = self.advertised.get_or_init(|| addr),
                 _ => shared.counters.packet_streams_failed.add_one(),
             }
@@ -90,7 +90,9 @@ impl Conn {
             }
         }
         while let Ok(mut stream) = self.quinn.accept_uni().await {
-            match timeout(PACKET_STREAM_TIMEOUT, stream.read_to_end(MAX_PACKET_BYTES)).await {
+            // Most connections get no such stream, so their tasks do not contain this future.
+            let read = timeout(PACKET_STREAM_TIMEOUT, stream.read_to_end(MAX_PACKET_BYTES));
+            match Box::pin(read).await {
                 Ok(Ok(packet)) => self.receive(shared, packet.into()),
                 _ => shared.counters.packet_streams_failed.add_one(),
             }
@@ -152,7 +154,7 @@ impl Conn {
             let stream = self.stream(shared, (send, recv), guard, Some(slot));
             shared.counters.streams_accepted.add_one();
             // This fails only if the transport is closed, since the queue has a place for each slot.
-            let _ = shared.streams.try_send((stream, self.source(shared)));
+            let _ = shared.streams.try_send(Box::new((stream, self.source(shared))));
         }
     }
 }
