@@ -15,10 +15,11 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::newcomer::Newcomer;
 use super::roster::Roster;
-use super::serve::exchange;
+use super::serve::{exchange, succeeds_primary};
 use super::{HeldKey, KeyFailure};
 use crate::command::Command;
 use crate::layers::Keys;
+use crate::layers::mismatches::Mismatch;
 use crate::log_macros::{debug, warn};
 use crate::stream::channel::Channel;
 use crate::stream::context::StreamContext;
@@ -112,6 +113,10 @@ where
         .filter(|(name, _)| peer.name.as_ref().is_none_or(|verified| verified == name));
     if let Some((name, addr)) = sender {
         let peer = Peer::named(addr, name);
+        if succeeds_primary(keys, key) {
+            // This node may not send its primary key. It may have to activate the peer's instead.
+            keys.mismatches.push(Mismatch::Rejected(peer.clone()));
+        }
         let newcomer = Newcomer { peer, key, keys_at_start: channel.keys_at_start(), joins: false };
         roster.send(Command::SendPrimaryKey(newcomer)).await;
     }

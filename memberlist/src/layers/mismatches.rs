@@ -22,7 +22,7 @@ const MAX_AGE: Duration = Duration::from_secs(120);
 pub(crate) enum Mismatch {
     /// No key opens a packet from this address. Any host may have sent it.
     Packet(SocketAddr),
-    /// The peer could not open a stream of this node.
+    /// The peer could not open a stream of this node, or has reported that it lacks the primary key.
     Rejected(Peer),
 }
 
