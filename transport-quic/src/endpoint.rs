@@ -27,6 +27,9 @@ const DATAGRAM_SEND_BUFFER_BYTES: usize = 64 * 1024;
 const DATAGRAM_RECEIVE_BUFFER_BYTES: usize = 256 * 1024;
 /// The maximum number of streams with one packet each that a peer may have open.
 const MAX_PACKET_STREAMS: u32 = 16;
+/// The stream limit of a new connection. Each allowed stream costs memory, and most connections carry only datagrams. So
+/// the configured limit applies when the peer has used half of these streams.
+pub(crate) const FIRST_STREAMS: u32 = 8;
 /// The unread bytes that a peer may send on one stream, and on all streams of a connection.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
@@ -96,7 +99,9 @@ fn transport_config(config: &QuicConfig) -> TransportConfig {
         .keep_alive_interval(None)
         .initial_rtt(config.initial_rtt)
         .mtu_discovery_config(Some(mtu_discovery))
-        .max_concurrent_bidi_streams(VarInt::from_u32(config.max_inbound_streams_per_connection))
+        .max_concurrent_bidi_streams(VarInt::from_u32(
+            config.max_inbound_streams_per_connection.min(FIRST_STREAMS),
+        ))
         .max_concurrent_uni_streams(VarInt::from_u32(MAX_PACKET_STREAMS))
         .stream_receive_window(VarInt::from_u32(STREAM_WINDOW_BYTES))
         .receive_window(VarInt::from_u32(CONNECTION_WINDOW_BYTES))

@@ -14,6 +14,7 @@ use tokio::time::timeout;
 
 use super::Shared;
 use crate::connection::{Conn, PACKET_STREAM_TIMEOUT, StreamGuard};
+use crate::endpoint::FIRST_STREAMS;
 use crate::error::CloseCode;
 use crate::hello;
 use crate::stream::{BiStream, QuicStream};
@@ -139,6 +140,10 @@ impl Conn {
 
     async fn accept_streams(self: &Arc<Self>, shared: &Arc<Shared>) {
         while let Ok((mut send, mut recv)) = self.quinn.accept_bi().await {
+            if recv.id().index() + 1 == u64::from(FIRST_STREAMS / 2) {
+                let limit = shared.config.max_inbound_streams_per_connection;
+                self.quinn.set_max_concurrent_bi_streams(limit.into());
+            }
             if self.is_revoked() {
                 shared.counters.streams_dropped_revoked.add_one();
                 refuse((&mut send, &mut recv), CloseCode::Replaced);

@@ -53,7 +53,8 @@ async fn connections_without_a_valid_token_are_refused_and_counted() {
 #[tokio::test]
 async fn a_taken_tcp_port_is_an_error_and_port_zero_finds_another() {
     let tls = ca().tls("node").unwrap();
-    let taken = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    // At 127.0.0.1, another test may use the same port number in the other protocol.
+    let taken = TcpListener::bind("127.0.0.77:0").await.unwrap();
     let mut config = config(tls);
     config.bind_addr = taken.local_addr().unwrap();
     config.shows_crashes = true;
