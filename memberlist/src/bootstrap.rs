@@ -215,6 +215,18 @@ impl<T: Transport> Memberlist<T> {
         Ok(())
     }
 
+    /// Ends this node's reconnects to a dead member, such as one that an operator has removed for good.
+    ///
+    /// Seed checks also skip its address. The member can still return by its own join, or through other members that
+    /// reconnect. The call has no effect on a member in another state.
+    ///
+    /// # Errors
+    /// Fails after shutdown.
+    pub async fn stop_reconnecting(&self, name: &str) -> Result<(), Closed> {
+        let name = name.to_owned();
+        self.ask(|reply| Command::StopReconnecting { name, reply }).await
+    }
+
     /// Returns the results of the latest attempt to join [`Config::seeds`](crate::Config::seeds).
     ///
     /// The node makes the first attempt when it starts. This method waits until that attempt has ended. Without seeds,

@@ -47,6 +47,10 @@ pub(crate) enum Command {
     },
     /// The resolved seeds of a periodic check.
     CheckSeeds(Vec<Peer>),
+    StopReconnecting {
+        name: String,
+        reply: oneshot::Sender<()>,
+    },
     Leave {
         reply: oneshot::Sender<()>,
     },

@@ -221,6 +221,13 @@ pub trait Delegate: Send + Sync + 'static {
     fn merge_remote_state(&self, state: Bytes, join: bool) {
         let _ = (state, join);
     }
+
+    /// Called instead of [`merge_remote_state`](Self::merge_remote_state) if this node has started the join.
+    ///
+    /// By default, it calls that method. Implement it to distinguish a seed from a node that joins this one.
+    fn merge_seed_state(&self, state: Bytes) {
+        self.merge_remote_state(state, true);
+    }
 }
 
 /// The delegate of a node without an application. It agrees to everything and ignores all notifications.

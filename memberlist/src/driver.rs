@@ -231,6 +231,7 @@ impl<T: Transport> Driver<T> {
         let sample = Sample {
             stats: self.machine.stats(),
             gauges: self.machine.gauges(now),
+            has_left: self.machine.has_left(),
             own_drops: [
                 count(&shared.messages_dropped),
                 count(&dropped.user_states),
@@ -340,6 +341,10 @@ impl<T: Transport> Driver<T> {
                 self.watch_join(id, cancelled);
             }
             Command::CheckSeeds(seeds) => self.machine.check_seeds(seeds, now),
+            Command::StopReconnecting { name, reply } => {
+                self.machine.stop_reconnecting(&name);
+                let _ = reply.send(());
+            }
             Command::Leave { reply } => self.leave(reply, now),
             Command::UpdateMeta { meta, reply } => {
                 let _ = reply.send(self.update_meta(meta, now));

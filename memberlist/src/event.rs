@@ -68,8 +68,19 @@ pub(crate) enum Notice {
     UserState {
         from: Option<NodeId>,
         state: Bytes,
-        join: bool,
+        source: StateSource,
     },
     /// The sender is dropped when the delegate has received all earlier notifications.
     Fence(mpsc::Sender<()>),
+}
+
+/// The peer that has sent the state of its application.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum StateSource {
+    /// A member, in an exchange that is no join.
+    Member,
+    /// A node that joins this one.
+    Joiner,
+    /// A node that this one joins.
+    Seed,
 }

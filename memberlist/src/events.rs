@@ -389,7 +389,11 @@ mod tests {
     }
 
     fn user_state(state: &str) -> Notice {
-        Notice::UserState { from: None, state: state.to_owned().into(), join: false }
+        Notice::UserState {
+            from: None,
+            state: state.to_owned().into(),
+            source: crate::event::StateSource::Member,
+        }
     }
 
     fn ping() -> Notice {

@@ -15,6 +15,7 @@ pub(crate) use crate::metrics::{Meter, Open};
 pub(crate) struct Sample<'a> {
     pub(crate) stats: &'a Stats,
     pub(crate) gauges: Gauges,
+    pub(crate) has_left: bool,
     /// Drops outside the state machine, by reason: see [`OWN_DROPS`].
     pub(crate) own_drops: [u64; OWN_DROPS.len()],
     /// The number of queued commands, of queued messages, and of events that wait for the slowest subscriber.

@@ -13,7 +13,7 @@ use tokio::task::spawn_blocking;
 
 use crate::delegate::Delegate;
 use crate::error::Closed;
-use crate::event::Notice;
+use crate::event::{Notice, StateSource};
 use crate::events::NoticeStream;
 use crate::handle::Memberlist;
 use crate::limit::SharedLimit;
@@ -106,7 +106,12 @@ fn notify(delegate: &dyn Delegate, notice: Notice) {
         Notice::PingCompleted { node, rtt, payload } => {
             delegate.notify_ping_complete(&node, rtt, &payload);
         }
-        Notice::UserState { state, join, .. } => delegate.merge_remote_state(state, join),
+        Notice::UserState { state, source: StateSource::Seed, .. } => {
+            delegate.merge_seed_state(state)
+        }
+        Notice::UserState { state, source, .. } => {
+            delegate.merge_remote_state(state, source == StateSource::Joiner);
+        }
         // The caller waits until the sender is dropped.
         Notice::Fence(sender) => drop(sender),
     }

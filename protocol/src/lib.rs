@@ -47,6 +47,7 @@ mod packet_kind;
 mod printable;
 mod rejection;
 pub mod replay;
+mod stamp;
 mod stats;
 pub mod user_state;
 pub mod wire;

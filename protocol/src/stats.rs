@@ -96,6 +96,9 @@ pub struct Stats {
     pub alives_accepted: u64,
     /// Deaths and leave messages that changed the member table. Go: `msg.dead`.
     pub deads_accepted: u64,
+    /// Deaths that changed the member table, whatever their cause and whichever member declared them. Leave messages
+    /// do not count.
+    pub members_lost: u64,
     /// Updates about this node that it refuted.
     pub refutations: u64,
     /// Started state exchanges, including joins. Go: `tcp.connect`.

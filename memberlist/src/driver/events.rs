@@ -10,7 +10,7 @@ use super::Driver;
 use crate::clock::now;
 use crate::command::Answered;
 use crate::delegate::UserMessage;
-use crate::event::{Event, Notice};
+use crate::event::{Event, Notice, StateSource};
 use crate::log_macros::debug;
 use crate::messages::Delivery;
 
@@ -31,7 +31,17 @@ impl<T: Transport> Driver<T> {
                 self.shared.hub.publish(Notice::PingCompleted { node, rtt, payload });
             }
             MembershipEvent::UserState { from, state, join } => {
-                let Some(merged) = self.context.user_states.merge_pushed(from, state, join) else {
+                let source = match self.machine.peek_event() {
+                    _ if !join => StateSource::Member,
+                    Some(MembershipEvent::JoinDone { peer, result: Ok(_), .. })
+                        if peer.name == from =>
+                    {
+                        StateSource::Seed
+                    }
+                    _ => StateSource::Joiner,
+                };
+                let Some(merged) = self.context.user_states.merge_pushed(from, state, source)
+                else {
                     return;
                 };
                 // The digest is computed in another task, because a state of 20 MiB would block this task for too long.

@@ -80,6 +80,15 @@ pub const CATALOGUE: &[Metric] = &[
         "known members by state: alive, suspect, dead, left",
         "memberlist.node.instances",
     ),
+    metric("memberlist.has_left", Gauge, Count, NONE, "1 if this node has left its cluster", ""),
+    metric(
+        "memberlist.members.lost",
+        Counter,
+        Count,
+        NONE,
+        "members that this node marked as dead, whatever the cause; leave messages do not count",
+        "",
+    ),
     metric(
         "memberlist.members.reaped",
         Counter,

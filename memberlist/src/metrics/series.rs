@@ -39,6 +39,7 @@ static COUNTED: LazyLock<Vec<Series>> = LazyLock::new(counted);
 
 /// Counters without labels.
 const PLAIN: &[(&str, ReadCount)] = &[
+    ("memberlist.members.lost", |s| s.members_lost),
     ("memberlist.members.reaped", |s| s.reaped),
     ("memberlist.refutations", |s| s.refutations),
     ("memberlist.reconnects.tried", |s| s.reconnects),
@@ -550,7 +551,8 @@ fn unix_time(time: Option<SystemTime>) -> f64 {
 }
 
 fn gauges(registry: &Registry<'_>) -> Vec<(Gauge, ReadGauge)> {
-    let plain: [(&'static str, ReadGauge); 5] = [
+    let plain: [(&'static str, ReadGauge); 6] = [
+        ("memberlist.has_left", |s| f64::from(s.has_left)),
         ("memberlist.health.score", |s| f64::from(s.gauges.health_score)),
         ("memberlist.view.unconfirmed", |s| s.gauges.view_unconfirmed.as_secs_f64()),
         ("memberlist.keys", |s| s.keys.len() as f64),

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use memberlist_protocol::NodeId;
 use memberlist_protocol::user_state::{Digest, MergedStates, Pending};
 
-use crate::event::Notice;
+use crate::event::{Notice, StateSource};
 use crate::events::Hub;
 
 /// Passes the application states of peers to the delegate, and remembers the last state of each peer.
@@ -61,7 +61,11 @@ impl UserStates {
             return true;
         }
         let from_there = Some(from.clone());
-        let taken = self.hub.publish(Notice::UserState { from: from_there, state, join: false });
+        let taken = self.hub.publish(Notice::UserState {
+            from: from_there,
+            state,
+            source: StateSource::Member,
+        });
         if taken {
             merged.insert(from, digest);
         }
@@ -75,13 +79,13 @@ impl UserStates {
         &self,
         from: Option<NodeId>,
         state: Bytes,
-        join: bool,
+        source: StateSource,
     ) -> Option<UnhashedState> {
         let mut merged = self.merged();
-        let notice = Notice::UserState { from: from.clone(), state: state.clone(), join };
+        let notice = Notice::UserState { from: from.clone(), state: state.clone(), source };
         let taken = self.hub.publish(notice);
         let from = from.filter(|_| taken)?;
-        let pending = merged.insert_pushed(&from, join)?;
+        let pending = merged.insert_pushed(&from, source != StateSource::Member)?;
         Some(UnhashedState { pending, state })
     }
 

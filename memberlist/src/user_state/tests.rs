@@ -10,7 +10,7 @@ use tokio::io::duplex;
 
 use super::*;
 use crate::delegate::Delegate;
-use crate::event::Notice;
+use crate::event::{Notice, StateSource};
 use crate::events::{Capacity, Hub, NoticeStream, OtherLimits};
 use crate::user_state::merged::UserStates;
 
@@ -63,7 +63,7 @@ impl Side {
     fn merged(&mut self) -> Vec<Bytes> {
         let notices = std::iter::from_fn(|| self.notices.try_next());
         let state = |notice| match notice {
-            Notice::UserState { state, join: false, .. } => state,
+            Notice::UserState { state, source: StateSource::Member, .. } => state,
             other => panic!("{other:?}"),
         };
         notices.map(state).collect()
@@ -143,7 +143,7 @@ fn a_state_of_a_push_pull_counts_as_merged() {
     let states = Arc::clone(&b.context.user_states);
     let pushed = |state: &'static str| {
         let state = Bytes::from_static(state.as_bytes());
-        states.merge_pushed(Some(id("a")), state, false).unwrap()
+        states.merge_pushed(Some(id("a")), state, StateSource::Member).unwrap()
     };
     let (earlier, last) = (pushed("of a, earlier"), pushed("of a"));
     assert_eq!(b.held("a"), None, "the digest is not computed yet");
@@ -155,14 +155,14 @@ fn a_state_of_a_push_pull_counts_as_merged() {
     assert!(states.merge(&id("a"), Digest::of(b"of a").unwrap(), "of a".into()));
     assert!(b.merged().is_empty(), "an unchanged state is not merged again");
     // The state of a join is not remembered, so it is sent once more.
-    assert!(states.merge_pushed(Some(id("a")), "of a".into(), true).is_none());
+    assert!(states.merge_pushed(Some(id("a")), "of a".into(), StateSource::Joiner).is_none());
     assert_eq!(b.held("a"), None);
     b.notices.try_next().unwrap();
     // A state without a sender, and a state without room.
     let mut full = Side::with_room("b", "", USER_STATE_ROOM);
     let states = Arc::clone(&full.context.user_states);
-    assert!(states.merge_pushed(None, "whose?".into(), false).is_none());
-    assert!(states.merge_pushed(Some(id("a")), "of a".into(), false).is_none());
+    assert!(states.merge_pushed(None, "whose?".into(), StateSource::Member).is_none());
+    assert!(states.merge_pushed(Some(id("a")), "of a".into(), StateSource::Member).is_none());
     assert_eq!((full.held("a"), full.merged()), (None, vec![Bytes::from("whose?")]));
 }
 

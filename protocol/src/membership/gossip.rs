@@ -15,6 +15,7 @@ use super::user_queue::Queued;
 use super::{Event, Membership, OperationId, scale};
 use crate::message::{Dead, Message, MessageKind};
 use crate::node::{Node, NodeId, NodeState, Peer};
+use crate::stamp::Stamp;
 use crate::stats::DropReason;
 use crate::wire::{Dialect, PacketWriter};
 
@@ -24,7 +25,7 @@ pub(crate) struct QueuedUpdate {
     pub(crate) kind: MessageKind,
     /// The operation that ends when the update has been sent.
     pub(crate) done: Option<OperationId>,
-    pub(crate) queued_at: Instant,
+    pub(crate) queued_at: Stamp,
     /// Whether eager rounds skip the update until a gossip tick has sent it. This applies to suspicions, and to deaths
     /// that this node declares. See `eager`.
     pub(crate) waits_for_tick: bool,
@@ -39,7 +40,7 @@ impl QueuedUpdate {
             Message::Dead(Dead { node, from, .. }) => node != from,
             _ => false,
         };
-        Self { kind: message.kind(), done, queued_at: now, waits_for_tick: false, is_urgent }
+        Self { kind: message.kind(), done, queued_at: now.into(), waits_for_tick: false, is_urgent }
     }
 }
 
@@ -173,7 +174,7 @@ impl Membership {
         let update = QueuedUpdate {
             kind: MessageKind::Alive,
             done: None,
-            queued_at: now,
+            queued_at: now.into(),
             waits_for_tick: false,
             is_urgent: false,
         };
@@ -181,7 +182,7 @@ impl Membership {
     }
 
     fn queue_encoded(&mut self, about: NodeId, encoded: Encoded, update: QueuedUpdate) {
-        let now = update.queued_at;
+        let now = Instant::from(update.queued_at);
         if encoded.len() > self.largest_part_bytes() {
             self.count_drop(DropReason::TooLargeToSend);
             return self.events.extend(update.done.map(Event::BroadcastDone));

@@ -21,12 +21,14 @@ use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
 
 use super::digest::ViewDigest;
+use super::early_leaves::EarlyLeaves;
 use super::event::{Death, Member};
 use super::growth;
 use super::suspicion::Suspicion;
 use super::tombstones::{Tombstone, Tombstones};
 use super::zones::table::{ZoneId, Zones};
 use crate::node::{Node, NodeId, NodeState};
+use crate::stamp::Stamp;
 
 /// What is stored about a member.
 #[derive(Clone, Debug)]
@@ -46,8 +48,10 @@ pub(crate) struct Record {
     pub(crate) sends_digest: Option<bool>,
     /// The result of the last check of the member's address. The check starts when another node claims the name.
     pub(crate) tenancy: Tenancy,
+    /// Whether the application has ended the reconnects to this dead member.
+    is_abandoned: bool,
     /// When the last packet came from the member's address.
-    pub(crate) received_at: Option<Instant>,
+    pub(crate) received_at: Option<Stamp>,
     /// The last round trip in microseconds, rounded up.
     rtt: Option<NonZeroU32>,
     /// The zone that the member names. The member table sets it.
@@ -67,6 +71,7 @@ impl Record {
             native: false,
             sends_digest: None,
             tenancy: Tenancy::Unchecked,
+            is_abandoned: false,
             received_at: None,
             rtt: None,
             zone: ZoneId::NONE,
@@ -109,6 +114,7 @@ impl Record {
             death: self.death,
             reaped_at: now,
             asked_at: None,
+            is_abandoned: self.is_abandoned,
         }
     }
 
@@ -144,19 +150,21 @@ pub(crate) struct Known<'a> {
     /// When the member entered its state.
     pub(crate) since: Instant,
     pub(crate) is_reaped: bool,
+    /// Whether the application has ended the reconnects to this dead member.
+    pub(crate) is_abandoned: bool,
 }
 
 impl<'a> From<&'a Record> for Known<'a> {
     fn from(record: &'a Record) -> Self {
-        let Record { node, incarnation, state, since, .. } = record;
-        Self { node, incarnation: *incarnation, state: *state, since: *since, is_reaped: false }
+        let Record { ref node, incarnation, state, since, is_abandoned, .. } = *record;
+        Self { node, incarnation, state, since, is_reaped: false, is_abandoned }
     }
 }
 
 impl<'a> From<&'a Tombstone> for Known<'a> {
     fn from(tombstone: &'a Tombstone) -> Self {
-        let Tombstone { node, incarnation, state, since, .. } = tombstone;
-        Self { node, incarnation: *incarnation, state: *state, since: *since, is_reaped: true }
+        let Tombstone { ref node, incarnation, state, since, is_abandoned, .. } = *tombstone;
+        Self { node, incarnation, state, since, is_reaped: true, is_abandoned }
     }
 }
 
@@ -165,6 +173,7 @@ impl<'a> From<&'a Tombstone> for Known<'a> {
 pub(crate) struct Members {
     ring: Vec<Record>,
     pub(crate) tombstones: Tombstones,
+    pub(crate) early_leaves: EarlyLeaves,
     /// Positions in the ring, by the hash of the name. The names are in the records.
     by_name: HashTable<u32>,
     /// Positions in the ring, by the hash of the address. Two names can have one address.
@@ -187,6 +196,7 @@ impl Members {
         Self {
             ring: Vec::new(),
             tombstones: Tombstones::new(max_tombstones, rng.random()),
+            early_leaves: EarlyLeaves::default(),
             by_name: HashTable::new(),
             by_addr: HashTable::new(),
             hasher,
@@ -274,6 +284,15 @@ impl Members {
     pub(crate) fn gone(&self) -> impl Iterator<Item = Known<'_>> {
         let gone = self.ring.iter().filter(|record| record.state.is_gone()).map(Known::from);
         gone.chain(self.tombstones.iter().map(Known::from))
+    }
+
+    /// Marks a dead member as abandoned, until its state changes.
+    pub(crate) fn abandon(&mut self, name: &str) {
+        if let Some(record) = self.get_mut(name) {
+            record.is_abandoned = record.state == NodeState::Dead;
+        } else if let Some(tombstone) = self.tombstones.get_mut(name) {
+            tombstone.is_abandoned = tombstone.state == NodeState::Dead;
+        }
     }
 
     /// Adds a record at a random position, and returns this position. Removes the tombstone of the name, if any.
@@ -393,6 +412,7 @@ impl Members {
         }
         record.state = state;
         record.since = now;
+        record.is_abandoned = false;
         if is_live {
             record.tenancy = Tenancy::Unchecked;
         }

@@ -38,6 +38,7 @@
 //! | `relocate` | a new address of this node |
 //! | `sources` | senders whose updates are accepted |
 //! | `meet` | return to the cluster after a restart |
+//! | `early_leaves` | leave messages about members that this node has never listed |
 //! | `reap` | removal of dead and left members |
 //! | `reconnect` | return of failed members |
 //! | `seeds` | periodic checks of seeds, which heal splits |
@@ -57,6 +58,7 @@ mod crash;
 mod dialect;
 mod digest;
 mod eager;
+mod early_leaves;
 mod event;
 mod exchange;
 mod extension;
@@ -495,6 +497,13 @@ impl Membership {
             self.events.shrink_to(KEPT_EVENTS);
         }
         Some(event)
+    }
+
+    /// Returns the event that [`poll_event`](Self::poll_event) returns next.
+    ///
+    /// The [`Event::UserState`] of a seed is directly followed by the [`Event::JoinDone`] of that join.
+    pub fn peek_event(&self) -> Option<&Event> {
+        self.events.front()
     }
 
     /// Returns the next stream to open. Answer each request once with

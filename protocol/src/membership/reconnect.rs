@@ -6,7 +6,7 @@
 //!
 //! - A reused address cannot merge two clusters, because the ping names the member.
 //! - A node tries with probability failed / alive, so that a thousand nodes do not ping one address.
-//! - Members that left are never pinged.
+//! - Members that left are never pinged. Nor are those that the application has abandoned.
 
 use std::time::Instant;
 
@@ -22,6 +22,11 @@ use crate::node::{NodeId, NodeState, Peer};
 use crate::stats::DropReason;
 
 impl Membership {
+    /// Ends the reconnects to a dead member. The member can still return by its own join. Other members are unaffected.
+    pub fn stop_reconnecting(&mut self, name: &str) {
+        self.members.abandon(name);
+    }
+
     /// Starts the timer if there are failed members.
     pub(crate) fn arm_reconnect(&mut self, now: Instant) {
         let config = &self.config;
@@ -62,7 +67,7 @@ impl Membership {
             state == NodeState::Dead && now.saturating_duration_since(since) <= timeout
         };
         (self.members.gone())
-            .filter(|known| wanted(known.state, known.since))
+            .filter(|known| wanted(known.state, known.since) && !known.is_abandoned)
             .map(|known| (Peer::named(known.node.addr, known.node.id.clone()), known.incarnation))
             .collect()
     }

@@ -77,6 +77,7 @@ impl Membership {
                 .max_by_key(|known| (known.since, known.node.id.as_str()))
                 .filter(|_| seed.name.is_none())
             {
+                Some(former) if former.is_abandoned => {}
                 Some(former) => {
                     let former = Peer::named(addr, former.node.id.clone());
                     self.send_ping(former, None, now + self.config.probe_timeout, Purpose::Seed);

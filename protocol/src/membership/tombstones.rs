@@ -35,6 +35,8 @@ pub struct Tombstone {
     pub reaped_at: Instant,
     /// When the member was last asked to refute.
     pub(crate) asked_at: Option<Instant>,
+    /// Whether the application has ended the reconnects to the member.
+    pub(crate) is_abandoned: bool,
 }
 
 /// How long outdated updates about a reaped member are rejected, in multiples of `gossip_to_the_dead_time`.

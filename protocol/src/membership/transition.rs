@@ -7,10 +7,11 @@
 //!
 //! Three rules are stricter than in Go. Each one limits the harm of a single packet:
 //!
-//! - The name of a left member moves to a new address only at a higher incarnation.
+//! - The name of a left member moves to a new address only at a higher incarnation, since an older announcement may be
+//!   a late copy. This node asks the process at the new address to refute the leave, which a running one does at once.
 //! - Incarnations of 0, of 2^31 and above, and jumps of more than 2^20 are rejected.
 //! - An update about a reaped member is rejected if it is not newer than the member's tombstone. This node then asks
-//!   the member to refute.
+//!   the member to refute. The same holds for an unknown member whose leave message has arrived (see `early_leaves`).
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -104,6 +105,11 @@ impl Membership {
         }
         // An earlier run at a former address may have had the current incarnation.
         let is_former = own && self.was_at(alive.addr);
+        if moved && !own && record.state() == NodeState::Left && alive.incarnation <= known {
+            // Go nodes accept the move. They would apply this node's old record to the new process.
+            self.ask_to_refute_leave(alive, known, now);
+            return Err(DropReason::NameTaken);
+        }
         if moved && !is_former && !self.may_move(record, alive, extensions, now)? {
             return Ok(Verdict::Conflict);
         }
@@ -139,6 +145,9 @@ impl Membership {
         }
         if self.members.tombstones.rejects(alive, self.config.gossip_to_the_dead_time, now) {
             self.ask_to_refute(alive.node, now);
+            return Err(DropReason::StaleNews);
+        }
+        if self.has_left_early(alive, now) {
             return Err(DropReason::StaleNews);
         }
         Ok(Verdict::Accept)
@@ -251,6 +260,9 @@ impl Membership {
 
     /// Applies a leave message, or a death by timeout that another member reports.
     pub(crate) fn dead(&mut self, dead: &Dead<'_>, now: Instant) {
+        if dead.node == dead.from {
+            self.note_early_leave(dead, now);
+        }
         let Some(position) = self.dying_member(dead, now) else { return };
         if dead.node == dead.from || !self.defer_death(position, dead, now) {
             self.accept_dead(position, dead, None, now);
@@ -322,6 +334,7 @@ impl Membership {
         self.stats.deads_accepted += 1;
 
         let left = dead.node == dead.from;
+        self.stats.members_lost += u64::from(!left);
         let death = Death {
             declared_by,
             at: now,

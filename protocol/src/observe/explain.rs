@@ -269,7 +269,7 @@ impl Membership {
             own: self.is_self(name),
             member: record.map(Record::to_member),
             tombstone: tombstone.cloned(),
-            heard: record.and_then(|record| record.received_at),
+            heard: record.and_then(|record| record.received_at).map(Instant::from),
             rtt: record.and_then(Record::rtt),
             probes: self.history.probes_of(name),
             stream: self.history.stream_with(name).cloned(),

@@ -48,7 +48,7 @@ impl Membership {
         let age = |oldest: Option<Instant>| {
             oldest.map_or(Duration::ZERO, |at| now.saturating_duration_since(at))
         };
-        let oldest = self.updates.iter().map(|(_, update)| update.queued_at).min();
+        let oldest = self.updates.iter().map(|(_, update)| Instant::from(update.queued_at)).min();
         Gauges {
             members,
             health_score: self.health_score(),

@@ -291,7 +291,7 @@ impl Membership {
     /// Stores that a packet arrived from the member itself.
     pub(crate) fn note_received(&mut self, name: &str, now: Instant) {
         if let Some(record) = self.members.get_mut(name) {
-            record.received_at = Some(now);
+            record.received_at = Some(now.into());
         }
     }
 

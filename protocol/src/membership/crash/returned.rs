@@ -22,13 +22,15 @@ impl Membership {
 
     /// Pings a crashed member until it is reaped or alive.
     pub(crate) fn check_return(&mut self, name: &NodeId, now: Instant) {
-        let dead = self.members.get(name.as_str()).filter(|r| r.state() == NodeState::Dead);
+        let dead = self.members.known(name.as_str()).filter(|known| {
+            known.state == NodeState::Dead && !known.is_reaped && !known.is_abandoned
+        });
         let Some(record) = dead.filter(|_| !self.leaving) else { return };
         if now.saturating_duration_since(record.since) > self.config.gossip_to_the_dead_time {
             return;
         }
         let member = Peer::named(record.node.addr, name.clone());
-        let incarnation = record.incarnation();
+        let incarnation = record.incarnation;
         let purpose = Purpose::Reconnect { member: name.clone() };
         self.ask_whether_back(member, incarnation, purpose, now);
         self.watch_for_return(name.clone(), now);

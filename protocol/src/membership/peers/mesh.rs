@@ -190,7 +190,8 @@ impl Selector<'_> {
         let used = |name: &NodeId| {
             let position = self.members.position(name.as_str())?;
             let record = self.members.at(position);
-            let used_at = record.received_at.max(mesh.probed_at.get(name).copied());
+            let used_at =
+                record.received_at.map(Instant::from).max(mesh.probed_at.get(name).copied());
             record.state().is_live().then_some((used_at, position))
         };
         mesh.partners.iter().filter_map(used).min()

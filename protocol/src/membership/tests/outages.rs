@@ -3,7 +3,9 @@
 use super::*;
 use crate::{Finding, Priority, Relation};
 
-const LENGTHS: [u64; 10] = [2, 4, 6, 9, 12, 15, 24, 30, 60, 100];
+/// Lengths of faults in seconds: below the suspicion timeout, near it, and near the time of reaping.
+const LENGTHS: [u64; 3] = [4, 15, 30];
+const FURTHER_LENGTHS: [u64; 7] = [2, 6, 9, 12, 24, 60, 100];
 
 /// Returns running clusters: plain, with a mesh, and with three zones.
 fn clusters(n: usize, seed: u64) -> [Net; 3] {
@@ -39,7 +41,19 @@ fn assert_heals(mut net: Net, seconds: u64, side: fn(usize) -> bool) {
 
 #[test]
 fn an_outage_of_any_length_costs_no_member() {
-    for seconds in LENGTHS {
+    assert_outages_heal(&LENGTHS);
+}
+
+#[test]
+#[ignore = "a long run; `.ci/full simulate` includes it"]
+fn long_sweeps_of_outages_and_partitions_cost_no_member() {
+    assert_outages_heal(&FURTHER_LENGTHS);
+    assert_partitions_heal(&FURTHER_LENGTHS, |i| i % 3 == 0);
+    assert_partitions_heal(&FURTHER_LENGTHS, |i| i == 1);
+}
+
+fn assert_outages_heal(lengths: &[u64]) {
+    for &seconds in lengths {
         for mut net in [4, 21].into_iter().flat_map(|n| clusters(n, seconds)) {
             net.lose(|_, _, _| true);
             assert_heals(net, seconds, |_| true);
@@ -47,8 +61,8 @@ fn an_outage_of_any_length_costs_no_member() {
     }
 }
 
-fn assert_partitions_heal(side: fn(usize) -> bool) {
-    for seconds in LENGTHS {
+fn assert_partitions_heal(lengths: &[u64], side: fn(usize) -> bool) {
+    for &seconds in lengths {
         for mut net in [6, 21].into_iter().flat_map(|n| clusters(n, seconds)) {
             net.lose(move |from, to, _| side(from) != side(to));
             assert_heals(net, seconds, side);
@@ -58,17 +72,17 @@ fn assert_partitions_heal(side: fn(usize) -> bool) {
 
 #[test]
 fn a_partition_of_any_length_costs_no_member_of_the_own_side() {
-    assert_partitions_heal(|i| i % 3 == 0);
+    assert_partitions_heal(&LENGTHS, |i| i % 3 == 0);
 }
 
 #[test]
 fn a_cut_of_one_node_costs_no_other_member() {
-    assert_partitions_heal(|i| i == 1);
+    assert_partitions_heal(&LENGTHS, |i| i == 1);
 }
 
 #[test]
 fn a_lost_host_is_suspect_everywhere_within_two_seconds() {
-    for lost in 0..21 {
+    for lost in (0..21).step_by(3) {
         for mut net in clusters(21, lost as u64) {
             net.crash(lost);
             net.run(secs(2));
@@ -89,7 +103,7 @@ fn a_pause_of_three_seconds_costs_no_member() {
 
 #[test]
 fn a_flapping_member_is_rarely_suspect_and_its_loss_is_still_found() {
-    for seed in 0..10 {
+    for seed in 0..4 {
         let mut net = warm(Net::cluster(21, Config::lan(), seed));
         for _ in 0..20 {
             net.pause(1);

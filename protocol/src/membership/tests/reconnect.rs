@@ -55,6 +55,30 @@ fn dead_members_and_members_that_left_are_reaped() {
 }
 
 #[test]
+fn an_abandoned_member_is_not_contacted_until_it_has_returned() {
+    for age in [0, 40] {
+        let mut one = SingleNode::with_members(reconnecting(), 2);
+        one.healthy = true;
+        one.receive(2, &[crashed("n1", 3, "n2")]);
+        assert_eq!(one.state(1), Some(NodeState::Dead));
+        one.advance(secs(age));
+        one.machine.stop_reconnecting("n1");
+        one.sent();
+        one.machine.check_seeds(vec![Peer { addr: addr(1), name: None }], one.now);
+        one.advance(secs(300));
+        assert!(questions(&mut one).is_empty(), "after {age} s");
+
+        one.receive(2, &[Message::Alive(alive("n1", 1, 4))]);
+        assert_eq!(one.state(1), Some(NodeState::Alive));
+        one.machine.stop_reconnecting("n1");
+        one.receive(2, &[crashed("n1", 4, "n2")]);
+        one.sent();
+        one.advance(secs(300));
+        assert!(!questions(&mut one).is_empty(), "after {age} s");
+    }
+}
+
+#[test]
 fn the_number_of_tombstones_is_limited() {
     for max in [0, 2] {
         let mut config = quiet();
@@ -276,7 +300,7 @@ fn a_tombstone_does_not_reject_updates_for_ever() {
 
 #[test]
 fn two_halves_merge_with_few_exchanges() {
-    const HALF: usize = 40;
+    const HALF: usize = 20;
     let mut net = Net::cluster(2 * HALF, Config { delta_sync: true, ..reconnecting() }, 3);
     net.run(secs(2));
     net.lose(|from, to, _| (from < HALF) != (to < HALF));

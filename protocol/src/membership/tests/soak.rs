@@ -130,5 +130,11 @@ fn views(net: &Net, at: &[usize]) -> Vec<(String, Vec<String>)> {
 
 #[test]
 fn the_remaining_nodes_agree_after_any_trouble() {
-    (0..40).for_each(survives);
+    (0..10).for_each(survives);
+}
+
+#[test]
+#[ignore = "a long run; `.ci/full simulate` includes it"]
+fn long_searches_end_in_agreement() {
+    (10..100).for_each(survives);
 }

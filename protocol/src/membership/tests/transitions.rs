@@ -225,6 +225,15 @@ fn a_forged_leave_message_does_not_free_the_name() {
 }
 
 #[test]
+fn a_left_member_at_another_address_is_asked_to_refute_its_leave() {
+    let mut one = SingleNode::with_members(quiet(), 2);
+    one.receive(2, &[dead("n1", 3, "n1"), Message::Alive(alive("n1", 9, 1))]);
+    let ping = one.sent_first(MessageKind::Ping).remove(0);
+    assert_eq!((ping.to.addr, one.state(1)), (addr(9), Some(NodeState::Left)));
+    assert!(ping.messages().contains(&suspect("n1", 3, "n0")), "{:?}", ping.messages());
+}
+
+#[test]
 fn incarnations_that_could_not_be_refuted_are_refused() {
     let mut one = SingleNode::with_members(quiet(), 2);
     let before = one.visible_members();
@@ -488,4 +497,20 @@ fn a_low_record_does_not_prevent_a_later_jump_to_an_earlier_incarnation() {
         let own = one.machine.own().incarnation;
         assert!(own > known && own - known < 100, "{own} after {known}");
     }
+}
+
+#[test]
+fn a_process_refutes_a_leave_message_from_before_its_join_until_that_expires() {
+    let mut one = SingleNode::with_members(quiet(), 2);
+    one.receive(1, &[dead("n8", 3, "n8"), dead("n9", 3, "n9")]);
+    one.sent();
+    one.receive(1, &[Message::Alive(alive("n9", 9, 1))]);
+    assert_eq!(one.state(9), None);
+    assert_eq!(one.sent_first(MessageKind::Ping)[0].to.addr, addr(9));
+    one.receive(1, &[Message::Alive(alive("n9", 9, 4)), dead("n9", 3, "n9")]);
+    assert_eq!(one.event_names(), ["joined n9"]);
+
+    one.now += secs(30);
+    one.receive(1, &[Message::Alive(alive("n8", 8, 1))]);
+    assert_eq!(one.state(8), Some(NodeState::Alive));
 }

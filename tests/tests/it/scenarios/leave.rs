@@ -156,12 +156,12 @@ pub(crate) async fn a_leave_waits_for_broadcasts(setup: Setup) {
 pub(crate) async fn a_leave_reports_unsent_broadcasts(setup: Setup) {
     let cluster = Cluster::new(setup);
     let nodes = cluster
-        .joined_with(3, |config| config.protocol.user_broadcast_bytes_per_second = 1000)
+        .joined_with(3, |config| config.protocol.user_broadcast_bytes_per_second = 100)
         .await;
     for _ in 0..2 {
         nodes[0].broadcast(vec![1; 1000]).await.unwrap();
     }
-    let timeout = Duration::from_millis(100);
-    let late = nodes[0].leave(timeout).await;
+    // The broadcasts need 10 s or more. The leave message itself must fit, also on a busy machine.
+    let late = nodes[0].leave(Duration::from_secs(2)).await;
     assert!(matches!(late, Err(LeaveError::BroadcastsUnsent { unsent: 1..=2, .. })), "{late:?}");
 }

@@ -1,0 +1,48 @@
+//! A point in time in 8 bytes, for the records that exist once for each member. An `Instant` needs 16.
+
+use std::num::NonZeroU64;
+use std::sync::OnceLock;
+use std::time::{Duration, Instant};
+
+/// The first time that was stored in this process. Its value has no effect on any result.
+static ORIGIN: OnceLock<Instant> = OnceLock::new();
+/// The stored value of the origin.
+const MIDDLE: u64 = 1 << 63;
+
+/// An `Instant`, exact to the nanosecond for 292 years around the origin.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct Stamp(NonZeroU64);
+
+impl From<Instant> for Stamp {
+    fn from(at: Instant) -> Self {
+        let origin = *ORIGIN.get_or_init(|| at);
+        let nanos = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
+        let value = match at.checked_duration_since(origin) {
+            Some(after) => MIDDLE.saturating_add(nanos(after)),
+            None => MIDDLE.saturating_sub(nanos(origin - at)),
+        };
+        Self(NonZeroU64::new(value).unwrap_or(NonZeroU64::MIN))
+    }
+}
+
+impl From<Stamp> for Instant {
+    fn from(Stamp(value): Stamp) -> Self {
+        let origin = *ORIGIN.get().expect("each stamp has set the origin");
+        let distance = Duration::from_nanos(value.get().abs_diff(MIDDLE));
+        if value.get() >= MIDDLE { origin + distance } else { origin - distance }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_and_their_order_are_kept() {
+        let start = Instant::now();
+        let times = [86_400_000_000_001, 0, 1].map(|nanos| start + Duration::from_nanos(nanos));
+        let stamps = times.map(Stamp::from);
+        assert_eq!(stamps.map(Instant::from), times);
+        assert!(stamps[1] < stamps[2] && stamps[2] < stamps[0]);
+    }
+}
