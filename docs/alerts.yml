@@ -1,46 +1,52 @@
 # Prometheus alerts for memberlist nodes. The metrics of each node need the labels `node` and `cluster`, which
 # `agent --http` sets. The alerts work with the plain names of metrics, and with names that end in units and `_total`.
+# Each cluster needs its own value of `cluster`. The agent uses its `--label`, which is empty by default.
 # The thresholds suit the LAN settings. Raise them for slower networks.
 groups:
   - name: memberlist
     rules:
       # Dead members are reaped after half a minute, perhaps between two scrapes. The counter of deaths stays.
+      # Nodes of earlier releases lack that counter, and count only the deaths after a suspicion.
       - alert: MemberlistMembersLost
         expr: >-
           max by (cluster) (
-            increase(memberlist_suspicions_expired[10m]) or increase(memberlist_suspicions_expired_total[10m])
+            increase(memberlist_members_lost[10m]) or increase(memberlist_members_lost_total[10m])
+            or increase(memberlist_suspicions_expired[10m]) or increase(memberlist_suspicions_expired_total[10m])
           ) > 0.5
         labels:
           severity: critical
         annotations:
           summary: >-
-            one node of cluster "{{ $labels.cluster }}" declared {{ $value | printf "%.0f" }} members dead within
+            one node of cluster "{{ $labels.cluster }}" marked {{ $value | printf "%.0f" }} members as dead within
             ten minutes
           description: >-
-            The members stopped answering and sent no leave message. `explain NAME` at any node, the agent's page
-            or Memberlist::explain states the reason, also for reaped members. Restart the members, or repair the
-            network. Members that were only cut off return without a restart.
+            The members crashed or stopped answering, and sent no leave message. `explain NAME` at any node, the
+            agent's page or Memberlist::explain states the reason, also for reaped members. Restart the members, or
+            repair the network. Members that were only cut off return without a restart.
 
+      # Each answered probe lowers the score. Without the average, one low sample would restart `for`.
       - alert: MemberlistNodeDoubtsItself
-        expr: memberlist_health_score >= 3
+        expr: avg_over_time(memberlist_health_score[5m]) >= 3
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: '{{ $labels.node }} is degraded (health score {{ $value }})'
+          summary: '{{ $labels.node }} is degraded (average health score {{ $value | printf "%.1f" }})'
           description: >-
             Its probes fail, or other members suspect it. The cause is more likely at this node than at the members
             that it suspects. `health` states the reason. Check for a busy processor, a paused machine, packet loss,
             and full socket buffers.
 
+      # Every node counts the same suspicion, so a sum would grow with the size of the cluster.
+      # With `unless`, the alert also fires if the cluster has no samples from an hour ago.
       - alert: MemberlistFalseSuspicions
         expr: >-
-          sum by (cluster) (
+          max by (cluster) (
             increase(memberlist_suspicions_refuted[15m]) or increase(memberlist_suspicions_refuted_total[15m])
           ) > 10
-          and sum by (cluster) (
+          unless max by (cluster) (
             increase(memberlist_suspicions_refuted[15m]) or increase(memberlist_suspicions_refuted_total[15m])
-          ) > 2 * sum by (cluster) (
+          ) <= 2 * max by (cluster) (
             increase(memberlist_suspicions_refuted[15m] offset 1h)
             or increase(memberlist_suspicions_refuted_total[15m] offset 1h)
           )
@@ -83,8 +89,8 @@ groups:
           summary: '{{ $labels.node }} rejects encrypted or plain traffic: {{ $labels.cause }}'
           description: >-
             wrong_key: the sender uses a key that this node lacks. Compare `keys list` on both sides; a rotation may
-            have missed a member. plaintext_refused: the sender does not encrypt. If the sender is not a node of the
-            cluster, restrict access to the port.
+            have missed a member. plaintext_refused: the sender does not encrypt. no_key: the sender encrypts, and this
+            node has no keys. If the sender is not a node of the cluster, restrict access to the port.
 
       - alert: MemberlistQuicHandshakes
         expr: >-
@@ -114,15 +120,23 @@ groups:
             The peer has no certificate of the cluster, an expired one, or is no node of the cluster. The log states the
             address and the reason. Renew certificates before they expire, and reload them (`tls reload`).
 
+      # The live members that each node lists. Nodes that have left, or were shut down, do not take part.
+      - record: node:memberlist_members:live
+        expr: >-
+          sum without (state) (memberlist_members{state=~"alive|suspect"}) > 0
+          unless memberlist_has_left == 1
+
+      # The sides of an even partition list the same number. The second condition compares it with the scraped nodes.
       - alert: MemberlistMembersCountedDifferently
         expr: >-
-          max by (cluster) (memberlist_members{state="alive"})
-          - min by (cluster) (memberlist_members{state="alive"}) > 0
+          max by (cluster) (node:memberlist_members:live) - min by (cluster) (node:memberlist_members:live) > 0
+          or count by (cluster) (max by (cluster, node) (node:memberlist_members:live))
+          - min by (cluster) (node:memberlist_members:live) > 0
         for: 5m
         labels:
           severity: critical
         annotations:
-          summary: 'nodes of cluster "{{ $labels.cluster }}" list different numbers of live members (by {{ $value }})'
+          summary: 'a node of cluster "{{ $labels.cluster }}" does not list {{ $value }} of the live members'
           description: >-
             The network is partitioned, or a part of the cluster was never joined to the rest. `explain` at the node
             with the lowest value states which members it cannot reach. A join through a member of the other part
@@ -152,8 +166,14 @@ groups:
             Updates from or to this node are lost. Check its drops, its send errors and memberlist_syncs_failed. A
             firewall may pass packets and block streams.
 
+      # A node without other members keeps its updates (`news`) for the next member that joins. That needs no action.
       - alert: MemberlistQueueAge
-        expr: max by (cluster, node, queue) (memberlist_queue_age or memberlist_queue_age_seconds) > 60
+        expr: >-
+          max by (cluster, node, queue) (
+            memberlist_queue_age{queue!="news"} or memberlist_queue_age_seconds{queue!="news"}
+            or ((memberlist_queue_age or memberlist_queue_age_seconds)
+              and ignoring (queue) node:memberlist_members:live > 1)
+          ) > 60
         for: 5m
         labels:
           severity: warning
@@ -206,7 +226,7 @@ groups:
       - alert: MemberlistKeyIsOld
         expr: >-
           max by (cluster, key) (
-            (memberlist_key_primary == 1) * on (cluster, node) group_left ()
+            (memberlist_key_primary == 1) * ignoring (key) group_left ()
             (memberlist_keyring_primary_age or memberlist_keyring_primary_age_seconds)
           ) > 90 * 86400
         labels:

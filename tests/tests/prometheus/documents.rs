@@ -9,16 +9,22 @@ use memberlist::tcp::TcpStats;
 use memberlist_tests::prometheus::Naming;
 use serde_json::Value;
 
-fn document(name: &str) -> String {
-    let path = format!("{}/../docs/{name}", env!("CARGO_MANIFEST_DIR"));
+pub(crate) fn document_path(name: &str) -> String {
+    format!("{}/../docs/{name}", env!("CARGO_MANIFEST_DIR"))
+}
+
+pub(crate) fn document(name: &str) -> String {
+    let path = document_path(name);
     fs::read_to_string(&path).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
 /// Returns the words of a text that look like names of metrics.
-fn metrics_in(text: &str) -> Vec<&str> {
-    let is_part = |c: char| c.is_ascii_lowercase() || c == '_';
-    let words = text.split(|c: char| !is_part(c));
-    words.filter(|word| word.starts_with("memberlist_")).collect()
+pub(crate) fn metrics_in(text: &str) -> Vec<&str> {
+    text.split(is_separator).filter(|word| word.starts_with("memberlist_")).collect()
+}
+
+fn is_separator(c: char) -> bool {
+    !c.is_ascii_lowercase() && c != '_'
 }
 
 /// Returns the plain and the recommended name of each series.
@@ -41,7 +47,7 @@ pub(crate) fn with_other_names(text: &str) -> String {
     let mut changed = String::new();
     let mut rest = text;
     while let Some(start) = rest.find("memberlist_") {
-        let word = metrics_in(&rest[start..])[0];
+        let word = rest[start..].split(is_separator).next().unwrap();
         changed.push_str(&rest[..start]);
         changed.push_str(all.get(word).map_or(word, String::as_str));
         rest = &rest[start + word.len()..];
@@ -90,10 +96,21 @@ pub(crate) fn dashboard_queries() -> Vec<String> {
     queries
 }
 
-/// Returns the queries of all alerts: the texts between `expr:` and the next key.
+/// Returns the query with this legend in the panel with this title.
+pub(crate) fn panel_query(title: &str, legend: &str) -> String {
+    let find = |list: &Value, key: &str, wanted: &str| {
+        let found = list.as_array().unwrap().iter().find(|entry| entry[key] == wanted);
+        found.unwrap_or_else(|| panic!("the dashboard has no {key} {wanted:?}")).clone()
+    };
+    let panel = find(&dashboard()["panels"], "title", title);
+    find(&panel["targets"], "legendFormat", legend)["expr"].as_str().unwrap().to_owned()
+}
+
+/// Returns the queries of all rules: the texts between `expr:` and the next key.
 fn alert_queries(alerts: &str) -> Vec<String> {
     let rules = alerts.split("expr:").skip(1);
-    let is_key = |line: &&str| ["for:", "labels:"].iter().any(|key| line.trim().starts_with(key));
+    let keys = ["for:", "labels:", "- alert:"];
+    let is_key = |line: &&str| keys.iter().any(|key| line.trim().starts_with(key));
     rules.map(|rule| rule.lines().take_while(|line| !is_key(line)).collect()).collect()
 }
 
@@ -128,8 +145,8 @@ fn the_alerts_use_existing_metrics_and_have_descriptions() {
     }
     let lines = |start: &str| alerts.lines().filter(|line| line.trim().starts_with(start)).count();
     let rules = lines("- alert:");
-    assert!(rules >= 9 && rules == queries.len(), "{rules}");
-    for part in ["expr:", "summary:", "description:", "severity:"] {
+    assert!(rules >= 9 && rules + lines("- record:") == queries.len(), "{rules}");
+    for part in ["summary:", "description:", "severity:"] {
         assert_eq!(lines(part), rules, "{part}");
     }
 }

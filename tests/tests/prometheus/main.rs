@@ -1,5 +1,7 @@
 //! Metrics in Prometheus: their names, and whether the dashboard and the alerts in `docs` work with them.
 
 mod documents;
+mod incidents;
 mod names;
 mod promtool;
+mod scraper;

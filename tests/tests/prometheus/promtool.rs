@@ -1,60 +1,30 @@
-//! Tests the dashboard and the alerts with Prometheus' own tool.
+//! Tests the dashboard and the names of metrics with Prometheus' own tool.
 
 use std::fs;
 use std::io::Write;
-use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
 use memberlist::metrics::{CATALOGUE, Metric, MetricKind};
 use memberlist_tests::prometheus::Naming;
 use serde_json::{Value, json};
 
-use crate::documents::{dashboard_queries, with_other_names};
+use crate::documents::dashboard_queries;
 use crate::names::page;
 
 const MINUTES: usize = 30;
 
-/// A file for one test, removed at its end.
-struct TestFile(PathBuf);
-
-impl TestFile {
-    fn new(name: &str, text: &str) -> Self {
-        let name = format!("memberlist-{}-{name}", std::process::id());
-        let path = std::env::temp_dir().join(name);
-        fs::write(&path, text).unwrap();
-        Self(path)
-    }
-}
-
-impl Drop for TestFile {
-    fn drop(&mut self) {
-        let _ = fs::remove_file(&self.0);
-    }
-}
-
-fn test_rules(file: &Path) {
-    let output = Command::new("promtool").args(["test", "rules"]).arg(file).output();
+/// Runs `promtool test rules` on a test file with this content.
+pub(crate) fn test_rules(test: &Value) {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    // JSON is YAML.
+    fs::write(&file, test.to_string()).unwrap();
+    let output = Command::new("promtool").args(["test", "rules"]).arg(file.path()).output();
     succeeds(&output.expect("promtool comes with the package prometheus"));
 }
 
 fn succeeds(output: &Output) {
     let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
     assert!(output.status.success(), "{}{}", text(&output.stdout), text(&output.stderr));
-}
-
-#[test]
-#[ignore = "needs promtool: cargo test --workspace --test prometheus -- --ignored"]
-fn alerts_fire_with_all_names_of_the_metrics() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/prometheus");
-    let plain = folder.join("alerts.yml");
-    test_rules(&plain);
-
-    let rules = folder.join("../../../docs/alerts.yml").canonicalize().unwrap();
-    let text = fs::read_to_string(&plain).unwrap();
-    let text = text.replace("../../../docs/alerts.yml", &rules.display().to_string());
-    let renamed = with_other_names(&text);
-    assert_ne!(renamed, text);
-    test_rules(&TestFile::new("alerts.yml", &renamed).0);
 }
 
 /// The series of a metric: growing counters, constant gauges.
@@ -64,13 +34,14 @@ fn input_series(metric: &Metric, naming: Naming) -> Vec<Value> {
     let labels = labels.chain(["node=\"a\"".to_owned(), "cluster=\"blue\"".to_owned()]);
     let labels = labels.collect::<Vec<_>>().join(",");
     let step = if metric.kind == MetricKind::Gauge { 0 } else { 60 };
+    let first = u8::from(metric.name != "memberlist.has_left");
     let series = |name: &String| {
         let bounds: &[&str] =
             if name.ends_with("_bucket") { &[",le=\"1\"", ",le=\"+Inf\""] } else { &[""] };
         let one = |bound: &&str| {
             json!({
                 "series": format!("{name}{{{labels}{bound}}}"),
-                "values": format!("1+{step}x{MINUTES}"),
+                "values": format!("{first}+{step}x{MINUTES}"),
             })
         };
         bounds.iter().map(one).collect::<Vec<_>>()
@@ -79,7 +50,7 @@ fn input_series(metric: &Metric, naming: Naming) -> Vec<Value> {
 }
 
 /// A query of the dashboard, with all its variables set.
-fn with_variables(query: &str) -> String {
+pub(crate) fn with_variables(query: &str) -> String {
     let query = query.replace("$__rate_interval", "5m");
     query.replace("$cluster", ".*").replace("$node", ".*")
 }
@@ -110,8 +81,7 @@ fn every_query_of_the_dashboard_has_data_with_all_names_of_the_metrics() {
                 "promql_expr_test": queries,
             }],
         });
-        // JSON is YAML.
-        test_rules(&TestFile::new("dashboard.yml", &test.to_string()).0);
+        test_rules(&test);
     }
 }
 
