@@ -1,6 +1,7 @@
 //! The settings of a member.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use memberlist::WireFormat;
 
@@ -22,10 +23,24 @@ pub struct Config {
     pub snapshot: Option<PathBuf>,
     /// Whether a restarted member also joins them after it had left. Default: off.
     pub rejoin_after_leave: bool,
-    /// Whether a join ignores events from before it. Default: off.
+    /// Whether a join ignores the events that the pool has had before it. Default: off.
+    ///
+    /// This applies to [`Serf::join`](crate::Serf::join), and to the first join of the configured seeds. A member that
+    /// continues a [`snapshot`](Self::snapshot) still receives the events that it has missed since then.
     pub ignore_old_events: bool,
     /// The longest name and payload of an event, in bytes. Default: 512.
     pub max_event_bytes: usize,
+    /// The longest query that this member sends, with all its fields, in bytes. Default: 1,024.
+    pub max_query_bytes: usize,
+    /// The longest answer that this member sends, with all its fields, in bytes. Default: 1,024.
+    pub max_answer_bytes: usize,
+    /// How long a member that has left is listed. Default: 24 hours.
+    ///
+    /// A failed member is listed for [`reconnect_timeout`](memberlist::protocol::Config::reconnect_timeout), or for this
+    /// time if that one is zero.
+    pub tombstone_timeout: Duration,
+    /// Whether this member stops if most members list another node under its name. Default: on.
+    pub resolve_name_conflicts: bool,
 }
 
 impl Config {
@@ -45,6 +60,10 @@ impl Config {
             rejoin_after_leave: false,
             ignore_old_events: false,
             max_event_bytes: 512,
+            max_query_bytes: 1024,
+            max_answer_bytes: 1024,
+            tombstone_timeout: Duration::from_secs(24 * 3600),
+            resolve_name_conflicts: true,
         }
     }
 }

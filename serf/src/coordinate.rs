@@ -132,11 +132,6 @@ impl Coordinates {
         self.known.get(name)
     }
 
-    /// Returns the other members with a known coordinate.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (&String, &Coordinate)> {
-        self.known.iter()
-    }
-
     pub(crate) fn forget(&mut self, name: &str) {
         self.known.remove(name);
         self.round_trips.remove(name);

@@ -10,6 +10,7 @@ use memberlist::{Delegate, UserMessage};
 use tokio::sync::{Notify, broadcast};
 
 use crate::event::Event;
+use crate::pool::state::Sender;
 use crate::pool::{Action, Pool};
 
 /// The number of events that may wait for a subscriber.
@@ -24,7 +25,6 @@ pub(crate) struct Shared {
     pub(crate) sent: Notify,
     /// `None` after the end of the member.
     events: Mutex<Option<broadcast::Sender<Event>>>,
-    ignore_old_events: bool,
     retransmit_mult: u32,
 }
 
@@ -34,10 +34,10 @@ pub(crate) fn now() -> Instant {
 }
 
 impl Shared {
-    pub(crate) fn new(pool: Pool, ignore_old_events: bool, retransmit_mult: u32) -> Self {
+    pub(crate) fn new(pool: Pool, retransmit_mult: u32) -> Self {
         let events = Mutex::new(Some(broadcast::channel(WAITING_EVENTS).0));
         let (work, sent) = (Notify::new(), Notify::new());
-        Self { pool: Mutex::new(pool), work, sent, events, ignore_old_events, retransmit_mult }
+        Self { pool: Mutex::new(pool), work, sent, events, retransmit_mult }
     }
 
     fn lock(&self) -> MutexGuard<'_, Pool> {
@@ -81,9 +81,14 @@ impl Shared {
         }
     }
 
-    /// Ends all subscriptions after the events that wait.
-    pub(crate) fn end_subscriptions(&self) {
+    /// Ends the driver, and ends all subscriptions after the events that wait.
+    pub(crate) fn stop(&self) {
         *self.subscribers() = None;
+        self.work.notify_one();
+    }
+
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.subscribers().is_none()
     }
 
     pub(crate) fn take_actions(&self) -> Vec<Action> {
@@ -116,7 +121,12 @@ impl Delegate for Hooks {
     }
 
     fn merge_remote_state(&self, state: Bytes, join: bool) {
-        self.0.with(|pool| pool.merge_state(&state, join, self.0.ignore_old_events, now()));
+        let sender = if join { Sender::Joiner } else { Sender::Member };
+        self.0.with(|pool| pool.merge_state(&state, sender, now()));
+    }
+
+    fn merge_seed_state(&self, state: Bytes) {
+        self.0.with(|pool| pool.merge_state(&state, Sender::Seed, now()));
     }
 
     fn notify_message(&self, message: UserMessage) {

@@ -48,3 +48,7 @@ pub enum SendError {
     #[error(transparent)]
     Update(#[from] memberlist::UpdateError),
 }
+
+pub(crate) fn check_len(len: usize, limit: usize) -> Result<(), SendError> {
+    if len > limit { Err(SendError::TooLarge { len, limit }) } else { Ok(()) }
+}

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::net::ToSocketAddrs;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,28 +14,27 @@ use rand::seq::IteratorRandom;
 use rand::{SeedableRng, TryRng};
 use tokio::sync::{broadcast, mpsc};
 use tokio::time::{timeout, timeout_at};
-use tracing::{debug, warn};
+use tracing::debug;
 
 use crate::config::Config;
 use crate::coordinate::Coordinate;
 use crate::delegate::{Hooks, Shared, now};
-use crate::error::{SendError, StartError};
+use crate::driver::drive;
+use crate::error::{SendError, StartError, check_len};
 use crate::event::{Event, Query};
-use crate::keys::{self, KeyCommand, KeyReport};
+use crate::keys::{KeyCommand, KeyReport};
 use crate::member::{Member, Status};
+use crate::pool::answers::NewQuery;
 use crate::pool::queries::{Answer, Filters};
-use crate::pool::{Action, Drops, INTERNAL, Pool};
+use crate::pool::{Drops, INTERNAL, Pool};
 use crate::reachability::Reachability;
-use crate::snapshot::Snapshot;
+use crate::snapshot::{Snapshot, SnapshotFile};
 use crate::tags::{self, Tags};
-use crate::wire::{self, Message};
 
-/// The longest message of a query, and of an answer, in bytes.
-const MAX_QUERY_BYTES: usize = 1024;
-/// The time between two checks for old records, and between two writes of the snapshot.
-const UPKEEP: Duration = Duration::from_secs(1);
 /// A query lasts this many gossip intervals for each digit of the number of members.
 const QUERY_INTERVALS: u32 = 16;
+/// A longer time could overflow the clock.
+const MAX_QUERY_TIME: Duration = Duration::from_secs(365 * 86_400);
 /// The number of members of the last run through which a restarted member joins. Each costs an exchange of states.
 const MAX_REJOINED: usize = 16;
 
@@ -43,7 +42,7 @@ const MAX_REJOINED: usize = 16;
 ///
 /// The member stops when the last clone is dropped. Call [`leave`](Self::leave) first, so that the others list it as left.
 pub struct Serf<T: Transport = NetTransport> {
-    inner: Arc<Inner<T>>,
+    pub(crate) inner: Arc<Inner<T>>,
 }
 
 impl<T: Transport> Clone for Serf<T> {
@@ -52,13 +51,13 @@ impl<T: Transport> Clone for Serf<T> {
     }
 }
 
-struct Inner<T: Transport> {
-    node: Memberlist<T>,
-    shared: Arc<Shared>,
-    keyring: Option<Keyring>,
-    config: Config,
+pub(crate) struct Inner<T: Transport> {
+    pub(crate) node: Memberlist<T>,
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) keyring: Option<Keyring>,
+    pub(crate) config: Config,
     /// Held while the snapshot is written, so that the last write has the last state.
-    snapshot_file: tokio::sync::Mutex<()>,
+    pub(crate) snapshot_file: tokio::sync::Mutex<SnapshotFile>,
 }
 
 impl<T: Transport> Drop for Inner<T> {
@@ -110,6 +109,11 @@ pub struct Subscription {
 }
 
 impl Subscription {
+    fn to(shared: &Shared) -> Self {
+        let (joins, events) = shared.subscribe();
+        Self { joins, events }
+    }
+
     /// Returns the next event, or `None` after the member has stopped.
     pub async fn next(&mut self) -> Option<Event> {
         if let Some(join) = self.joins.pop_front() {
@@ -120,6 +124,22 @@ impl Subscription {
             Err(broadcast::error::RecvError::Lagged(missed)) => Some(Event::Missed(missed)),
             Err(broadcast::error::RecvError::Closed) => None,
         }
+    }
+}
+
+/// While this exists, the pool ignores the earlier events of the seeds that it joins.
+struct IgnoreOldEvents<'a>(&'a Shared);
+
+impl<'a> IgnoreOldEvents<'a> {
+    fn new(shared: &'a Shared) -> Self {
+        shared.with(|pool| pool.old_events.running_joins += 1);
+        Self(shared)
+    }
+}
+
+impl Drop for IgnoreOldEvents<'_> {
+    fn drop(&mut self) {
+        self.0.with(|pool| pool.old_events.running_joins -= 1);
     }
 }
 
@@ -146,16 +166,26 @@ impl<T: Transport> Serf<T> {
     /// # Errors
     /// Fails if a setting cannot be used, or the snapshot cannot be read and written.
     pub async fn start(transport: T, config: Config) -> Result<Self, StartError> {
+        let (serf, []) = Self::start_subscribed(transport, config).await?;
+        Ok(serf)
+    }
+
+    /// Starts a member, with `N` subscriptions that miss no event.
+    ///
+    /// The member joins its seeds and the members of its snapshot at once. So events can arrive before the caller of
+    /// [`start`](Self::start) has subscribed.
+    ///
+    /// # Errors
+    /// The same as for [`start`](Self::start).
+    pub async fn start_subscribed<const N: usize>(
+        transport: T,
+        config: Config,
+    ) -> Result<(Self, [Subscription; N]), StartError> {
         let snapshot = match &config.snapshot {
-            Some(path) => {
-                Snapshot::read(path).map_err(|error| StartError::of_snapshot(path, error))?
-            }
+            Some(path) => Snapshot::open(path, config.rejoin_after_leave)
+                .map_err(|error| StartError::of_snapshot(path, error))?,
             None => Snapshot::default(),
         };
-        if let Some(path) = &config.snapshot {
-            // A file that cannot be written would be missed only after the next restart.
-            snapshot.write(path).map_err(|error| StartError::of_snapshot(path, error))?;
-        }
         let mut settings = config.memberlist.clone();
         settings.meta = tags::encode(&config.tags);
         let (name, seed) = (settings.name.clone(), SysRng.try_next_u64()?);
@@ -165,16 +195,29 @@ impl<T: Transport> Serf<T> {
         }
         let others = snapshot.alive.iter().filter(|(name, _)| **name != settings.name);
         let others = others.map(|(_, addr)| addr.to_string());
-        settings.seeds.extend(others.sample(&mut StdRng::seed_from_u64(seed), MAX_REJOINED));
-        let mult = settings.protocol.retransmit_mult;
-        let shared = Arc::new(Shared::new(pool, config.ignore_old_events, mult));
+        let others = others.sample(&mut StdRng::seed_from_u64(seed), MAX_REJOINED);
+        let is_continued = !others.is_empty();
+        pool.old_events.at_first_join = config.ignore_old_events;
+        pool.old_events.is_catching_up = is_continued;
+        settings.seeds.extend(others);
+        let shared = Arc::new(Shared::new(pool, settings.protocol.retransmit_mult));
+        let subscriptions = [(); N].map(|()| Subscription::to(&shared));
         let keyring = settings.encryption.as_ref().map(|encryption| encryption.keyring.clone());
         let hooks = Hooks(Arc::clone(&shared));
         let node = Builder::new(settings).delegate(hooks).start(transport).await?;
-        let snapshot_file = tokio::sync::Mutex::default();
-        let inner = Arc::new(Inner { node, shared, keyring, config, snapshot_file });
-        tokio::spawn(drive(Arc::downgrade(&inner), Arc::clone(&inner.shared), snapshot));
-        Ok(Self { inner })
+        let snapshot_file = SnapshotFile { content: snapshot, ..SnapshotFile::default() }.into();
+        let serf = Self { inner: Arc::new(Inner { node, shared, keyring, config, snapshot_file }) };
+        serf.update_own_member();
+        let shared = Arc::clone(&serf.inner.shared);
+        tokio::spawn(drive(Arc::downgrade(&serf.inner), shared, is_continued));
+        Ok((serf, subscriptions))
+    }
+
+    /// Applies this node's state in the member list, without waiting for the notification.
+    fn update_own_member(&self) {
+        if let Some(own) = self.inner.node.local_member() {
+            self.inner.shared.with(|pool| pool.update_member(&own.node, own.state, now()));
+        }
     }
 
     /// Returns the member list below the pool.
@@ -189,7 +232,10 @@ impl<T: Transport> Serf<T> {
     pub async fn join<Form>(&self, seeds: impl Seeds<Form>) -> Result<Vec<SeedResult>, JoinError> {
         let shared = &self.inner.shared;
         let leaves = shared.with(|pool| pool.leaves());
+        let _ignoring = self.inner.config.ignore_old_events.then(|| IgnoreOldEvents::new(shared));
         let results = self.inner.node.join(seeds).await?;
+        // The join message needs the clocks of the seeds.
+        self.inner.node.wait_for_remote_states().await?;
         shared.with(|pool| {
             if pool.leaves() == leaves {
                 pool.announce_join(now());
@@ -205,8 +251,7 @@ impl<T: Transport> Serf<T> {
 
     /// Returns the events from now on. The first ones are the joins of the present members.
     pub fn subscribe(&self) -> Subscription {
-        let (joins, events) = self.inner.shared.subscribe();
-        Subscription { joins, events }
+        Subscription::to(&self.inner.shared)
     }
 
     /// Returns the numbers of ignored messages.
@@ -249,21 +294,24 @@ impl<T: Transport> Serf<T> {
         payload: impl Into<Bytes>,
         options: &QueryOptions,
     ) -> Result<Answers, SendError> {
-        let (payload, shared) = (payload.into(), &self.inner.shared);
-        let filters: usize = options.filters.encode().iter().map(Bytes::len).sum();
-        // The other fields have at most 200 bytes, and the name of this member.
-        let others = filters + self.inner.node.name().len() + 200;
-        check_len(name.len() + payload.len() + others, MAX_QUERY_BYTES)?;
+        let shared = &self.inner.shared;
         let members = shared.with(|pool| pool.members().count());
-        let time = options.timeout.unwrap_or_else(|| {
+        let timeout = options.timeout.unwrap_or_else(|| {
             let digits = members.checked_ilog10().map_or(1, |log| log + 1);
             self.inner.config.memberlist.protocol.gossip_interval * QUERY_INTERVALS * digits
         });
-        let deadline = tokio::time::Instant::now() + time;
+        let deadline = tokio::time::Instant::now() + timeout.min(MAX_QUERY_TIME);
         let (sender, answers) = mpsc::channel(2 * members + 64);
-        let choice = (&options.filters, options.relay_factor, options.wants_receipts);
-        let time =
-            shared.with(|pool| pool.start_query((name, payload), choice, time, sender, now()));
+        let query = NewQuery {
+            name,
+            payload: payload.into(),
+            filters: &options.filters,
+            relay_factor: options.relay_factor,
+            wants_receipts: options.wants_receipts,
+            timeout,
+            max_bytes: self.inner.config.max_query_bytes,
+        };
+        let time = shared.with(|pool| pool.start_query(query, sender, now()))?;
         Ok(Answers { answers, deadline, time, shared: Arc::clone(shared) })
     }
 
@@ -273,8 +321,8 @@ impl<T: Transport> Serf<T> {
     /// Fails if the answer is too long, or too late.
     pub fn respond(&self, query: &Query, payload: impl Into<Bytes>) -> Result<(), SendError> {
         let payload = payload.into();
-        // The other fields have at most 80 bytes, and the name of this member.
-        check_len(payload.len() + self.inner.node.name().len() + 80, MAX_QUERY_BYTES)?;
+        let len = self.inner.shared.with(|pool| pool.answer_len(query, &payload));
+        check_len(len, self.inner.config.max_answer_bytes)?;
         if now() > query.deadline {
             return Err(SendError::TooLate);
         }
@@ -354,12 +402,15 @@ impl<T: Transport> Serf<T> {
         Some(self.coordinate(one)?.distance_to(&self.coordinate(other)?))
     }
 
-    /// Returns up to `count` other members with their estimated round trips, the nearest first.
+    /// Returns up to `count` other alive members with their estimated round trips, the nearest first.
     pub fn nearest(&self, count: usize) -> Vec<(String, Duration)> {
         let mut all: Vec<(String, Duration)> = self.inner.shared.with(|pool| {
             let own = pool.coordinates.own();
-            let others = pool.coordinates.iter();
-            others.map(|(name, other)| (name.clone(), own.distance_to(other))).collect()
+            let alive = pool.members().filter(|member| member.status == Status::Alive);
+            let distance = |member: &Member| {
+                Some((member.name.clone(), own.distance_to(pool.coordinates.get(&member.name)?)))
+            };
+            alive.filter_map(distance).collect()
         });
         all.sort_by_key(|(_, distance)| *distance);
         all.truncate(count);
@@ -373,24 +424,26 @@ impl<T: Transport> Serf<T> {
     /// # Errors
     /// Fails if the member list could not announce it in time.
     pub async fn leave(&self, time: Duration) -> Result<(), LeaveError> {
-        let name = self.inner.node.name().to_owned();
-        self.announce_leave(&name, false, time / 2).await;
-        if !self.inner.config.rejoin_after_leave {
-            // The program may end at once, before the next regular write.
-            let _writing = self.inner.snapshot_file.lock().await;
-            self.store(Snapshot::default()).await;
-        }
-        self.inner.node.leave(time / 2).await
+        let number = self.inner.shared.with(|pool| pool.leave(now()));
+        self.wait_until_sent(number, time / 2).await;
+        // The program may exit at once, before the next regular write.
+        self.write_snapshot().await;
+        let left = self.inner.node.leave(time / 2).await;
+        self.update_own_member();
+        left
     }
 
-    /// Removes a failed member from the pool. With `prune`, members delete its record. A live member refutes.
+    /// Removes a failed member from the pool, and ends the reconnects to it. With `prune`, members delete its record.
+    ///
+    /// A live member refutes, and so does this one.
     pub async fn force_leave(&self, name: &str, prune: bool) {
-        self.announce_leave(name, prune, Duration::from_secs(5)).await;
+        if let Some(number) = self.inner.shared.with(|pool| pool.force_leave(name, prune, now())) {
+            self.wait_until_sent(number, Duration::from_secs(5)).await;
+        }
     }
 
-    async fn announce_leave(&self, name: &str, prune: bool, time: Duration) {
+    async fn wait_until_sent(&self, number: u64, time: Duration) {
         let shared = &self.inner.shared;
-        let number = shared.with(|pool| pool.announce_leave(name, prune, now()));
         let is_sent = async {
             loop {
                 let sent = shared.sent.notified();
@@ -402,117 +455,16 @@ impl<T: Transport> Serf<T> {
             }
         };
         if timeout(time, is_sent).await.is_err() {
-            debug!(name, "the leave message was not sent as often as planned");
+            debug!("the leave message was not sent as often as planned");
         }
     }
 
     /// Stops this member without leaving. All subscriptions end.
     pub async fn shutdown(&self) {
         self.inner.node.shutdown().await;
-        self.inner.shared.end_subscriptions();
-    }
-}
-
-fn check_len(len: usize, limit: usize) -> Result<(), SendError> {
-    if len > limit { Err(SendError::TooLarge { len, limit }) } else { Ok(()) }
-}
-
-/// Carries out the actions of the pool until the member is dropped.
-async fn drive<T: Transport>(member: Weak<Inner<T>>, shared: Arc<Shared>, mut last: Snapshot) {
-    let mut has_snapshot_seeds = !last.alive.is_empty();
-    let mut upkeep_at = tokio::time::Instant::now() + UPKEEP;
-    loop {
-        let is_due = timeout_at(upkeep_at, shared.work.notified()).await.is_err();
-        let Some(inner) = member.upgrade() else { return };
-        let serf = Serf { inner };
-        for action in shared.take_actions() {
-            serf.carry_out(action).await;
-        }
-        if is_due {
-            upkeep_at = tokio::time::Instant::now() + UPKEEP;
-            shared.with(|pool| pool.reap(now()));
-            serf.write_snapshot(&mut last).await;
-            if has_snapshot_seeds && serf.inner.node.member_count() > 1 {
-                has_snapshot_seeds = false;
-                // Seed checks would otherwise contact the addresses of the last run for ever.
-                if let Err(error) = serf.inner.node.set_seeds(&serf.inner.config.memberlist.seeds) {
-                    warn!(%error, "could not replace the seeds of the snapshot");
-                }
-            }
-        }
-    }
-}
-
-impl<T: Transport> Serf<T> {
-    async fn carry_out(&self, action: Action) {
-        let node = &self.inner.node;
-        match action {
-            // An error means that the member has stopped.
-            Action::Gossip => drop(node.broadcasts_available().await),
-            Action::Send { to, message } => {
-                if let Err(error) = node.send_to(to, message).await {
-                    debug!(%to, %error, "a message was not sent");
-                }
-            }
-            Action::Keys(query) => {
-                let name = query.name.trim_start_matches(INTERNAL);
-                let keyring = self.inner.keyring.as_ref();
-                let payload = keys::answer(node, keyring, name, &query.payload).await;
-                self.inner.shared.with(|pool| pool.answer(&query, 0, payload));
-            }
-            Action::Vote => drop(tokio::spawn(self.clone().defend_name())),
-        }
-    }
-
-    /// Asks all members which node has the name of this one, and stops if most of them list another one.
-    async fn defend_name(self) {
-        let name = self.inner.node.name().to_owned();
-        let query = format!("{INTERNAL}conflict");
-        let mut answers = match self.query(&query, name.clone(), &QueryOptions::default()) {
-            Ok(answers) => answers,
-            Err(error) => {
-                return warn!(%error, "another node has the name of this one; no vote is possible");
-            }
-        };
-        let own = self.inner.node.addr();
-        let (mut votes, mut for_this) = (0, 0);
-        while let Some(answer) = answers.next().await {
-            let Answer::Response { payload, .. } = answer else { continue };
-            if let Ok(Message::ConflictResponse(record)) = Message::decode(&payload) {
-                votes += 1;
-                for_this += usize::from(wire::address(&record.addr, record.port) == Some(own));
-            }
-        }
-        self.inner.shared.with(Pool::end_vote);
-        if votes > 0 && for_this <= votes / 2 {
-            warn!(name, votes, for_this, "another node has the name of this one, which stops now");
-            self.inner.shared.with(Pool::lose_name);
-            self.shutdown().await;
-        }
-    }
-
-    /// Writes the snapshot if it has changed. After a leave, the file stays as it is.
-    async fn write_snapshot(&self, last: &mut Snapshot) {
-        let _writing = self.inner.snapshot_file.lock().await;
-        let present = self.inner.shared.with(|pool| {
-            let alive = pool.members().filter(|member| member.status == Status::Alive);
-            let alive = alive.map(|member| (member.name.clone(), member.addr)).collect();
-            let clocks = pool.clocks().map(|time| time.saturating_sub(1));
-            (!pool.is_leaving()).then_some(Snapshot { alive, clocks })
-        });
-        let Some(mut snapshot) = present else { return };
-        snapshot.keep_members(self.inner.node.name(), last);
-        if snapshot != *last {
-            last.clone_from(&snapshot);
-            self.store(snapshot).await;
-        }
-    }
-
-    async fn store(&self, snapshot: Snapshot) {
-        let Some(path) = self.inner.config.snapshot.clone() else { return };
-        let written = tokio::task::spawn_blocking(move || snapshot.write(&path)).await;
-        if let Ok(Err(error)) = written {
-            warn!(%error, "the snapshot could not be written");
-        }
+        self.inner.shared.stop();
+        self.write_snapshot().await;
+        // Another member may use the file from now on.
+        self.inner.snapshot_file.lock().await.is_closed = true;
     }
 }

@@ -62,6 +62,8 @@ pub struct KeyReport {
     pub keys: BTreeMap<String, usize>,
     /// The same for the primary key.
     pub primary_keys: BTreeMap<String, usize>,
+    /// The remarks of members that have carried the command out, by name. A list that exceeds an answer is truncated.
+    pub remarks: BTreeMap<String, String>,
 }
 
 impl KeyReport {
@@ -80,6 +82,9 @@ impl KeyReport {
             return;
         }
         self.done += 1;
+        if !response.message.is_empty() {
+            self.remarks.insert(from, response.message);
+        }
         response.keys.into_iter().for_each(|key| *self.keys.entry(key).or_default() += 1);
         if !response.primary.is_empty() {
             *self.primary_keys.entry(response.primary).or_default() += 1;
@@ -88,17 +93,28 @@ impl KeyReport {
 }
 
 /// Carries out a request about the keys of this node, and returns the payload of the answer.
+///
+/// A list of keys is truncated until the payload `fits`.
 pub(crate) async fn answer<T: Transport>(
     node: &Memberlist<T>,
     keyring: Option<&Keyring>,
     query: &str,
     request: &[u8],
+    fits: impl Fn(&Bytes) -> bool,
 ) -> Bytes {
-    let response = match carry_out(node, keyring, query, request).await {
+    let mut response = match carry_out(node, keyring, query, request).await {
         Ok(response) => response,
         Err(message) => KeyResponse { message, ..KeyResponse::default() },
     };
-    Message::KeyResponse(response).encode()
+    let total = response.keys.len();
+    loop {
+        let payload = Message::KeyResponse(response.clone()).encode();
+        if fits(&payload) || response.keys.pop().is_none() {
+            return payload;
+        }
+        response.message =
+            format!("the list is truncated to {} of {total} keys", response.keys.len());
+    }
 }
 
 async fn carry_out<T: Transport>(

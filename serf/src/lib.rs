@@ -31,6 +31,7 @@ mod clock;
 mod config;
 mod coordinate;
 mod delegate;
+mod driver;
 mod error;
 mod event;
 mod handle;

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::{fs, str};
 
 /// The content of a snapshot.
@@ -18,20 +18,47 @@ pub(crate) struct Snapshot {
 }
 
 const CLOCKS: [&str; 3] = ["clock: ", "event-clock: ", "query-clock: "];
+/// The starts of the other lines that Serf writes.
+const OTHER_LINES: [&str; 4] = ["alive: ", "not-alive: ", "coordinate: ", "leave"];
+/// The maximum number of symbolic links that lead to the file.
+const MAX_LINKS: usize = 40;
+
+/// The file of a running member.
+#[derive(Debug, Default)]
+pub(crate) struct SnapshotFile {
+    pub(crate) content: Snapshot,
+    /// Whether the last write has failed.
+    pub(crate) has_failed: bool,
+    /// Whether the member has stopped.
+    pub(crate) is_closed: bool,
+}
 
 impl Snapshot {
-    /// Reads a file. A missing file is an empty snapshot. Unknown lines are ignored, as in Serf.
-    pub(crate) fn read(path: &Path) -> io::Result<Self> {
-        match fs::read(path) {
-            Ok(bytes) => Ok(Self::parse(&String::from_utf8_lossy(&bytes))),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Self::default()),
-            Err(error) => Err(error),
+    /// Reads a file and writes it again, so that a file that cannot be written is found at the start.
+    ///
+    /// A missing file is an empty snapshot. A file with other content is an error, and stays unchanged.
+    pub(crate) fn open(path: &Path, rejoin_after_leave: bool) -> io::Result<Self> {
+        let bytes = match fs::metadata(path) {
+            Ok(found) if found.is_file() => fs::read(path)?,
+            Ok(_) => return Err(io::Error::other("it is no regular file")),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+            Err(error) => return Err(error),
+        };
+        let text = String::from_utf8_lossy(&bytes);
+        // A crash can leave zeros at the end.
+        let text = text.trim_start_matches('\u{feff}').trim_end_matches('\0');
+        if !is_snapshot(text) {
+            let reason = "the file has other content than a snapshot in UTF-8; choose another path";
+            return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
         }
+        let snapshot = Self::parse(text, rejoin_after_leave);
+        snapshot.write(path).map(|()| snapshot)
     }
 
-    fn parse(text: &str) -> Self {
+    /// Ignores unknown lines, as Serf does.
+    fn parse(text: &str, rejoin_after_leave: bool) -> Self {
         let mut snapshot = Self::default();
-        for line in text.trim_start_matches('\u{feff}').lines() {
+        for line in text.lines() {
             if let Some(member) = line.strip_prefix("alive: ") {
                 // A name can have spaces, and an address has none.
                 if let Some((name, addr)) = member.rsplit_once(' ') {
@@ -40,7 +67,7 @@ impl Snapshot {
                 }
             } else if let Some(name) = line.strip_prefix("not-alive: ") {
                 snapshot.alive.remove(name);
-            } else if line == "leave" {
+            } else if line == "leave" && !rejoin_after_leave {
                 snapshot = Self::default();
             }
             for (prefix, clock) in CLOCKS.iter().zip(&mut snapshot.clocks) {
@@ -59,20 +86,49 @@ impl Snapshot {
         }
     }
 
-    /// Replaces the file. After an error, the former file remains.
+    /// Replaces the file, or the target of a symbolic link. After an error, the former file remains.
     pub(crate) fn write(&self, path: &Path) -> io::Result<()> {
+        let path = target_of(path);
         let mut name = path.as_os_str().to_owned();
         name.push(".new");
-        let mut file = fs::File::create(&name)?;
-        for (name, addr) in &self.alive {
+        let mut file = io::BufWriter::new(fs::File::create(&name)?);
+        if let Ok(former) = fs::metadata(&path) {
+            file.get_ref().set_permissions(former.permissions())?;
+        }
+        // A line break in a name would start another entry.
+        for (name, addr) in self.alive.iter().filter(|(name, _)| !name.contains('\n')) {
             writeln!(file, "alive: {name} {addr}")?;
         }
         for (prefix, clock) in CLOCKS.iter().zip(self.clocks) {
             writeln!(file, "{prefix}{clock}")?;
         }
-        file.sync_all()?;
+        file.into_inner()?.sync_all()?;
         fs::rename(&name, path)
     }
+}
+
+/// Returns whether a text is empty, or at least half of its lines are those of a snapshot. The last one may be cut off.
+fn is_snapshot(text: &str) -> bool {
+    let lines = text.split_inclusive('\n').filter(|line| !line.trim().is_empty());
+    let (comments, entries): (Vec<_>, Vec<_>) = lines.partition(|line| line.starts_with('#'));
+    let is_known = |line: &&&str| {
+        let mut starts = CLOCKS.iter().chain(&OTHER_LINES);
+        starts.any(|start| line.starts_with(start) || start.starts_with(**line))
+    };
+    match entries.len() {
+        0 => comments.is_empty(),
+        all => 2 * entries.iter().filter(is_known).count() >= all,
+    }
+}
+
+/// Follows symbolic links, also to a file that does not exist yet.
+fn target_of(path: &Path) -> PathBuf {
+    let mut path = path.to_owned();
+    for _ in 0..MAX_LINKS {
+        let Ok(target) = fs::read_link(&path) else { break };
+        path = path.parent().unwrap_or(Path::new("")).join(target);
+    }
+    path
 }
 
 #[cfg(test)]
@@ -83,10 +139,42 @@ mod tests {
     fn a_file_of_serf_can_be_read() {
         let text = "alive: a 10.0.0.1:7946\r\nclock: 4\nalive: b c 10.0.0.2:7946\nnot-alive: a\n\
                     event-clock: 7\nquery-clock: 2\ncoordinate: {}\n# comment\nclock: x\n";
-        let snapshot = Snapshot::parse(text);
+        let snapshot = Snapshot::parse(text, false);
         let alive = BTreeMap::from([("b c".to_owned(), "10.0.0.2:7946".parse().unwrap())]);
         assert_eq!(snapshot, Snapshot { alive, clocks: [4, 7, 2] });
-        assert_eq!(Snapshot::parse(&format!("{text}leave\n")), Snapshot::default());
+        assert_eq!(Snapshot::parse(&format!("{text}leave\n"), false), Snapshot::default());
+        assert_eq!(Snapshot::parse(&format!("{text}leave\n"), true), snapshot);
+    }
+
+    #[test]
+    fn a_file_that_is_no_snapshot_stays_unchanged() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("file");
+        for text in ["{\"node_name\": \"a\"}", "# notes\n", "a: 1\nb: 2\nclock: 3\n", "c\0l\0o\0"] {
+            fs::write(&path, text).unwrap();
+            assert!(Snapshot::open(&path, true).is_err(), "{text:?}");
+            assert_eq!(fs::read_to_string(&path).unwrap(), text);
+        }
+        for text in ["", "\n", "ali", "\u{feff}clock: 3\r\n# note\r\nfuture: 1\r\n", "\0\0"] {
+            fs::write(&path, text).unwrap();
+            assert!(Snapshot::open(&path, true).is_ok(), "{text:?}");
+        }
+        assert!(Snapshot::open(folder.path(), true).is_err());
+    }
+
+    #[cfg(unix)]
+    #[test]
+    fn a_symbolic_link_and_the_mode_of_its_target_stay() {
+        use std::os::unix::fs::{PermissionsExt, symlink};
+        let folder = tempfile::tempdir().unwrap();
+        let link = folder.path().join("link");
+        symlink("target", &link).unwrap();
+        Snapshot::open(&link, true).unwrap();
+        fs::set_permissions(&link, fs::Permissions::from_mode(0o600)).unwrap();
+        Snapshot { clocks: [7; 3], ..Snapshot::default() }.write(&link).unwrap();
+        assert!(link.is_symlink());
+        assert_eq!(fs::metadata(&link).unwrap().permissions().mode() & 0o777, 0o600);
+        assert_eq!(Snapshot::open(&folder.path().join("target"), true).unwrap().clocks, [7; 3]);
     }
 
     #[test]
@@ -109,10 +197,10 @@ mod tests {
     fn a_written_file_is_read_back() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("snapshot");
-        assert_eq!(Snapshot::read(&path).unwrap(), Snapshot::default());
+        assert_eq!(Snapshot::open(&path, false).unwrap(), Snapshot::default());
         let alive = BTreeMap::from([("a".to_owned(), "[::1]:7946".parse().unwrap())]);
         let snapshot = Snapshot { alive, clocks: [1, 2, 3] };
         snapshot.write(&path).unwrap();
-        assert_eq!(Snapshot::read(&path).unwrap(), snapshot);
+        assert_eq!(Snapshot::open(&path, false).unwrap(), snapshot);
     }
 }

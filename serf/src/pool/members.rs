@@ -10,12 +10,17 @@ use crate::event::Event;
 use crate::member::{Member, Status};
 use crate::tags;
 
-/// How long a member that is gone is listed.
-const LISTED: Duration = Duration::from_secs(24 * 3600);
 /// How long a message about an unknown member is kept. The member may join later.
 const EARLY: Duration = Duration::from_secs(300);
 /// The maximum number of such messages. The oldest is dropped.
 const MAX_EARLY: usize = 4096;
+
+/// How long members that are gone stay listed.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ReapTimeouts {
+    pub(crate) failed: Duration,
+    pub(crate) left: Duration,
+}
 
 #[derive(Debug)]
 pub(crate) struct Entry {
@@ -45,6 +50,12 @@ pub(crate) struct Members {
 impl Members {
     pub(crate) fn get(&self, name: &str) -> Option<&Entry> {
         self.all.get(name)
+    }
+
+    /// Returns the time of the latest join or leave message about a member, or 0 without one.
+    pub(crate) fn status_time(&self, name: &str) -> u64 {
+        let known = self.all.get(name).map(|entry| entry.status_time);
+        known.or(self.early.get(name).map(|early| early.time)).unwrap_or(0)
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Entry> {
@@ -133,6 +144,7 @@ impl Members {
         entry.status_time = time;
         if entry.member.status == Status::Leaving {
             entry.member.status = Status::Alive;
+            entry.prune = false;
         }
         true
     }
@@ -170,11 +182,15 @@ impl Members {
         self.all.remove(name).map(|entry| Event::Reaped(entry.member))
     }
 
-    /// Removes members that have been gone for a day, and old messages about unknown ones.
-    pub(crate) fn reap(&mut self, now: Instant) -> Vec<Event> {
+    /// Removes members that have been gone for long, and old messages about unknown ones.
+    pub(crate) fn reap(&mut self, timeouts: ReapTimeouts, now: Instant) -> Vec<Event> {
         let is_over = |at: Instant, limit| now.saturating_duration_since(at) > limit;
         self.early.retain(|_, early| !is_over(early.at, EARLY));
-        let gone = |entry: &Entry| entry.gone_at.is_some_and(|at| is_over(at, LISTED));
+        let gone = |entry: &Entry| {
+            let has_left = entry.member.status == Status::Left;
+            let limit = if has_left { timeouts.left } else { timeouts.failed };
+            entry.gone_at.is_some_and(|at| is_over(at, limit))
+        };
         let names: Vec<String> = (self.all.iter())
             .filter(|(_, entry)| gone(entry))
             .map(|(name, _)| name.clone())

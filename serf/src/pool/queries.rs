@@ -3,23 +3,21 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use regex::RegexBuilder;
 use tokio::sync::mpsc;
 
+use super::pattern;
 use crate::tags::Tags;
 use crate::wire::{self, TagFilter};
 
 const BY_NAME: u8 = 0;
 const BY_TAG: u8 = 1;
-/// The maximum memory of a compiled expression in bytes. `\w{3}` needs 100,000, with the letters of all languages.
-const MAX_EXPRESSION_BYTES: usize = 1 << 20;
 
 /// The members that should answer a query. By default, all do.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Filters {
     /// If not empty, only members with these names answer.
     pub names: Vec<String>,
-    /// Only members answer whose tags match these regular expressions.
+    /// Only members answer whose tags match these regular expressions, in the syntax of Go.
     pub tags: Tags,
 }
 
@@ -37,23 +35,22 @@ impl Filters {
     }
 }
 
-/// Returns whether a member with this name and these tags should answer.
-pub(crate) fn is_selected(filters: &[Bytes], name: &str, tags: &Tags) -> bool {
-    filters.iter().all(|filter| match filter.split_first() {
-        Some((&BY_NAME, names)) => {
-            wire::decode::<Vec<String>>(names).is_ok_and(|names| names.iter().any(|n| n == name))
+/// Returns whether a member with this name and these tags should answer. Returns `None` for an invalid filter.
+pub(crate) fn is_selected(filters: &[Bytes], name: &str, tags: &Tags) -> Option<bool> {
+    for filter in filters {
+        let matches = match filter.split_first()? {
+            (&BY_NAME, names) => wire::decode::<Vec<String>>(names).ok()?.iter().any(|n| n == name),
+            (&BY_TAG, filter) => {
+                let TagFilter { expression, tag } = wire::decode(filter).ok()?;
+                pattern::matches(&expression, tags.get(&tag).map_or("", String::as_str))?
+            }
+            _ => return None,
+        };
+        if !matches {
+            return Some(false);
         }
-        Some((&BY_TAG, filter)) => {
-            wire::decode::<TagFilter>(filter).is_ok_and(|filter| matches(&filter, tags))
-        }
-        _ => false,
-    })
-}
-
-fn matches(filter: &TagFilter, tags: &Tags) -> bool {
-    let expression = RegexBuilder::new(&filter.expression).size_limit(MAX_EXPRESSION_BYTES).build();
-    let value = tags.get(&filter.tag).map_or("", String::as_str);
-    expression.is_ok_and(|expression| expression.is_match(value))
+    }
+    Some(true)
 }
 
 /// An answer to a query.
@@ -132,16 +129,16 @@ mod tests {
             let names = names.iter().map(|name| (*name).to_owned()).collect();
             let wanted = filter.map(|(tag, expression)| (tag.to_owned(), expression.to_owned()));
             let filters = Filters { names, tags: wanted.into_iter().collect() };
-            is_selected(&filters.encode(), "a", &tags)
+            is_selected(&filters.encode(), "a", &tags) == Some(true)
         };
         assert!(selected(&[], None) && selected(&["b", "a"], Some(("role", "^web"))));
         for expression in ["(?i)WEB", r"^\pL+-\d$", r"^\w{3}-\d{1,3}$"] {
             assert!(selected(&[], Some(("role", expression))), "{expression}");
         }
-        assert!(!selected(&[], Some(("role", r"\w{100}{100}"))), "it needs too much memory");
+        assert!(!selected(&[], Some(("role", r"\w{100}{100}"))), "it is invalid in Go");
         assert!(!selected(&["b"], None) && !selected(&[], Some(("role", "^db"))));
         assert!(selected(&[], Some(("missing", "^$"))));
         assert!(!selected(&[], Some(("role", "("))), "an invalid expression selects nobody");
-        assert!(!is_selected(&[Bytes::from_static(b"\x07\x90")], "a", &tags));
+        assert_eq!(is_selected(&[Bytes::from_static(b"\x07\x90")], "a", &tags), None);
     }
 }

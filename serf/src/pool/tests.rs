@@ -2,6 +2,11 @@
 
 use memberlist::protocol::{NodeId, Versions};
 
+use tokio::sync::mpsc;
+
+use super::answers::NewQuery;
+use super::queries::{Answer, Filters};
+use super::state::Sender;
 use super::*;
 
 fn addr(i: usize) -> SocketAddr {
@@ -92,7 +97,7 @@ fn a_member_refutes_a_removal_with_the_time_of_its_join() {
     let mut net = Net::new(3);
     let now = net.now;
     net.pools[1].announce_join(now);
-    net.pools[0].announce_leave("n1", false, now);
+    net.pools[0].force_leave("n1", false, now);
     net.settle();
     for at in 0..3 {
         assert_eq!(net.status(at, 1), Status::Alive, "at {at}");
@@ -105,8 +110,16 @@ fn queries_are_answered_by_the_selected_members() {
     let (sender, mut answers) = mpsc::channel(20);
     let tags = Tags::from([("role".to_owned(), "^r[123]$".to_owned())]);
     let filters = Filters { tags, ..Filters::default() };
-    let (now, second) = (net.now, Duration::from_secs(1));
-    net.pools[0].start_query(("load", Bytes::new()), (&filters, 1, true), second, sender, now);
+    let query = NewQuery {
+        name: "load",
+        payload: Bytes::new(),
+        filters: &filters,
+        relay_factor: 1,
+        wants_receipts: true,
+        timeout: Duration::from_secs(1),
+        max_bytes: 1024,
+    };
+    net.pools[0].start_query(query, sender, net.now).unwrap();
     net.settle();
     for i in 0..5 {
         for event in net.events(i) {
@@ -127,7 +140,7 @@ fn queries_are_answered_by_the_selected_members() {
 fn a_member_that_announces_its_end_has_left_and_another_one_has_failed() {
     let mut net = Net::new(3);
     let now = net.now;
-    net.pools[1].announce_leave("n1", false, now);
+    net.pools[1].leave(now);
     net.settle();
     assert_eq!(net.status(0, 1), Status::Leaving);
     net.set(0, 1, NodeState::Left);
@@ -139,7 +152,7 @@ fn a_member_that_announces_its_end_has_left_and_another_one_has_failed() {
 fn a_live_member_refutes_its_removal() {
     let mut net = Net::new(3);
     let now = net.now;
-    net.pools[0].announce_leave("n2", true, now);
+    net.pools[0].force_leave("n2", true, now);
     net.settle();
     assert_eq!([0, 1, 2].map(|at| net.status(at, 2)), [Status::Alive; 3]);
 }
@@ -151,13 +164,13 @@ fn a_failed_member_can_be_removed() {
         net.set(at, 2, NodeState::Dead);
     }
     let now = net.now;
-    net.pools[0].announce_leave("n2", false, now);
+    net.pools[0].force_leave("n2", false, now);
     net.pools[2].take_actions();
     for message in net.pools[0].broadcasts(2, 1000, 1) {
         net.pools[1].receive(&message, now);
     }
     assert_eq!(net.status(1, 2), Status::Left);
-    net.pools[1].announce_leave("n2", true, now);
+    net.pools[1].force_leave("n2", true, now);
     assert!(net.pools[1].members.get("n2").is_none());
 }
 
@@ -168,10 +181,11 @@ fn a_new_member_gets_earlier_events_with_the_state() {
         net.pools[0].send_event(text, Bytes::new(), false);
     }
     let (state, now) = (net.pools[0].local_state(), net.now);
-    net.pools[1].merge_state(&state, false, false, now);
+    net.pools[1].merge_state(&state, Sender::Member, now);
     assert_eq!(net.events(1).len(), 2);
     let mut late = Pool::new(name(9), addr(9), Tags::new(), 9);
-    late.merge_state(&state, true, true, now);
+    late.old_events.at_first_join = true;
+    late.merge_state(&state, Sender::Seed, now);
     assert_eq!(late.take_events(), []);
     assert_eq!(net.pools[1].local_state(), net.pools[1].local_state());
 }
@@ -183,6 +197,109 @@ fn malformed_messages_are_counted() {
     for message in [&b""[..], b"\x0b\x80", b"\x02\x80", b"\x03\x81"] {
         net.pools[0].receive(&Bytes::copy_from_slice(message), now);
     }
-    net.pools[0].merge_state(b"\x03\x80", false, false, now);
+    net.pools[0].merge_state(b"\x03\x80", Sender::Member, now);
     assert_eq!(net.pools[0].drops().malformed, 5);
+}
+
+#[test]
+fn a_node_that_joins_this_one_first_does_not_make_old_events_run() {
+    let mut net = Net::new(3);
+    net.pools[0].send_event("old", Bytes::new(), false);
+    let [seed, joiner] = [0, 1].map(|i| net.pools[i].local_state());
+    net.pools[2].old_events.at_first_join = true;
+    net.pools[2].merge_state(&joiner, Sender::Joiner, net.now);
+    net.pools[2].merge_state(&seed, Sender::Seed, net.now);
+    assert_eq!(net.events(2), []);
+
+    // A later join of the seeds heals a split. The events of the other side are new.
+    net.pools[0].send_event("missed", Bytes::new(), false);
+    let seed = net.pools[0].local_state();
+    net.pools[2].merge_state(&seed, Sender::Seed, net.now);
+    assert!(matches!(&net.events(2)[..], [Event::User(event)] if event.name == "missed"));
+}
+
+#[test]
+fn a_name_that_is_not_utf_8_is_passed_on_unchanged() {
+    let mut net = Net::new(2);
+    let name = Bytes::from_static(b"caf\xe9");
+    let event = raw::UserEvent { time: 1, name, ..raw::UserEvent::default() };
+    for pool in &mut net.pools {
+        pool.receive(&wire::encode(&[raw::USER_EVENT], &event), net.now);
+    }
+    let state = net.pools[0].local_state();
+    assert!(state.windows(4).any(|bytes| bytes == b"caf\xe9"));
+    net.pools[1].merge_state(&state, Sender::Member, net.now);
+    assert_eq!(net.events(1).len(), 1);
+}
+
+#[test]
+fn a_returned_member_replaces_its_old_leave_message_at_a_seed_that_never_listed_it() {
+    let mut net = Net::new(1);
+    net.pools.push(Pool::new(name(1), addr(1), Tags::new(), 1));
+    let leave = wire::Leave { time: 9, node: name(1), prune: false };
+    net.pools[0].receive(&Message::Leave(leave).encode(), net.now);
+    net.pools[0].broadcasts(2, 1000, 1);
+    let state = net.pools[0].local_state();
+    for (at, of) in [(1, 1), (1, 0), (0, 1)] {
+        net.set(at, of, NodeState::Alive);
+    }
+    net.pools[1].merge_state(&state, Sender::Seed, net.now);
+    net.settle();
+    net.set(0, 1, NodeState::Dead);
+    assert_eq!(net.status(0, 1), Status::Failed);
+}
+
+#[test]
+fn a_member_that_has_missed_its_removal_refutes_it_after_an_exchange() {
+    let mut net = Net::new(2);
+    net.settle();
+    net.pools[0].force_leave("n1", false, net.now);
+    net.pools[0].broadcasts(2, 1000, 1);
+    let state = net.pools[0].local_state();
+    net.pools[1].merge_state(&state, Sender::Member, net.now);
+    net.settle();
+    assert_eq!(net.status(0, 1), Status::Alive);
+}
+
+#[test]
+fn a_removal_of_the_own_name_has_no_effect() {
+    let mut net = Net::new(2);
+    net.pools[0].force_leave("n0", true, net.now);
+    net.settle();
+    assert_eq!([0, 1].map(|at| net.status(at, 0)), [Status::Alive; 2]);
+    assert!(!net.pools[0].is_leaving());
+}
+
+#[test]
+fn a_refuted_prune_does_not_hide_a_later_failure() {
+    let mut net = Net::new(2);
+    net.pools[0].force_leave("n1", true, net.now);
+    net.settle();
+    net.set(0, 1, NodeState::Dead);
+    assert_eq!(net.status(0, 1), Status::Failed);
+}
+
+#[test]
+fn reconnects_to_a_removed_member_end_whenever_its_failure_is_known() {
+    for fails_first in [true, false] {
+        let mut net = Net::new(2);
+        if fails_first {
+            net.set(0, 1, NodeState::Dead);
+        }
+        net.pools[0].force_leave("n1", false, net.now);
+        net.set(0, 1, NodeState::Dead);
+        assert!(net.pools[0].take_actions().contains(&Action::Abandon(name(1))));
+    }
+}
+
+#[test]
+fn the_state_of_a_leaving_member_does_not_outdate_its_leave_message() {
+    let mut net = Net::new(2);
+    net.settle();
+    net.pools[1].leave(net.now);
+    let state = net.pools[1].local_state();
+    net.pools[0].merge_state(&state, Sender::Member, net.now);
+    net.settle();
+    net.set(0, 1, NodeState::Left);
+    assert_eq!(net.status(0, 1), Status::Left);
 }

@@ -5,6 +5,7 @@
 #[cfg(any(test, feature = "fuzzing"))]
 #[doc(hidden)]
 pub mod fuzzing;
+pub(crate) mod raw;
 pub(crate) mod value;
 
 use std::collections::BTreeMap;

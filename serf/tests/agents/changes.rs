@@ -1,7 +1,5 @@
 //! Names that are in use, and the replacement of all agents.
 
-use std::time::Duration;
-
 use memberlist_serf::Status;
 
 use crate::nodes::{Agent, Member, wait};
@@ -11,20 +9,25 @@ use crate::nodes::{Agent, Member, wait};
 async fn a_name_in_use_costs_only_the_second_node() {
     let folder = tempfile::tempdir().unwrap();
     let (mut agents, members) = crate::pool(folder.path(), None).await;
-    // One second node has the name of an agent, the other that of a Rust member.
-    for name in ["go1", "rust1"] {
+    let second = Member::start("go2", None).await;
+    let refused = second.serf.join(agents[0].addr).await.unwrap_err();
+    assert!(format!("{refused:?}").contains("NameNotFree"), "{refused:?}");
+    // A second agent stops at the end of its vote. The vote about an agent comes last, since only agents log their votes.
+    for name in ["rust1", "go1"] {
         let others = tempfile::tempdir().unwrap();
         let mut second = Agent::start(name, others.path(), None);
         wait("the second node starts", || second.status(name).is_some()).await;
         second.run("join", &[&agents[0].addr.to_string()]);
         wait("the second node stops", || !second.is_running()).await;
     }
-    let second = Member::start("go2", None).await;
-    let refused = second.serf.join(agents[0].addr).await.unwrap_err();
-    assert!(format!("{refused:?}").contains("NameNotFree"), "{refused:?}");
-    // A vote lasts 6.4 s.
-    tokio::time::sleep(Duration::from_secs(10)).await;
     drop(second);
+    for agent in &agents {
+        wait("each vote of an agent is won", || {
+            let log = agent.log();
+            log.matches("Node name conflicts").count() == log.matches("majority in name").count()
+        })
+        .await;
+    }
     for agent in &mut agents {
         assert!(agent.is_running(), "{}", agent.name);
     }

@@ -4,7 +4,9 @@
 //! and that of `go install github.com/hashicorp/serf/cmd/serf@latest`.
 
 mod changes;
+mod comparison;
 mod nodes;
+mod plan;
 mod rtt;
 
 use std::collections::BTreeSet;

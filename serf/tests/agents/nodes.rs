@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use std::{env, fs};
 
 use memberlist::Encryption;
-use memberlist_serf::{Config, Event, Serf, Status};
+use memberlist_serf::{Config, Event, Serf, Status, Subscription};
 use tokio::task::JoinHandle;
 
 /// The longest time to wait for anything. It is sufficient on a busy machine.
@@ -20,6 +20,7 @@ pub(crate) struct Agent {
     pub(crate) addr: SocketAddr,
     rpc: SocketAddr,
     events: PathBuf,
+    log: PathBuf,
     process: Child,
 }
 
@@ -46,10 +47,21 @@ impl Agent {
         addr: SocketAddr,
         flags: &[String],
     ) -> Self {
-        let rpc = free_addr();
+        Self::start_with_rpc(name, folder, key, addr, free_addr(), flags)
+    }
+
+    pub(crate) fn start_with_rpc(
+        name: &str,
+        folder: &Path,
+        key: Option<&str>,
+        addr: SocketAddr,
+        rpc: SocketAddr,
+        flags: &[String],
+    ) -> Self {
         let events = folder.join(format!("{name}.events"));
         fs::write(&events, "").unwrap();
-        let log = fs::File::create(folder.join(format!("{name}.log"))).unwrap();
+        let log = folder.join(format!("{name}.log"));
+        let output = fs::File::create(&log).unwrap();
         let mut command = Command::new(program());
         command
             .arg("agent")
@@ -59,8 +71,8 @@ impl Agent {
             .arg("-event-handler=query:who=echo -n $SERF_SELF_NAME")
             .args(flags)
             .stdin(Stdio::null())
-            .stdout(log.try_clone().unwrap())
-            .stderr(log);
+            .stdout(output.try_clone().unwrap())
+            .stderr(output);
         if let Some(key) = key {
             // With a file, Serf changes keys while it runs.
             let file = folder.join(format!("{name}.keys"));
@@ -68,7 +80,7 @@ impl Agent {
             command.arg(format!("-keyring-file={}", file.display()));
         }
         let process = command.spawn().expect("`serf` starts");
-        Self { name: name.to_owned(), addr, rpc, events, process }
+        Self { name: name.to_owned(), addr, rpc, events, log, process }
     }
 
     /// Runs a command of `serf`, and returns what it prints.
@@ -84,6 +96,10 @@ impl Agent {
         let mut lines = members.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
         let found = lines.find(|columns| columns.first() == Some(&name))?;
         found.get(2).map(|status| (*status).to_owned())
+    }
+
+    pub(crate) fn log(&self) -> String {
+        String::from_utf8_lossy(&fs::read(&self.log).unwrap()).into_owned()
     }
 
     /// Returns whether the process still runs.
@@ -122,7 +138,12 @@ impl Member {
     }
 
     pub(crate) fn of(serf: Serf) -> Self {
-        let (mut subscription, member) = (serf.subscribe(), serf.clone());
+        let subscription = serf.subscribe();
+        Self::subscribed(serf, subscription)
+    }
+
+    pub(crate) fn subscribed(serf: Serf, mut subscription: Subscription) -> Self {
+        let member = serf.clone();
         let seen = Arc::<Mutex<Vec<String>>>::default();
         let collected = Arc::clone(&seen);
         let events = tokio::spawn(async move {

@@ -1,0 +1,147 @@
+//! The task of a member. It carries out the actions of the pool, reaps members, and writes the snapshot.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use memberlist::Transport;
+use tokio::time::{Instant, timeout_at};
+use tracing::{debug, warn};
+
+use crate::delegate::{Shared, now};
+use crate::event::Query;
+use crate::handle::{Inner, QueryOptions, Serf};
+use crate::keys;
+use crate::member::Status;
+use crate::pool::members::ReapTimeouts;
+use crate::pool::queries::Answer;
+use crate::pool::{Action, INTERNAL, Pool};
+use crate::snapshot::Snapshot;
+use crate::wire::{self, Message};
+
+/// The time between two checks for old records, and between two writes of the snapshot.
+const UPKEEP: Duration = Duration::from_secs(1);
+
+/// Runs until the member is stopped or dropped.
+pub(crate) async fn drive<T: Transport>(
+    member: Weak<Inner<T>>,
+    shared: Arc<Shared>,
+    mut has_snapshot_seeds: bool,
+) {
+    let mut upkeep_at = Instant::now() + UPKEEP;
+    loop {
+        // An expired timeout is no error here. The deadline below decides, since work may arrive without a gap.
+        let _ = timeout_at(upkeep_at, shared.work.notified()).await;
+        let Some(inner) = member.upgrade().filter(|_| !shared.is_stopped()) else { return };
+        let serf = Serf { inner };
+        for action in shared.take_actions() {
+            serf.carry_out(action).await;
+        }
+        if Instant::now() >= upkeep_at {
+            upkeep_at = Instant::now() + UPKEEP;
+            shared.with(|pool| pool.reap(serf.reap_timeouts(), now()));
+            serf.write_snapshot().await;
+            if has_snapshot_seeds && serf.inner.node.member_count() > 1 {
+                has_snapshot_seeds = false;
+                // Seed checks would otherwise contact the addresses of the last run for ever.
+                if let Err(error) = serf.inner.node.set_seeds(&serf.inner.config.memberlist.seeds) {
+                    warn!(%error, "could not replace the seeds of the snapshot");
+                }
+            }
+        }
+    }
+}
+
+impl<T: Transport> Serf<T> {
+    fn reap_timeouts(&self) -> ReapTimeouts {
+        let left = self.inner.config.tombstone_timeout;
+        let reconnect = self.inner.config.memberlist.protocol.reconnect_timeout;
+        ReapTimeouts { failed: if reconnect.is_zero() { left } else { reconnect }, left }
+    }
+
+    async fn carry_out(&self, action: Action) {
+        let node = &self.inner.node;
+        match action {
+            // An error of these two means that the member has stopped.
+            Action::Gossip => drop(node.broadcasts_available().await),
+            Action::Abandon(name) => drop(node.stop_reconnecting(&name).await),
+            Action::Send { to, message } => {
+                if let Err(error) = node.send_to(to, message).await {
+                    debug!(%to, %error, "a message was not sent");
+                }
+            }
+            Action::Keys(query) => self.answer_key_query(&query).await,
+            Action::Vote if self.inner.config.resolve_name_conflicts => {
+                tokio::spawn(self.clone().defend_name());
+            }
+            Action::Vote => warn!(name = node.name(), "another node has the name of this one"),
+        }
+    }
+
+    async fn answer_key_query(&self, query: &Query) {
+        let Inner { node, shared, keyring, config, .. } = &*self.inner;
+        let name = query.name.trim_start_matches(INTERNAL);
+        let fits = |payload: &_| {
+            shared.with(|pool| pool.answer_len(query, payload)) <= config.max_answer_bytes
+        };
+        let payload = keys::answer(node, keyring.as_ref(), name, &query.payload, fits).await;
+        shared.with(|pool| pool.answer(query, 0, payload));
+    }
+
+    /// Asks all members which node has the name of this one, and stops if most of them list another one.
+    async fn defend_name(self) {
+        let name = self.inner.node.name().to_owned();
+        let query = format!("{INTERNAL}conflict");
+        let mut answers = match self.query(&query, name.clone(), &QueryOptions::default()) {
+            Ok(answers) => answers,
+            Err(error) => {
+                return warn!(%error, "another node has the name of this one; no vote is possible");
+            }
+        };
+        let own = self.inner.node.addr();
+        let (mut votes, mut for_this) = (0, 0);
+        while let Some(answer) = answers.next().await {
+            let Answer::Response { payload, .. } = answer else { continue };
+            if let Ok(Message::ConflictResponse(record)) = Message::decode(&payload) {
+                votes += 1;
+                for_this += usize::from(wire::address(&record.addr, record.port) == Some(own));
+            }
+        }
+        self.inner.shared.with(Pool::end_vote);
+        if votes > 0 && for_this <= votes / 2 {
+            warn!(name, votes, for_this, "another node has the name of this one, which stops now");
+            self.inner.shared.with(Pool::lose_name);
+            self.shutdown().await;
+        }
+    }
+
+    /// Writes the snapshot if it has changed. A failed write is repeated at the next call.
+    pub(crate) async fn write_snapshot(&self) {
+        let Some(path) = self.inner.config.snapshot.clone() else { return };
+        let mut file = self.inner.snapshot_file.lock().await;
+        let snapshot = self.inner.shared.with(|pool| self.snapshot_of(pool, &file.content));
+        if file.is_closed || snapshot == file.content {
+            return;
+        }
+        let written = tokio::task::spawn_blocking(move || snapshot.write(&path).map(|()| snapshot));
+        match written.await.unwrap_or_else(|error| Err(error.into())) {
+            Ok(snapshot) => {
+                file.content = snapshot;
+                file.has_failed = false;
+            }
+            Err(_) if std::mem::replace(&mut file.has_failed, true) => {}
+            Err(error) => warn!(%error, "could not write the snapshot; the member retries"),
+        }
+    }
+
+    fn snapshot_of(&self, pool: &Pool, last: &Snapshot) -> Snapshot {
+        if pool.is_leaving() && !self.inner.config.rejoin_after_leave {
+            return Snapshot::default();
+        }
+        let alive = pool.members().filter(|member| member.status == Status::Alive);
+        let alive = alive.map(|member| (member.name.clone(), member.addr)).collect();
+        let clocks = pool.clocks().map(|time| time.saturating_sub(1));
+        let mut snapshot = Snapshot { alive, clocks };
+        snapshot.keep_members(self.inner.node.name(), last);
+        snapshot
+    }
+}

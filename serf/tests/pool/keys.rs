@@ -1,0 +1,65 @@
+//! The keys of the whole pool.
+
+use std::collections::BTreeMap;
+use std::fs;
+
+use memberlist::Encryption;
+use memberlist::security::{Keyring, SecretKey};
+use memberlist_serf::KeyCommand;
+
+use crate::net::Net;
+
+fn key(byte: u8) -> SecretKey {
+    SecretKey::from_bytes(&[byte; 32]).unwrap()
+}
+
+fn base64(byte: u8) -> String {
+    key(byte).to_base64().to_string()
+}
+
+/// Serf: `TestSerf_WriteKeyringFile`.
+#[tokio::test(start_paused = true)]
+async fn each_change_reaches_all_keyring_files_with_the_primary_key_first() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = |name: &str| directory.path().join(name);
+    let [first, second] = (Net::new())
+        .pool_with(|config| {
+            let encryption = Encryption::from_file(path(&config.memberlist.name), vec![key(1)]);
+            config.memberlist.encryption = Some(encryption.unwrap());
+        })
+        .await;
+    for (command, expected) in [
+        (KeyCommand::Install(key(2)), vec![base64(1), base64(2)]),
+        (KeyCommand::Use(key(2)), vec![base64(2), base64(1)]),
+        (KeyCommand::Remove(key(1)), vec![base64(2)]),
+    ] {
+        let report = first.keys(&command).await.unwrap();
+        assert!(report.is_complete(), "{command:?}: {report:?}");
+        for name in ["n1", "n2"] {
+            let json = fs::read_to_string(path(name)).unwrap();
+            let strings: Vec<_> = json.split('"').skip(1).step_by(2).collect();
+            assert_eq!(strings, expected, "{name} after {command:?}");
+        }
+    }
+    let report = second.keys(&KeyCommand::List).await.unwrap();
+    assert_eq!(report.keys, BTreeMap::from([(base64(2), 2)]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_list_of_35_keys_is_truncated_with_a_remark() {
+    let [first, _second] = (Net::new())
+        .pool_with(|config| {
+            let keyring = Keyring::new(key(1));
+            for byte in 2..=35 {
+                keyring.install(key(byte)).unwrap();
+            }
+            config.memberlist.encryption = Some(Encryption::new(keyring));
+        })
+        .await;
+    let report = first.keys(&KeyCommand::List).await.unwrap();
+    assert!(report.is_complete(), "{report:?}");
+    let listed = report.keys.len();
+    assert!((15..35).contains(&listed), "{report:?}");
+    assert_eq!(report.remarks["n2"], format!("the list is truncated to {listed} of 35 keys"));
+    assert_eq!(report.primary_keys, BTreeMap::from([(base64(1), 2)]));
+}
