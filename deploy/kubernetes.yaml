@@ -1,5 +1,4 @@
-# Three members that find each other by the name of their headless service. Create the key first:
-#   kubectl create secret generic memberlist --from-literal=key="$(memberlist-agent keygen)"
+# Three members that find each other by the name of their headless service. README.md describes the secret and the image.
 apiVersion: v1
 kind: Service
 metadata:
@@ -37,19 +36,25 @@ spec:
       terminationGracePeriodSeconds: 15
       securityContext:
         runAsNonRoot: true
+        runAsUser: 65532
+        runAsGroup: 65532
+        # The group of the secret's file.
+        fsGroup: 65532
         seccompProfile:
           type: RuntimeDefault
       containers:
         - name: agent
-          image: memberlist-agent
+          image: memberlist-agent:0.1.0
+          imagePullPolicy: IfNotPresent
           args:
             - --name=$(POD_NAME)
-            - --bind=0.0.0.0:7946
-            - --advertise=$(POD_IP):7946
+            - --bind=$(POD_IP)
             - --join=memberlist.$(NAMESPACE).svc
             # Pods of another cluster may get the address of a former member.
             - --label=$(NAMESPACE)/memberlist
-            - --key=$(KEY)
+            - --keyring=/etc/memberlist/keyring.json
+            # The brackets suit IPv4 and IPv6.
+            - --http=[$(POD_IP)]:8080
             - --socket=/run/memberlist/agent.sock
           env:
             - name: POD_NAME
@@ -58,20 +63,27 @@ spec:
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
             - name: NAMESPACE
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
-            - name: KEY
-              valueFrom: {secretKeyRef: {name: memberlist, key: key}}
           ports:
             - {name: packets, containerPort: 7946, protocol: UDP}
             - {name: streams, containerPort: 7946, protocol: TCP}
+            - {name: http, containerPort: 8080, protocol: TCP}
+          livenessProbe:
+            httpGet: {path: /healthz, port: http}
+            timeoutSeconds: 6
           readinessProbe:
-            exec:
-              command: [/usr/local/bin/memberlist-agent, info, --socket, /run/memberlist/agent.sock]
+            httpGet: {path: /readyz, port: http}
+            periodSeconds: 2
+            timeoutSeconds: 6
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: run, mountPath: /run/memberlist}
+            # With `subPath`, the file would not follow edits of the secret.
+            - {name: keyring, mountPath: /etc/memberlist, readOnly: true}
       volumes:
         - name: run
           emptyDir: {medium: Memory}
+        - name: keyring
+          secret: {secretName: memberlist, defaultMode: 0440}

@@ -1,26 +1,26 @@
 //! The command line.
 
+use std::ffi::OsString;
 use std::io::Write;
 use std::net::SocketAddr;
-use std::path::{Display, Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::builder::PossibleValue;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use clap::{CommandFactory, Parser, ValueEnum};
+use clap::{Command, CommandFactory, FromArgMatches, Parser, ValueEnum};
 use memberlist::address::JoinAddress;
 use memberlist::{Config, NodeId, TransportConfig};
 use tracing::warn;
 
-use crate::certs::Certs;
+use crate::address;
 use crate::command::HELP;
 use crate::config_file::{self, ConfigFile};
 use crate::exporter::Naming;
-use crate::print::{PRINTS, Print};
-use crate::remote::{self, Remote};
 use crate::report::{clean, without_keys};
-use crate::security::{Keygen, Security};
-use crate::serf::SerfFlags;
+use crate::security::Security;
+use crate::serf::tags_file::TagsFile;
+use crate::serf::{self, SerfFlags, Tag};
 use crate::tls::{TlsFiles, TlsFlags};
 use crate::transport::{TransportKind, TransportSettings};
 use crate::version::VERSION;
@@ -28,16 +28,11 @@ use crate::wire::Wire;
 
 /// The exit status for invalid flags. `clap` uses the same.
 const BAD_FLAGS: u8 = 2;
-/// The subcommand that prints a key.
-const KEYGEN: &str = "keygen";
-/// The word before the flags of a member of a Serf pool.
-pub(crate) const SERF: &str = "serf";
-/// The subcommand that makes certificates.
-const CERTS: &str = "certs";
 
 /// Runs one member of a cluster, for a terminal or a script.
 #[derive(Parser, Debug)]
-#[command(name = "agent", version = VERSION, args_override_self = true, after_help = after_help())]
+#[command(name = "agent", bin_name = "memberlist-agent run", version = VERSION, args_override_self = true)]
+#[command(after_help = after_help())]
 pub(crate) struct Args {
     /// The name of this node, unique in the cluster: one word of 1 to 255 bytes
     #[arg(long)]
@@ -50,19 +45,19 @@ pub(crate) struct Args {
 
     /// Print all resulting settings as such a file, and exit
     #[arg(long)]
-    print_config: bool,
+    pub(crate) print_config: bool,
 
     /// The transport; the same on all nodes
     #[arg(long, value_enum, default_value_t = TransportKind::Net)]
     transport: TransportKind,
 
-    /// The address to listen at. Port 0 chooses a free port
-    #[arg(long, value_name = "ADDR:PORT")]
+    /// The address to listen at. The default port is 7946, and port 0 chooses a free one
+    #[arg(long, value_name = "ADDR[:PORT]", value_parser = address::parse_bind)]
     bind: Option<SocketAddr>,
 
-    /// The address at which other nodes reach this one, behind NAT or a port mapping. Port 0 stands for the
-    /// bound port
-    #[arg(long, value_name = "ADDR:PORT")]
+    /// The address at which other nodes reach this one, behind NAT or a port mapping. Without a port, or with
+    /// port 0, it has the bound port
+    #[arg(long, value_name = "ADDR[:PORT]", value_parser = address::parse_advertise)]
     advertise: Option<SocketAddr>,
 
     /// A running member to join, as [name/]host[:port]. Can be repeated. The agent retries while it is alone,
@@ -86,10 +81,11 @@ pub(crate) struct Args {
     #[arg(long)]
     pub(crate) json: bool,
 
-    /// Serve a status page at http://ADDR:PORT/ and metrics for Prometheus at /metrics. Port 0 chooses a free
-    /// port. The page is read-only and has NO AUTHENTICATION: anybody who can connect sees the names, addresses
+    /// Serve a status page at http://ADDR:PORT/, metrics for Prometheus at /metrics, and probes at /healthz and
+    /// /readyz. Port 0 chooses a free port.
+    /// The page is read-only and has NO AUTHENTICATION: anybody who can connect sees the names, addresses
     /// and meta of all members. Prefer 127.0.0.1
-    #[arg(long, value_name = "ADDR:PORT")]
+    #[arg(long, value_name = "ADDR:PORT", value_parser = address::parse_with_port)]
     pub(crate) http: Option<SocketAddr>,
 
     /// The socket on which operators talk to this agent, with "memberlist-agent members" and other commands. Only
@@ -160,18 +156,6 @@ enum Preset {
     Local,
 }
 
-/// The task that the command line requests.
-pub(crate) enum Task {
-    Run(Box<Args>),
-    Keygen(Keygen),
-    Certs(Certs),
-    /// A command for a running agent.
-    Remote(Remote),
-    /// Completions or the manual page.
-    Print(Print),
-    PrintConfig(Box<Args>),
-}
-
 /// The reason why the command line starts no task.
 pub(crate) enum Refusal {
     /// The flags or settings are invalid. The text is one line.
@@ -180,55 +164,55 @@ pub(crate) enum Refusal {
     Asked(clap::Error),
 }
 
-impl Task {
-    /// Reads and checks the command line. Nothing is opened or resolved yet.
-    pub(crate) fn read() -> Result<Self, Refusal> {
-        let given = || std::env::args_os().skip(1);
-        let first = given().next().unwrap_or_default();
-        if first == KEYGEN {
-            return Ok(Self::Keygen(Keygen::try_parse_from(given())?));
-        }
-        if first == CERTS {
-            let certs = Certs::try_parse_from(given())?;
-            certs.check().map_err(Refusal::bad)?;
-            return Ok(Self::Certs(certs));
-        }
-        if PRINTS.iter().any(|name| first == *name) {
-            return Ok(Self::Print(Print::try_parse()?));
-        }
-        let words: Vec<_> = given().collect();
-        if let Some(remote) = Remote::parse(&words) {
-            return Ok(Self::Remote(remote?));
-        }
-        let is_serf = first == SERF;
-        let given = || std::env::args_os().skip(1 + usize::from(is_serf));
-        let program = || std::env::args_os().take(1);
-        let first = if is_serf { "".into() } else { first.to_string_lossy() };
-        if !first.is_empty() && !first.starts_with('-') {
-            // The word may be a part of a key, so it is not repeated.
-            let text = match remote::nearest(&first) {
-                Some(name) => format!("unknown command; did you mean `{name}`?"),
-                None => "unknown command; --help lists the commands".to_owned(),
-            };
-            return Err(Refusal::bad(text));
-        }
-        let mut args = Args::try_parse_from(program().chain(given()))?;
-        if let Some(path) = &args.config {
-            let known = Args::flags_in_file();
-            let known: Vec<&str> = known.iter().map(String::as_str).collect();
-            let file = ConfigFile::read(path, &known).map_err(Refusal::bad)?;
-            args = Args::try_parse_from(program().chain(file.flags.clone()).chain(given()))?;
+impl Args {
+    /// Reads and checks the flags, with the files that they name. Prints warnings about the options of a Serf agent.
+    pub(crate) fn read(given: &[OsString], is_serf: bool) -> Result<Self, Refusal> {
+        let parse = |from_file: &[OsString]| {
+            let command = if is_serf { Self::serf_command() } else { Self::command() };
+            let flags = from_file.iter().chain(given);
+            Self::from_arg_matches(&command.no_binary_name(true).try_get_matches_from(flags)?)
+        };
+        let mut args = parse(&[])?;
+        if let Some(file) = args.read_file(is_serf).map_err(Refusal::bad)? {
+            args = parse(&file.flags)?;
             args.name = args.name.or_else(|| file.name().map(str::to_owned));
             args.file = Some(file);
         }
         args.is_serf = is_serf;
+        if let Some(path) = args.serf.tags_file.as_ref().filter(|_| is_serf) {
+            args.wire.tags = Tag::all(TagsFile::read(path).map_err(Refusal::bad)?);
+        }
         args.check().map_err(Refusal::bad)?;
-        let args = Box::new(args);
-        Ok(if args.print_config { Self::PrintConfig(args) } else { Self::Run(args) })
+        Ok(args)
     }
-}
 
-impl Args {
+    /// Returns the flags under the name `serf`.
+    pub(crate) fn serf_command() -> Command {
+        let about = "Run one member of a Serf pool, with event handlers";
+        Self::command().bin_name("memberlist-agent serf").about(about)
+    }
+
+    fn read_file(&self, is_serf: bool) -> Result<Option<ConfigFile>, String> {
+        let mut of_serf = self.serf.config_paths();
+        of_serf.extend(self.config.clone().filter(|path| serf::config::is_of_serf(path)));
+        if is_serf && !of_serf.is_empty() {
+            let given = serf::config::CommandLine {
+                bind: self.bind,
+                has_join: !self.join.is_empty(),
+                has_key: self.security.has_key(),
+            };
+            let (file, warnings) = serf::config::read(&of_serf, given)?;
+            for warning in warnings {
+                // If standard error is closed, the warning cannot be reported.
+                let _ = writeln!(std::io::stderr(), "warning: {warning}");
+            }
+            return Ok(Some(file));
+        }
+        let known = Self::flags_in_file();
+        let known: Vec<&str> = known.iter().map(String::as_str).collect();
+        self.config.as_ref().map(|path| ConfigFile::read(path, &known)).transpose()
+    }
+
     fn check(&self) -> Result<(), String> {
         self.security.check(self.file.is_some())?;
         self.tls.check(self.transport)?;
@@ -266,7 +250,7 @@ impl Args {
 
     fn check_serf(&self) -> Result<(), String> {
         let fault = match self.is_serf {
-            true => self.wire.unfit_for_serf().map(|flag| (flag, "does not fit")),
+            true => self.wire.unfit_for_serf().map(|flag| (flag.to_owned(), "does not fit")),
             false => self.serf.given().map(|flag| (flag, "works only with")),
         };
         match fault {
@@ -300,7 +284,8 @@ impl Args {
 
     /// Returns the names that are allowed in the `agent` table of a settings file.
     fn flags_in_file() -> Vec<String> {
-        const EXCLUDED: [&str; 5] = ["config", "help", "name", "print-config", "version"];
+        const EXCLUDED: [&str; 7] =
+            ["config", "config-dir", "config-file", "help", "name", "print-config", "version"];
         let command = Self::command();
         let flags = command.get_arguments().filter_map(|flag| flag.get_long());
         let flags = flags.filter(|flag| !EXCLUDED.contains(flag));
@@ -308,8 +293,9 @@ impl Args {
     }
 
     /// The path of the settings file, for messages.
-    fn config_path(&self) -> Display<'_> {
-        self.config.as_deref().unwrap_or(Path::new("")).display()
+    fn config_path(&self) -> String {
+        let path = self.config.clone().or_else(|| self.serf.config_paths().pop());
+        path.unwrap_or_default().display().to_string()
     }
 
     fn has_empty_file(&self) -> bool {
@@ -387,7 +373,7 @@ impl Args {
             put("state", state.into());
         }
         self.serf.for_each(&mut put);
-        if self.is_serf {
+        if self.is_serf && self.serf.tags_file.is_none() {
             put("tag", self.wire.tag_flags().into());
         }
         put("join", self.join.clone().into());
@@ -432,7 +418,7 @@ impl From<clap::Error> for Refusal {
 }
 
 impl Refusal {
-    fn bad(text: String) -> Self {
+    pub(crate) fn bad(text: String) -> Self {
         Self::Bad(format!("error: {}", clean(&without_keys(&text))))
     }
 
@@ -469,16 +455,10 @@ fn first_paragraph(error: &clap::Error) -> String {
 }
 
 fn after_help() -> String {
-    let mut help = format!(
-        "memberlist-agent {KEYGEN} [--bits 128|192|256] prints a new key.\n\
-         memberlist-agent {CERTS} --out DIR --name NAME... makes certificates for development.\n\
-         memberlist-agent {SERF} [FLAGS] runs a member of a Serf pool, with event handlers.\n\
-         memberlist-agent completions SHELL prints a completion script, and memberlist-agent man the manual page.\n\n\
-         The running agent reads commands from standard input, one per line. Another process can send them, too: \
-         memberlist-agent members [--json], memberlist-agent events, ... If several agents run here, add --agent NAME.\n"
-    );
+    let mut help =
+        "The running agent reads these commands from standard input, one per line:\n".to_owned();
     for (command, what) in HELP {
-        help.push_str(&format!("  {command:<16} {what}\n"));
+        help.push_str(&format!("  {command:<22} {what}\n"));
     }
     help
 }

@@ -1,5 +1,6 @@
-//! The commands on standard input.
+//! The commands on standard input and on the control socket.
 
+use crate::arguments::Arguments;
 use crate::keys::KeysCommand;
 use crate::serf::SerfCommand;
 
@@ -70,107 +71,80 @@ pub(crate) const HELP: [(&str, &str); 29] = [
 /// The longest unknown word that an error repeats, in bytes. Keys are longer, and not repeated.
 const MAX_ECHO_BYTES: usize = 16;
 
-/// Parses a line. Returns `None` if it is blank.
+/// The start of the error for a line whose first word is no command.
+pub(crate) const UNKNOWN_COMMAND: &str = "unknown command";
+
+/// Parses a line: words, or a JSON list of strings. Returns `None` if it is blank.
 pub(crate) fn parse(line: &str) -> Result<Option<Command>, BadCommand> {
-    let (word, rest) = split_word(line);
-    if word.is_empty() {
-        return Ok(None);
+    if !line.trim_start().starts_with('[') {
+        return parse_arguments(Arguments::of_line(line));
     }
-    let Some(command) =
-        HELP.iter().map(|(usage, _)| split_word(usage).0).find(|command| *command == word)
-    else {
+    let items: Vec<String> = serde_json::from_str(line).map_err(|_| BadCommand {
+        command: None,
+        text: "a line that starts with [ must be a JSON list of strings".to_owned(),
+    })?;
+    parse_arguments(Arguments::List(&items))
+}
+
+fn parse_arguments(mut arguments: Arguments<'_>) -> Result<Option<Command>, BadCommand> {
+    let Some(word) = arguments.word() else { return Ok(None) };
+    let mut commands = HELP.iter().filter_map(|(usage, _)| usage.split(' ').next());
+    let Some(command) = commands.find(|command| *command == word) else {
         let echo = match word.len() <= MAX_ECHO_BYTES {
             true => format!(" {word:?}"),
             false => String::new(),
         };
-        let text = format!("unknown command{echo}; \"help\" lists the commands");
+        let text = format!("{UNKNOWN_COMMAND}{echo}; \"help\" lists the commands");
         return Err(BadCommand { command: None, text });
     };
-    if let Some(parsed) = SerfCommand::parse(command, rest) {
-        let parsed = parsed.map_err(|text| BadCommand { command: Some(command), text });
-        return parsed.map(|command| Some(Command::Serf(command)));
-    }
-    // Spaces inside and at the end belong to TEXT.
-    let text = || required(command, rest, "TEXT").map(str::to_owned);
-    Ok(Some(match command {
-        "broadcast" => Command::Broadcast(text()?),
-        "meta" => Command::Meta(rest.to_owned()),
-        "send" | "send-packet" => {
-            let (name, text) = split_word(rest);
-            Command::Send {
-                reliably: command == "send",
-                name: required(command, name, "NAME and TEXT")?.to_owned(),
-                text: required(command, text, "TEXT after NAME")?.to_owned(),
-            }
+    let parsed = match SerfCommand::parse(command, arguments) {
+        Some(parsed) => parsed.map(Command::Serf),
+        None => parse_rest(command, arguments),
+    };
+    parsed.map(Some).map_err(|text| BadCommand { command: Some(command), text })
+}
+
+fn parse_rest(command: &str, mut rest: Arguments<'_>) -> Result<Command, String> {
+    let required = |value: Option<&str>, what: &str| match value {
+        None | Some("") => Err(format!("{command} needs {what}")),
+        Some(value) => Ok(value.to_owned()),
+    };
+    Ok(match (command, &rest.words()[..]) {
+        ("broadcast", _) => Command::Broadcast(required(Some(&rest.text()), "TEXT")?),
+        ("meta", _) => Command::Meta(rest.text()),
+        // A script may have quoted both arguments together.
+        ("send" | "send-packet" | "set", [both]) if both.trim().contains(' ') => {
+            parse_rest(command, Arguments::of_line(both))?
         }
-        "set" => {
-            let (field, value) = split_word(rest);
-            Command::Set {
-                field: required(command, field, "FIELD and VALUE")?.to_owned(),
-                value: required(command, value.trim_end(), "VALUE after FIELD")?.to_owned(),
-            }
-        }
-        "ping" | "explain" => {
-            let (name, more) = split_word(required(command, rest, "NAME")?);
-            no_more_words(command, more)?;
-            let name = name.to_owned();
-            if command == "ping" { Command::Ping(name) } else { Command::Explain(name) }
-        }
-        "join" => {
-            let seeds = required(command, rest, "at least one ADDR")?;
+        ("send" | "send-packet", _) => Command::Send {
+            reliably: command == "send",
+            name: required(rest.word(), "NAME and TEXT")?,
+            text: required(Some(&rest.text()), "TEXT after NAME")?,
+        },
+        ("set", _) => Command::Set {
+            field: required(rest.word(), "FIELD and VALUE")?,
+            value: required(Some(rest.text().trim_end()), "VALUE after FIELD")?,
+        },
+        ("ping", [] | [_]) => Command::Ping(required(rest.word(), "NAME")?),
+        ("explain", [] | [_]) => Command::Explain(required(rest.word(), "NAME")?),
+        // An address has no spaces, so one item may contain several.
+        ("join", _) => {
+            let seeds = required(Some(rest.text().trim()), "at least one ADDR")?;
             Command::Join(seeds.split_whitespace().map(str::to_owned).collect())
         }
-        "keys" => {
-            let bad = |text| BadCommand { command: Some(command), text };
-            Command::Keys(KeysCommand::parse(rest).map_err(bad)?)
+        ("keys", _) => Command::Keys(KeysCommand::parse(&rest.text())?),
+        ("tls", ["reload"]) => Command::TlsReload,
+        ("tls", words) if words.first() != Some(&"reload") => {
+            return Err("tls needs reload".to_owned());
         }
-        "tls" => match split_word(rest) {
-            ("reload", more) => {
-                no_more_words(command, more)?;
-                Command::TlsReload
-            }
-            _ => {
-                let text = "tls needs reload".to_owned();
-                return Err(BadCommand { command: Some(command), text });
-            }
-        },
-        _ => {
-            no_more_words(command, rest)?;
-            match command {
-                "members" => Command::Members,
-                "info" => Command::Info,
-                "health" => Command::Health,
-                "stats" => Command::Stats,
-                "settings" => Command::Settings,
-                "leave" => Command::Leave,
-                "quit" => Command::Quit,
-                _ => Command::Help,
-            }
-        }
-    }))
-}
-
-/// Splits a line into its first word and the rest, without the spaces between them.
-fn split_word(line: &str) -> (&str, &str) {
-    let line = line.trim_start();
-    let end = line.find(char::is_whitespace).unwrap_or(line.len());
-    let (word, rest) = line.split_at(end);
-    (word, rest.trim_start())
-}
-
-fn required<'a>(command: &'static str, rest: &'a str, what: &str) -> Result<&'a str, BadCommand> {
-    match rest.is_empty() {
-        false => Ok(rest),
-        true => Err(BadCommand { command: Some(command), text: format!("{command} needs {what}") }),
-    }
-}
-
-/// Fails if words are left.
-fn no_more_words(command: &'static str, rest: &str) -> Result<(), BadCommand> {
-    match rest.is_empty() {
-        true => Ok(()),
-        false => {
-            Err(BadCommand { command: Some(command), text: format!("{command}: too many words") })
-        }
-    }
+        ("members", []) => Command::Members,
+        ("info", []) => Command::Info,
+        ("health", []) => Command::Health,
+        ("stats", []) => Command::Stats,
+        ("settings", []) => Command::Settings,
+        ("leave", []) => Command::Leave,
+        ("quit", []) => Command::Quit,
+        ("help", []) => Command::Help,
+        _ => return Err(format!("{command}: too many words")),
+    })
 }

@@ -36,6 +36,10 @@ pub(crate) struct ConfigFile {
 }
 
 impl ConfigFile {
+    pub(crate) fn new(settings: Map<String, Value>, flags: Vec<String>) -> Self {
+        Self { settings, flags: flags.into_iter().map(OsString::from).collect(), is_empty: false }
+    }
+
     /// Reads a file. `known` has the names that are allowed in `agent`.
     pub(crate) fn read(path: &Path, known: &[&str]) -> Result<Self, String> {
         let named = |error: String| format!("--config {}: {error}", path.display());

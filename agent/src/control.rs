@@ -1,7 +1,8 @@
 //! The socket on which operators talk to a running agent. Only the user of the agent, and root, can open it.
 //!
-//! A client sends two lines: `text` or `json`, and a command. The agent answers with one [`Answer`] a line, and closes
-//! the connection after the last one. The command `events` is answered until the client closes the connection.
+//! A client sends two lines: `text` or `json`, and a command as words or as a JSON list. The agent answers with one
+//! [`Answer`] a line, and closes the connection after the last one.
+//! The command `events` is answered until the client closes the connection.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -38,6 +39,12 @@ pub(crate) fn folders() -> Vec<PathBuf> {
     runtime.into_iter().chain([own]).collect()
 }
 
+/// Returns the start of the file name of an agent's socket.
+pub(crate) fn file_stem(name: &str) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_".contains(c);
+    name.chars().take(40).map(|c| if is_plain(c) { c } else { '_' }).collect()
+}
+
 #[cfg(not(unix))]
 pub(crate) struct Socket;
 
@@ -64,20 +71,26 @@ mod unix {
     use std::os::unix::net::UnixStream as Probe;
     use std::time::Duration;
 
-    use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+    use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Interest};
+    use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
     use tokio::net::{UnixListener, UnixStream};
-    use tokio::sync::Semaphore;
+    use tokio::sync::mpsc::Receiver;
+    use tokio::sync::{OwnedSemaphorePermit, Semaphore};
     use tokio::task::JoinHandle;
     use tokio::time::{sleep, timeout};
     use tracing::{info, warn};
 
     use super::*;
     use crate::input::{Line, MAX_LINE_BYTES};
-    use crate::node::report_events;
     use crate::output::{Entry, Output};
+    use crate::report::Report;
 
-    /// The maximum number of connected clients. Further ones wait.
+    /// The maximum number of clients that wait for the answer to a command. Further ones wait.
     const MAX_CLIENTS: usize = 32;
+    /// The maximum number of clients of `events`. Further ones get an error.
+    const MAX_SUBSCRIBERS: usize = 32;
+    /// The time between two checks whether a client that has shut down its sending side is still there.
+    const HANGUP_CHECK_INTERVAL: Duration = Duration::from_millis(200);
     /// The length of `text` or `json`, of the longest command, and of two line breaks.
     const MAX_REQUEST_BYTES: u64 = 4 + MAX_LINE_BYTES as u64 + 2;
     /// The longest time to receive a command.
@@ -141,11 +154,8 @@ mod unix {
             let text = format!("{} can be used by other users", folder.display());
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, text));
         }
-        let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_".contains(c);
-        let name: String =
-            name.chars().take(40).map(|c| if is_plain(c) { c } else { '_' }).collect();
         // Agents of several clusters may have the same name.
-        let path = folder.join(format!("{name}.{}.sock", std::process::id()));
+        let path = folder.join(format!("{}.{}.sock", file_stem(name), std::process::id()));
         Ok((path.clone(), listen(&path)?))
     }
 
@@ -174,15 +184,16 @@ mod unix {
 
     async fn accept(listener: UnixListener, agent: Arc<Agent>) {
         let places = Arc::new(Semaphore::new(MAX_CLIENTS));
+        let subscribers = Arc::new(Semaphore::new(MAX_SUBSCRIBERS));
         // The semaphore is never closed.
         while let Ok(place) = Arc::clone(&places).acquire_owned().await {
             match listener.accept().await {
                 Ok((client, _)) => {
                     let agent = Arc::clone(&agent);
+                    let subscribers = Arc::clone(&subscribers);
                     tokio::spawn(async move {
                         // A client that hangs up is not an error of the agent.
-                        let _ = answer(client, agent).await;
-                        drop(place);
+                        let _ = answer(client, agent, place, &subscribers).await;
                     });
                 }
                 Err(error) => {
@@ -193,8 +204,13 @@ mod unix {
         }
     }
 
-    async fn answer(client: UnixStream, agent: Arc<Agent>) -> io::Result<()> {
-        let (read, mut write) = client.into_split();
+    async fn answer(
+        client: UnixStream,
+        agent: Arc<Agent>,
+        place: OwnedSemaphorePermit,
+        subscribers: &Semaphore,
+    ) -> io::Result<()> {
+        let (read, write) = client.into_split();
         let mut read = BufReader::new(read.take(MAX_REQUEST_BYTES));
         let (mut form, mut command) = (Vec::new(), Vec::new());
         let request = async {
@@ -209,9 +225,42 @@ mod unix {
             Some(line) => String::from_utf8(line.to_vec()).map_or(Line::NotUtf8, Line::Text),
             None => Line::TooLong,
         };
-        let (output, mut entries) = Output::to_client(form == b"json\n");
-        // The command continues if the client hangs up, as a command on standard input does.
-        tokio::spawn(async move { run(&agent, command, output).await });
+        let (output, entries) = Output::to_client(form == b"json\n");
+        if !is_events(&command) {
+            // The command continues if the client hangs up, as a command on standard input does.
+            tokio::spawn(async move { agent.handle(command, &output).await });
+            return write_answers(entries, write).await;
+        }
+        drop(place);
+        let permit = subscribers.try_acquire();
+        let report = async {
+            match &permit {
+                Ok(_) => agent.report_all_events(output).await,
+                Err(_) => {
+                    let text = format!("{MAX_SUBSCRIBERS} clients read the events already");
+                    output.send(Report::error(Some(EVENTS), text)).await;
+                    drop(output);
+                }
+            }
+            std::future::pending().await
+        };
+        tokio::select! {
+            () = report => Ok(()),
+            written = write_answers(entries, write) => written,
+            hung_up = hangup(read.into_inner().into_inner()) => hung_up,
+        }
+    }
+
+    fn is_events(command: &Line) -> bool {
+        let Line::Text(line) = command else { return false };
+        line.trim() == EVENTS
+            || serde_json::from_str(line).is_ok_and(|[it]: [String; 1]| it == EVENTS)
+    }
+
+    async fn write_answers(
+        mut entries: Receiver<Entry>,
+        mut write: OwnedWriteHalf,
+    ) -> io::Result<()> {
         while let Some(Entry::Report { text, is_error, is_incomplete }) = entries.recv().await {
             let mut line = serde_json::to_vec(&Answer { is_error, is_incomplete, text })?;
             line.push(b'\n');
@@ -220,16 +269,12 @@ mod unix {
         write.shutdown().await
     }
 
-    async fn run(agent: &Agent, command: Line, output: Output) {
-        if !matches!(&command, Line::Text(text) if text.trim() == EVENTS) {
-            agent.handle(command, &output).await;
-            return;
+    /// Waits until the client has closed the connection. A client such as `nc` shuts down only its sending side.
+    async fn hangup(mut read: OwnedReadHalf) -> io::Result<()> {
+        tokio::io::copy(&mut read, &mut tokio::io::sink()).await?;
+        while !read.ready(Interest::WRITABLE).await?.is_write_closed() {
+            sleep(HANGUP_CHECK_INTERVAL).await;
         }
-        let node = agent.node();
-        let events = report_events(node.subscribe(), node.name().to_owned(), output.clone());
-        tokio::select! {
-            () = events => {}
-            () = output.closed() => {}
-        }
+        Ok(())
     }
 }

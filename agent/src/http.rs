@@ -34,6 +34,7 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use crate::exporter::{Exporter, Naming};
+use crate::readiness::{self, Readiness};
 use crate::report::clean;
 use crate::serve::{Limits, serve};
 use crate::watch::{BACKLOG, PageData, Snapshot};
@@ -79,6 +80,7 @@ struct Site {
     /// One permit for each viewer.
     viewer_permits: Arc<Semaphore>,
     on_loopback: bool,
+    readiness: Readiness,
     page: Bytes,
     /// The `Content-Security-Policy` of the page.
     policy: HeaderValue,
@@ -126,6 +128,7 @@ impl Http {
             changes: sender.downgrade(),
             viewer_permits: Arc::new(Semaphore::new(MAX_VIEWERS)),
             on_loopback: self.addr.ip().to_canonical().is_loopback(),
+            readiness: Readiness::default(),
             page,
             policy,
         });
@@ -157,6 +160,8 @@ fn routes(site: Arc<Site>) -> Router {
         .route("/state.json", get(state))
         .route("/explain/{*name}", get(explain))
         .route("/metrics", get(metrics))
+        .route("/healthz", get(healthz))
+        .route("/readyz", get(readyz))
         .fallback(async || (StatusCode::NOT_FOUND, "page not found\n"))
         .layer(from_fn_with_state(Arc::clone(&site), guard))
         .with_state(site)
@@ -186,6 +191,21 @@ async fn explain(
 
 async fn metrics(State(site): State<Arc<Site>>) -> impl IntoResponse {
     ([(header::CONTENT_TYPE, PROMETHEUS_TEXT)], site.exporter.render(&site.data.node))
+}
+
+async fn healthz(State(site): State<Arc<Site>>) -> (StatusCode, String) {
+    probe_answer(readiness::liveness(&site.data.node).await.map(drop))
+}
+
+async fn readyz(State(site): State<Arc<Site>>) -> (StatusCode, String) {
+    probe_answer(site.readiness.check(&site.data.node).await)
+}
+
+fn probe_answer(checked: Result<(), String>) -> (StatusCode, String) {
+    match checked {
+        Ok(()) => (StatusCode::OK, "ok\n".to_owned()),
+        Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, clean(&reason) + "\n"),
+    }
 }
 
 /// Streams server-sent events: a `snapshot`, then each `change`, and `stats` every second. After lost messages, another

@@ -367,7 +367,8 @@ impl KeysReport {
             absent: Vec::new(),
             locked_out: Vec::new(),
             unsaved: Vec::new(),
-            note: None,
+            note: (!listed.remarks.is_empty())
+                .then_some("members with too many keys have listed only the first ones"),
         }
     }
 

@@ -25,7 +25,8 @@
 //! | `--http` | Serves a live page about the node, and metrics for Prometheus. |
 //! | `--json` | Prints one JSON object a line instead of aligned text. |
 //!
-//! The agent reads commands from standard input, one a line, and runs them in order. `help` lists them. Events and
+//! The agent reads commands from standard input, one a line, and runs them in order. `help` lists them. A line
+//! may also be a JSON list of strings, whose items stay whole. Events and
 //! answers go to standard output. Logs go to standard error, and `RUST_LOG` sets their level (default `warn`). The end
 //! of the input does not stop the agent.
 //!
@@ -48,8 +49,12 @@
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![cfg_attr(not(unix), allow(unused, reason = "only Unix has the control socket"))]
 
+mod address;
 mod args;
+mod arguments;
 mod certs;
+#[cfg(unix)]
+mod client;
 mod command;
 mod config_file;
 mod control;
@@ -60,6 +65,7 @@ mod keys;
 mod node;
 mod output;
 mod print;
+mod readiness;
 mod remote;
 mod report;
 mod security;
@@ -68,6 +74,7 @@ mod serve;
 #[cfg(unix)]
 mod service;
 mod signals;
+mod task;
 mod text_file;
 mod tls;
 mod transport;
@@ -80,29 +87,49 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use clap::CommandFactory;
 use memberlist::{AnyTransport, Builder, Config, Memberlist};
 use memberlist_serf::Serf;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
+use tracing::warn;
 use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Registry, reload};
 
-use crate::args::{Args, Refusal, Settings, Task};
+use crate::args::{Args, Refusal, Settings};
 use crate::control::Socket;
 use crate::http::{Http, Server};
 use crate::node::{About, Agent, Stop, report_events, report_messages};
 use crate::output::{Output, Writer};
 use crate::report::Report;
+use crate::serf::tags_file::TagsFile;
 use crate::signals::Signals;
+use crate::task::Task;
 use crate::tls::Reloader;
 
 /// The exit status after a failed start, a failed write, or a stop that did not wait for the leave message.
 const FAILED: u8 = 1;
 /// The longest time to write the last lines. The reader of the output may have stopped reading.
 const LAST_LINES: Duration = Duration::from_secs(1);
+/// The longest time for the event handlers that still have to run when the agent stops.
+const LAST_HANDLERS: Duration = Duration::from_secs(10);
+
+/// A node that has started, with its tasks.
+struct Started {
+    node: Memberlist<AnyTransport>,
+    pool: Option<Serf<AnyTransport>>,
+    /// Reports messages, or the events of the pool.
+    messages: JoinHandle<()>,
+    handlers: Option<JoinHandle<()>>,
+}
+
+/// The tasks that end with the node.
+struct Tasks {
+    reporters: [JoinHandle<()>; 2],
+    handlers: Option<JoinHandle<()>>,
+    page: Option<Server>,
+}
 
 /// Runs the program: reads the command line, and returns the exit status.
 pub fn main() -> ExitCode {
@@ -112,9 +139,7 @@ pub fn main() -> ExitCode {
         Ok(Task::PrintConfig(args)) => return args.print_config().unwrap_or_else(Refusal::print),
         Ok(Task::Certs(certs)) => return certs.make().unwrap_or_else(|error| fail(&error)),
         Ok(Task::Remote(remote)) => return remote.run().unwrap_or_else(|error| fail(&error)),
-        Ok(Task::Print(text)) => {
-            return text.print(Args::command()).unwrap_or_else(|error| fail(&error));
-        }
+        Ok(Task::Print(text)) => return text.print().unwrap_or_else(|error| fail(&error)),
         Err(refusal) => return refusal.print(),
     };
     let log = start_logging();
@@ -156,14 +181,16 @@ async fn run(args: &Args, settings: Settings, log: LogLevel) -> Result<ExitCode,
     let mut socket = Socket::open(args.socket.as_deref(), &config.name)?;
     let (output, writer) = Output::start(args.json).map_err(|error| error.to_string())?;
     let label = config.label.clone();
-    let (node, pool, messages) = start(args, config, transport, &output).await?;
+    let Started { node, pool, messages, handlers } =
+        start(args, config, transport, &output).await?;
     let reloader = node
         .transport()
         .reloader()
         .cloned()
         .zip(files)
         .map(|(transport, files)| Arc::new(Reloader { transport, files }));
-    let about = About { label, http: http.as_ref().map(Http::addr) };
+    let tags_file = TagsFile::new(args.serf.tags_file.clone());
+    let about = About { label, http: http.as_ref().map(Http::addr), tags_file };
     let agent = Arc::new(Agent::new((node.clone(), pool), about, reloader.clone(), log));
     if let Some(socket) = &mut socket {
         socket.serve(Arc::clone(&agent));
@@ -183,7 +210,7 @@ async fn run(args: &Args, settings: Settings, log: LogLevel) -> Result<ExitCode,
     #[cfg(unix)]
     service::report_stopping();
     drop(socket);
-    let status = end(agent, stop, &mut signals, &output, (reporters, page)).await;
+    let status = end(agent, stop, &mut signals, &output, Tasks { reporters, handlers, page }).await;
     Ok(finish(&output, writer).await.unwrap_or(status))
 }
 
@@ -193,20 +220,20 @@ async fn start(
     config: Config,
     transport: AnyTransport,
     output: &Output,
-) -> Result<(Memberlist<AnyTransport>, Option<Serf<AnyTransport>>, JoinHandle<()>), String> {
+) -> Result<Started, String> {
     let output = output.clone();
     if args.is_serf {
         let config = args.serf.config(config, args.wire.tags());
-        let pool = serf::pool::start(transport, config, &args.serf).await;
-        let pool = pool.map_err(|error| error.to_string())?;
-        let events = tokio::spawn(serf::pool::report(pool.subscribe(), output));
-        return Ok((pool.memberlist().clone(), Some(pool), events));
+        let started = serf::pool::start(transport, config, &args.serf, output).await;
+        let (pool, [messages, handlers]) = started.map_err(|error| error.to_string())?;
+        let node = pool.memberlist().clone();
+        return Ok(Started { node, pool: Some(pool), messages, handlers: Some(handlers) });
     }
     let state = args.wire.state(output.clone(), config.protocol.wire_format);
     let (builder, messages) = Builder::new(config).delegate(state).messages();
     let node = builder.start(transport).await.map_err(|error| error.to_string())?;
     let messages = tokio::spawn(report_messages(messages, node.clone(), output));
-    Ok((node, None, messages))
+    Ok(Started { node, pool: None, messages, handlers: None })
 }
 
 /// Sends the leave message and closes the node.
@@ -217,7 +244,7 @@ async fn end(
     stop: Stop,
     signals: &mut Signals,
     output: &Output,
-    (reporters, page): ([JoinHandle<()>; 2], Option<Server>),
+    Tasks { reporters, handlers, page }: Tasks,
 ) -> ExitCode {
     let name = agent.name().to_owned();
     match stop {
@@ -249,6 +276,14 @@ async fn end(
     agent.shutdown().await;
     if let Some(page) = page {
         page.end().await;
+    }
+    if let Some(handlers) = handlers {
+        tokio::select! {
+            () = signals.again() => return ExitCode::from(FAILED),
+            ended = timeout(LAST_HANDLERS, handlers) => if ended.is_err() {
+                warn!("the handlers have not finished within 10 s; their remaining calls are dropped");
+            }
+        }
     }
     // The reporters end with the node, after the last event.
     for mut reporter in reporters {

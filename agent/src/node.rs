@@ -21,7 +21,7 @@ use crate::config_file;
 use crate::input::{Line, MAX_LINE_BYTES};
 use crate::output::Output;
 use crate::report::{Counts, MemberReport, NodeReport, Report, lossy};
-use crate::serf;
+use crate::serf::{self, tags_file::TagsFile};
 use crate::signals::Signals;
 use crate::tls::Reloader;
 use crate::version::VERSION;
@@ -51,6 +51,7 @@ pub(crate) enum Flow {
 pub(crate) struct About {
     pub(crate) label: String,
     pub(crate) http: Option<SocketAddr>,
+    pub(crate) tags_file: TagsFile,
 }
 
 /// Executes commands. Several clients can use it at the same time.
@@ -76,10 +77,6 @@ impl Agent {
     ) -> Self {
         let (started, leave_task) = (Instant::now(), Mutex::default());
         Self { node, pool, about, started, reloader, log, leave_task }
-    }
-
-    pub(crate) fn node(&self) -> &Memberlist<AnyTransport> {
-        &self.node
     }
 
     pub(crate) fn name(&self) -> &str {
@@ -272,7 +269,7 @@ impl Agent {
                 None => command.execute(&self.node).await,
             },
             Command::Serf(command) => match &self.pool {
-                Some(pool) => return command.execute(pool, output).await,
+                Some(pool) => return command.execute(pool, &self.about.tags_file, output).await,
                 None => return,
             },
             Command::TlsReload => match &self.reloader {
@@ -306,15 +303,21 @@ impl Agent {
 
     fn members(&self) -> Report {
         let known = self.node.known_members();
-        let corrected =
-            self.pool.as_ref().map(|pool| serf::pool::corrected(&known, &pool.members()));
-        let known = corrected.as_deref().unwrap_or(&known);
         let (live, gone): (Vec<&Member>, Vec<&Member>) =
             known.iter().partition(|member| member.state.is_live());
-        Report::Members {
-            members: live.into_iter().map(MemberReport::from).collect(),
-            gone: gone.into_iter().map(MemberReport::from).collect(),
-        }
+        let gone = match &self.pool {
+            Some(pool) => serf::pool::gone(pool, &known),
+            None => gone.into_iter().map(MemberReport::from).collect(),
+        };
+        Report::Members { members: live.into_iter().map(MemberReport::from).collect(), gone }
+    }
+
+    /// Reports all events until the node is shut down.
+    pub(crate) async fn report_all_events(&self, output: Output) {
+        let of_pool =
+            self.pool.as_ref().map(|pool| serf::pool::report(pool.subscribe(), output.clone()));
+        let of_members = report_events(self.node.subscribe(), self.name().to_owned(), output);
+        tokio::join!(of_members, futures::future::OptionFuture::from(of_pool));
     }
 
     /// Changes a setting of the protocol, or the filter of the log.

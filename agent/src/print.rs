@@ -1,4 +1,4 @@
-//! Shell completions and the manual page.
+//! The list of subcommands, shell completions and the manual page.
 
 use std::io::Write;
 use std::process::ExitCode;
@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use clap::{Command, CommandFactory, Parser};
 use clap_complete::Shell;
 
-use crate::args::SERF;
+use crate::args::Args;
 use crate::certs::Certs;
 use crate::remote;
 use crate::security::Keygen;
@@ -22,22 +22,55 @@ pub(crate) enum Print {
     },
     /// Print the manual page
     Man,
+    /// Print the list of subcommands.
+    #[command(skip)]
+    Overview,
 }
 
 /// The names of the subcommands in [`Print`].
 pub(crate) const PRINTS: [&str; 2] = ["completions", "man"];
 
-/// Returns the whole command line of the program, with the flags that start an agent.
-fn whole(flags: Command) -> Command {
-    let subcommand = |name: &'static str, command: Command| command.name(name).bin_name(name);
-    let serf = subcommand(SERF, flags.clone()).about("Run one member of a Serf pool");
-    flags
-        .name("memberlist-agent")
-        .subcommand(serf)
-        .subcommand(subcommand("keygen", Keygen::command()))
-        .subcommand(subcommand("certs", Certs::command()))
-        .subcommands(Print::command().get_subcommands().cloned())
-        .subcommands(remote::subcommands())
+const PROGRAM: &str = "memberlist-agent";
+
+/// Returns the subcommands that need no running agent.
+fn local_subcommands() -> Vec<Command> {
+    let named = |name: &'static str, command: Command| command.name(name).bin_name(name);
+    let mut all = vec![
+        named("run", Args::command())
+            .about("Run one member of a cluster; the word `run` is optional"),
+        named("serf", Args::serf_command()),
+        named("keygen", Keygen::command()).about("Print a new key"),
+        named("certs", Certs::command()).about("Make certificates for development"),
+    ];
+    all.extend(Print::command().get_subcommands().cloned());
+    all
+}
+
+pub(crate) fn subcommands() -> Vec<Command> {
+    local_subcommands().into_iter().chain(remote::subcommands()).collect()
+}
+
+/// Returns the subcommands with their descriptions, one a line.
+fn list() -> String {
+    let lines = |commands: Vec<Command>| -> String {
+        let line = |command: &Command| {
+            let about = command.get_about().map(ToString::to_string).unwrap_or_default();
+            format!("  {:<13} {about}\n", command.get_name())
+        };
+        commands.iter().map(line).collect()
+    };
+    let local = lines(local_subcommands());
+    let remote = lines(remote::subcommands().collect());
+    format!("Commands:\n{local}\nCommands for a running agent:\n{remote}")
+}
+
+/// Returns the help of the program itself.
+fn overview() -> String {
+    format!(
+        "Usage: {PROGRAM} COMMAND [FLAGS]\n       {PROGRAM} --name a --bind 0.0.0.0 --join 10.0.0.1\n\n{}\n\
+         `{PROGRAM} COMMAND --help` lists the flags of a command, and --version prints the version.",
+        list()
+    )
 }
 
 /// Corrects the script for bash. `clap_complete` 4.6 writes the labels of subcommands in two ways if the name of the
@@ -48,19 +81,22 @@ fn with_equal_labels(script: &[u8]) -> Vec<u8> {
 }
 
 impl Print {
-    /// Prints the text. `flags` are those that start an agent.
-    pub(crate) fn print(self, flags: Command) -> Result<ExitCode, String> {
+    /// Prints the text.
+    pub(crate) fn print(self) -> Result<ExitCode, String> {
+        let flags = Args::command().name(PROGRAM).bin_name(PROGRAM);
         let mut text = Vec::new();
         match self {
             Self::Completions { shell } => {
-                clap_complete::generate(shell, &mut whole(flags), "memberlist-agent", &mut text);
+                let mut whole = flags.subcommands(subcommands());
+                clap_complete::generate(shell, &mut whole, PROGRAM, &mut text);
                 if shell == Shell::Bash {
                     text = with_equal_labels(&text);
                 }
             }
+            Self::Overview => text = (overview() + "\n").into(),
             Self::Man => {
-                // The help lists the subcommands. As such, they would refer to pages of their own.
-                let page = clap_mangen::Man::new(flags.name("memberlist-agent"));
+                // As subcommands of the page, they would refer to pages of their own.
+                let page = clap_mangen::Man::new(flags.after_help(list()));
                 page.render(&mut text).map_err(|error| error.to_string())?;
             }
         }

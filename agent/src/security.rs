@@ -125,6 +125,10 @@ impl Security {
         Ok(())
     }
 
+    pub(crate) fn has_key(&self) -> bool {
+        !self.keys.is_empty()
+    }
+
     /// Returns the keys that replace those of a settings file. They create its keyring file, if that is missing.
     pub(crate) fn first_keys(&self) -> Vec<&str> {
         self.keys.iter().filter(|_| self.keyring.is_none()).map(|key| key.0.as_str()).collect()

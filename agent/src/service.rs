@@ -2,8 +2,11 @@
 //!
 //! Without a service manager, nothing is sent.
 
+use std::ffi::OsStr;
+use std::io;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
+
 use memberlist::{AnyTransport, Memberlist};
-use sd_notify::NotifyState;
 use tracing::warn;
 
 /// Reports that the agent is ready after its first attempt to join the seeds.
@@ -13,19 +16,33 @@ use tracing::warn;
 pub(crate) fn report_ready(node: Memberlist<AnyTransport>) {
     tokio::spawn(async move {
         if node.seed_results().await.is_ok() {
-            let status = format!("live members: {}", node.member_count());
-            notify(&[NotifyState::Ready, NotifyState::Status(&status)]);
+            notify(&format!("READY=1\nSTATUS=live members: {}\n", node.member_count()));
         }
     });
 }
 
 /// Reports that the agent leaves the cluster and stops.
 pub(crate) fn report_stopping() {
-    notify(&[NotifyState::Stopping]);
+    notify("STOPPING=1\n");
 }
 
-fn notify(states: &[NotifyState<'_>]) {
-    if let Err(error) = sd_notify::notify(states) {
+/// Sends a message as `sd_notify` does.
+fn notify(message: &str) {
+    let Some(socket) = std::env::var_os("NOTIFY_SOCKET").filter(|name| !name.is_empty()) else {
+        return;
+    };
+    let send = |to| UnixDatagram::unbound()?.send_to_addr(message.as_bytes(), &to);
+    if let Err(error) = address(&socket).and_then(send) {
         warn!(%error, "could not report the state to the service manager");
     }
+}
+
+/// A name that starts with `@` is in the abstract namespace of Linux.
+fn address(name: &OsStr) -> io::Result<SocketAddr> {
+    #[cfg(target_os = "linux")]
+    if let Some(name) = name.as_encoded_bytes().strip_prefix(b"@") {
+        use std::os::linux::net::SocketAddrExt;
+        return SocketAddr::from_abstract_name(name);
+    }
+    SocketAddr::from_pathname(name)
 }

@@ -29,7 +29,7 @@ pub(crate) struct Wire {
 
     /// A tag of a Serf member, instead of --meta. Can be repeated
     #[arg(long = "tag", value_name = "KEY=VALUE", conflicts_with = "meta")]
-    tags: Vec<Tag>,
+    pub(crate) tags: Vec<Tag>,
 
     /// A text to send in each exchange of states. The agent prints the texts that it receives
     #[arg(long, value_name = "TEXT")]

@@ -115,8 +115,8 @@ fn advice(error: &io::Error) -> &'static str {
 pub struct KeyringFile {
     /// The keys, the primary first. There is at least one.
     pub keys: Vec<SecretKey>,
-    /// Whether other users can read or write the file, which deserves a warning. Always `false` on systems without
-    /// Unix permissions.
+    /// Whether other users can read or write the file, which deserves a warning. The mode 0440, which Kubernetes gives to
+    /// secrets, does not count. Always `false` on systems without Unix permissions.
     pub open_to_others: bool,
 }
 
@@ -338,7 +338,9 @@ fn owner_only(_: &mut OpenOptions) {}
 #[cfg(unix)]
 fn open_to_others(metadata: &fs::Metadata) -> bool {
     use std::os::unix::fs::PermissionsExt;
-    metadata.permissions().mode() & 0o077 != 0
+    let mode = metadata.permissions().mode() & 0o777;
+    // Kubernetes gives a secret to the group of its pod with the mode 0440.
+    mode & 0o077 != 0 && mode != 0o440
 }
 
 #[cfg(not(unix))]

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::net::SocketAddr;
+use std::time::SystemTime;
 
 use memberlist::protocol::DropReason;
 use memberlist::security::SecretKey;
@@ -322,6 +323,31 @@ impl From<&Member> for MemberReport {
     }
 }
 
+impl MemberReport {
+    /// Describes a member of a Serf pool that the member list has reaped. Its incarnation is reported as 0.
+    pub(crate) fn reaped(member: memberlist_serf::Member, state: NodeState) -> Self {
+        Self {
+            name: member.name,
+            addr: member.addr,
+            state: state.to_string(),
+            meta: lossy(&tags::encode(&member.tags)),
+            tags: Some(member.tags),
+            zone: None,
+            incarnation: 0,
+            reason: None,
+        }
+    }
+}
+
+/// A report with the time of its event.
+#[derive(Serialize)]
+struct Stamped<'a> {
+    #[serde(flatten)]
+    report: &'a Report,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    at: Option<String>,
+}
+
 impl Report {
     /// Reports the application state of another node.
     pub(crate) fn state(state: &[u8], join: bool) -> Self {
@@ -427,13 +453,34 @@ impl Report {
         Self::Help { commands: HELP.into_iter().collect() }
     }
 
+    /// Returns whether the report is an event or a message, and no answer to a command.
+    fn is_event(&self) -> bool {
+        use Report::*;
+        matches!(self, Join(_) | Leave(_) | Dead(_) | Suspect(_) | Alive(_) | Update(_))
+            || matches!(
+                self,
+                Forgotten { .. } | Conflict { .. } | Refuted { .. } | Awareness { .. }
+            )
+            || matches!(self, Snapshot { .. } | Message { .. } | State { .. } | UserEvent { .. })
+            || matches!(self, Query { .. })
+    }
+
     /// Returns the report without a final line break. Text may have several lines, JSON always has one.
+    ///
+    /// An event gets the current time. In text, the time ends the first line, so that the other columns stay in place.
     pub(crate) fn render(&self, json: bool) -> String {
-        match json {
+        let now = || humantime::format_rfc3339_millis(SystemTime::now()).to_string();
+        let at = self.is_event().then(now);
+        if json {
             // The fallback is never used: a report has no values that JSON cannot represent.
-            true => escape_json(&serde_json::to_string(self).unwrap_or_default()),
-            false => self.text(),
+            let json = serde_json::to_string(&Stamped { report: self, at }).unwrap_or_default();
+            return escape_json(&json);
         }
+        let mut text = self.text();
+        if let Some(at) = at {
+            text.insert_str(text.find('\n').unwrap_or(text.len()), &format!("  {at}"));
+        }
+        text
     }
 }
 

@@ -6,6 +6,8 @@ use memberlist::AnyTransport;
 use memberlist_serf::{Answer, QueryOptions, Serf};
 
 use super::Tag;
+use super::tags_file::TagsFile;
+use crate::arguments::Arguments;
 use crate::output::Output;
 use crate::report::{Report, lossy};
 
@@ -21,15 +23,14 @@ pub(crate) enum SerfCommand {
 
 impl SerfCommand {
     /// Parses the words after one of the commands. Returns `None` if the command is another one.
-    pub(crate) fn parse(command: &str, rest: &str) -> Option<Result<Self, String>> {
-        let words: Vec<&str> = rest.split_whitespace().collect();
+    pub(crate) fn parse(command: &str, mut rest: Arguments<'_>) -> Option<Result<Self, String>> {
+        let words = rest.words();
         let needs = |what: &str| Err(format!("{command} needs {what}"));
         Some(match (command, &words[..]) {
             ("event" | "query", []) => needs("NAME"),
             ("event" | "query", _) => {
-                // Spaces inside and at the end belong to the payload.
-                let (name, payload) = split_name(rest.trim_start());
-                let (name, payload) = (name.to_owned(), payload.trim_start().to_owned());
+                let name = rest.name().unwrap_or_default().to_owned();
+                let payload = rest.text();
                 Ok(match command {
                     "event" => Self::Event { name, payload },
                     _ => Self::Query { name, payload },
@@ -67,7 +68,12 @@ impl SerfCommand {
         }
     }
 
-    pub(crate) async fn execute(self, serf: &Serf<AnyTransport>, output: &Output) {
+    pub(crate) async fn execute(
+        self,
+        serf: &Serf<AnyTransport>,
+        tags_file: &TagsFile,
+        output: &Output,
+    ) {
         let command = self.name();
         let report = match self {
             Self::Event { name, payload } => {
@@ -101,11 +107,10 @@ impl SerfCommand {
                     }
                 }
             }
+            Self::Tags(changes) if changes.is_empty() => Report::Tags { tags: serf.tags() },
             Self::Tags(changes) => {
-                let (mut tags, is_change) = (serf.tags(), !changes.is_empty());
-                changes.into_iter().for_each(|tag| tag.apply(&mut tags));
-                let set = if is_change { serf.set_tags(tags.clone()).await } else { Ok(()) };
-                or_error(command, set, |()| Report::Tags { tags })
+                let changed = tags_file.change(serf, changes).await;
+                or_error(command, changed, |tags| Report::Tags { tags })
             }
             Self::ForceLeave { name, prune } => {
                 let is_known = serf.members().iter().any(|member| member.name == name);
@@ -120,12 +125,6 @@ impl SerfCommand {
         };
         output.send(report).await;
     }
-}
-
-/// Splits a name from the rest. Quotes enclose a name with spaces.
-fn split_name(text: &str) -> (&str, &str) {
-    let quoted = text.strip_prefix('"').and_then(|text| text.split_once('"'));
-    quoted.unwrap_or_else(|| text.split_at(text.find(char::is_whitespace).unwrap_or(text.len())))
 }
 
 fn or_error<V, E: Display>(

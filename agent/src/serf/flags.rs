@@ -23,17 +23,51 @@ pub(crate) struct SerfFlags {
     /// Also report events that were sent before this node joined
     #[arg(long)]
     replay: bool,
+
+    /// Read the JSON configuration of a Serf agent. Can be repeated. Flags on the command line win
+    #[arg(long, value_name = "FILE", conflicts_with = "config")]
+    config_file: Vec<PathBuf>,
+
+    /// Read all .json files of a directory as --config-file does, in the order of their names and after those files
+    #[arg(long, value_name = "DIR", conflicts_with = "config")]
+    config_dir: Vec<PathBuf>,
+
+    /// Read the tags from this JSON file, and store their changes in it
+    #[arg(long, value_name = "FILE", conflicts_with = "tags")]
+    pub(crate) tags_file: Option<PathBuf>,
+
+    /// How long a member that has left is listed. Default: 24h
+    #[arg(long, value_name = "DURATION")]
+    tombstone_timeout: Option<humantime::Duration>,
+
+    /// Keep running if most members list another node under this name
+    #[arg(long)]
+    no_name_resolution: bool,
+
+    /// The longest name and payload of an event. Default: 512
+    #[arg(long, value_name = "BYTES")]
+    max_event_bytes: Option<u16>,
+
+    /// The longest query. Default: 1024
+    #[arg(long, value_name = "BYTES")]
+    max_query_bytes: Option<u16>,
+
+    /// The longest answer to a query. Default: 1024
+    #[arg(long, value_name = "BYTES")]
+    max_answer_bytes: Option<u16>,
 }
 
 impl SerfFlags {
     /// Returns a flag that is given.
-    pub(crate) fn given(&self) -> Option<&'static str> {
-        let flags = [
-            ("--event-handler", !self.event_handler.is_empty()),
-            ("--snapshot", self.snapshot.is_some()),
-            ("--replay", self.replay),
-        ];
-        flags.into_iter().find(|(_, is_given)| *is_given).map(|(flag, _)| flag)
+    pub(crate) fn given(&self) -> Option<String> {
+        let mut given = (!self.config_paths().is_empty()).then(|| "--config-file".to_owned());
+        self.for_each(|flag, _| given = Some(format!("--{}", flag.replace('_', "-"))));
+        given
+    }
+
+    /// Returns the configuration files and directories of a Serf agent.
+    pub(crate) fn config_paths(&self) -> Vec<PathBuf> {
+        [&self.config_file[..], &self.config_dir].concat()
     }
 
     pub(crate) fn handlers(&self) -> &[Handler] {
@@ -48,6 +82,12 @@ impl SerfFlags {
         // Each stop of the agent is a leave, and each start should bring it back.
         config.rejoin_after_leave = true;
         config.ignore_old_events = !self.replay;
+        config.resolve_name_conflicts = !self.no_name_resolution;
+        config.tombstone_timeout =
+            self.tombstone_timeout.map_or(config.tombstone_timeout, Into::into);
+        config.max_event_bytes = self.max_event_bytes.map_or(config.max_event_bytes, Into::into);
+        config.max_query_bytes = self.max_query_bytes.map_or(config.max_query_bytes, Into::into);
+        config.max_answer_bytes = self.max_answer_bytes.map_or(config.max_answer_bytes, Into::into);
         config
     }
 
@@ -57,11 +97,22 @@ impl SerfFlags {
             let handlers: Vec<String> = self.event_handler.iter().map(Handler::to_string).collect();
             put("event_handler", handlers.into());
         }
-        if let Some(path) = &self.snapshot {
-            put("snapshot", path.to_string_lossy().into_owned().into());
-        }
-        if self.replay {
-            put("replay", true.into());
+        let path = |path: &Option<PathBuf>| {
+            path.as_ref().map(|it| it.to_string_lossy().into_owned().into())
+        };
+        let number = |bytes: Option<u16>| bytes.map(|bytes| i64::from(bytes).into());
+        let values = [
+            ("snapshot", path(&self.snapshot)),
+            ("tags_file", path(&self.tags_file)),
+            ("replay", self.replay.then_some(true.into())),
+            ("no_name_resolution", self.no_name_resolution.then_some(true.into())),
+            ("tombstone_timeout", self.tombstone_timeout.map(|time| time.to_string().into())),
+            ("max_event_bytes", number(self.max_event_bytes)),
+            ("max_query_bytes", number(self.max_query_bytes)),
+            ("max_answer_bytes", number(self.max_answer_bytes)),
+        ];
+        for (flag, value) in values {
+            value.into_iter().for_each(|value| put(flag, value));
         }
     }
 }
@@ -83,6 +134,10 @@ impl FromStr for Tag {
 }
 
 impl Tag {
+    pub(crate) fn all(tags: Tags) -> Vec<Self> {
+        tags.into_iter().map(|(key, value)| Self { key, value }).collect()
+    }
+
     pub(crate) fn collect(tags: &[Self]) -> Tags {
         tags.iter().map(|tag| (tag.key.clone(), tag.value.clone())).collect()
     }

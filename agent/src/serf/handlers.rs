@@ -1,18 +1,22 @@
 //! Scripts that run for the events of a pool. They get the same input as from Serf.
 
-use std::collections::BTreeMap;
-use std::fmt::{self, Write as _};
+use std::fmt;
 use std::io::{self, Read, Write};
 use std::process::{Command, Stdio};
 use std::str::FromStr;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use memberlist::AnyTransport;
-use memberlist_serf::{Event, Member, Query, Serf, Subscription, Tags, UserEvent};
+use memberlist_serf::{Serf, Subscription};
+use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::timeout;
 use tracing::{debug, warn};
+
+use super::call::Call;
+use super::coalesce;
 
 /// The types of events that a handler can choose.
 const TYPES: [&str; 8] = [
@@ -25,10 +29,8 @@ const TYPES: [&str; 8] = [
     "query",
     "*",
 ];
-/// Several changes of members, or events that may be combined, are reported together after this time without another.
-const QUIET: Duration = Duration::from_secs(1);
-/// The longest time that they wait.
-const LONGEST: Duration = Duration::from_secs(3);
+/// The maximum number of calls that wait for a running script. Further ones are dropped.
+const MAX_WAITING_CALLS: usize = 8192;
 /// A handler that runs longer is reported.
 const SLOW: Duration = Duration::from_secs(1);
 /// The maximum output of a script that is kept, in bytes. The end counts.
@@ -88,174 +90,33 @@ impl Handler {
     }
 }
 
-/// What the scripts are told: an event, or several changes of members.
-#[derive(Clone, PartialEq, Debug)]
-struct Call {
-    kind: &'static str,
-    /// The name of the event or query.
-    name: Option<String>,
-    time: u64,
-    input: Vec<u8>,
-    query: Option<Query>,
-}
-
-impl Call {
-    fn members(kind: &'static str, members: &[Member]) -> Self {
-        let mut input = String::new();
-        for member in members {
-            let tags: Vec<String> =
-                member.tags.iter().map(|(key, value)| format!("{key}={value}")).collect();
-            let role = member.tags.get("role").map_or("", String::as_str);
-            let columns =
-                [&member.name, &member.addr.ip().to_string(), role, &tags.join(",")].map(column);
-            // Writing to a text cannot fail.
-            let _ = writeln!(input, "{}", columns.join("\t"));
+/// Runs the handlers for all events, one after the other as Serf does. Ends after the last event of the member.
+pub(super) async fn run(serf: Serf<AnyTransport>, events: Subscription, handlers: Vec<Handler>) {
+    let (sender, mut calls) = mpsc::channel(MAX_WAITING_CALLS);
+    let dropped = AtomicU64::new(0);
+    let queue = |call: Call| {
+        let is_wanted = handlers.iter().any(|handler| handler.is_for(&call));
+        if is_wanted && sender.try_send(Some(call)).is_err() {
+            dropped.fetch_add(1, Ordering::Relaxed);
         }
-        Self { kind, name: None, time: 0, input: input.into(), query: None }
-    }
-
-    fn named(kind: &'static str, name: &str, time: u64, payload: &[u8]) -> Self {
-        let mut input = payload.to_vec();
-        // `read` in a shell needs the end of the line.
-        if input.last().is_some_and(|last| *last != b'\n') {
-            input.push(b'\n');
-        }
-        Self { kind, name: Some(name.to_owned()), time, input, query: None }
-    }
-
-    fn environment(&self, own: &str, tags: &Tags) -> Vec<(String, String)> {
-        let mut all = vec![
-            ("SERF_EVENT".to_owned(), self.kind.to_owned()),
-            ("SERF_SELF_NAME".to_owned(), own.to_owned()),
-            ("SERF_SELF_ROLE".to_owned(), tags.get("role").cloned().unwrap_or_default()),
-        ];
-        for (key, value) in tags {
-            let key = key.to_uppercase();
-            let key = key.replace(|c: char| !(c.is_ascii_alphanumeric() || c == '_'), "_");
-            all.push((format!("SERF_TAG_{key}"), value.clone()));
-        }
-        if let Some(name) = &self.name {
-            let (event, time) = match self.kind {
-                "query" => ("SERF_QUERY_NAME", "SERF_QUERY_LTIME"),
-                _ => ("SERF_USER_EVENT", "SERF_USER_LTIME"),
-            };
-            all.push((event.to_owned(), name.clone()));
-            all.push((time.to_owned(), self.time.to_string()));
-        }
-        // The system accepts no zero bytes there.
-        all.into_iter().map(|(key, value)| (key, value.replace('\0', ""))).collect()
-    }
-}
-
-/// Returns a text as a column. Tabs and line breaks separate columns and lines.
-fn column(text: &str) -> String {
-    text.replace('\t', "\\t").replace('\n', "\\n")
-}
-
-/// Events that wait for others, so that one call reports all of them.
-#[derive(Default)]
-struct Waiting {
-    members: BTreeMap<String, (&'static str, Member)>,
-    /// The last reported change of each member.
-    reported: BTreeMap<String, &'static str>,
-    /// The latest events by name. Several may have the same time.
-    events: BTreeMap<String, Vec<UserEvent>>,
-    first_at: Option<Instant>,
-    last_at: Option<Instant>,
-}
-
-impl Waiting {
-    /// Adds an event. Returns the call if the event does not wait.
-    fn add(&mut self, event: Event, now: Instant) -> Option<Call> {
-        match event {
-            Event::Joined(member) => self.add_member("member-join", member),
-            Event::Left(member) => self.add_member("member-leave", member),
-            Event::Failed(member) => self.add_member("member-failed", member),
-            Event::Updated(member) => self.add_member("member-update", member),
-            Event::Reaped(member) => self.add_member("member-reap", member),
-            Event::User(event) if event.coalesce => {
-                let latest = self.events.entry(event.name.clone()).or_default();
-                let time = latest.first().map_or(0, |latest| latest.time);
-                if event.time > time {
-                    latest.clear();
-                }
-                if event.time >= time {
-                    latest.push(event);
-                }
-            }
-            Event::User(event) => {
-                return Some(Call::named("user", &event.name, event.time, &event.payload));
-            }
-            Event::Query(query) => {
-                let call = Call::named("query", &query.name, query.time, &query.payload);
-                return Some(Call { query: Some(query), ..call });
-            }
-            _ => return None,
-        }
-        self.first_at.get_or_insert(now);
-        self.last_at = Some(now);
-        None
-    }
-
-    fn add_member(&mut self, kind: &'static str, member: Member) {
-        self.members.insert(member.name.clone(), (kind, member));
-    }
-
-    /// Returns the time of the next report, if anything waits.
-    fn due_at(&self) -> Option<Instant> {
-        Some((self.last_at? + QUIET).min(self.first_at? + LONGEST))
-    }
-
-    /// Takes everything that waits.
-    fn take(&mut self) -> Vec<Call> {
-        (self.first_at, self.last_at) = (None, None);
-        let mut by_kind = BTreeMap::<_, Vec<Member>>::new();
-        for (name, (kind, member)) in std::mem::take(&mut self.members) {
-            let before = match kind {
-                "member-reap" => self.reported.remove(&name),
-                _ => self.reported.insert(name, kind),
-            };
-            // A member that failed and returned meanwhile has not changed.
-            if before != Some(kind) || kind == "member-update" {
-                by_kind.entry(kind).or_default().push(member);
-            }
-        }
-        let members = by_kind.iter().map(|(kind, members)| Call::members(kind, members));
-        let events = std::mem::take(&mut self.events);
-        let events = events.values().flatten();
-        let events =
-            events.map(|event| Call::named("user", &event.name, event.time, &event.payload));
-        members.chain(events).collect()
-    }
-}
-
-/// Runs the handlers for all events, one after the other as Serf does, until the member stops.
-pub(super) async fn run(
-    serf: Serf<AnyTransport>,
-    mut events: Subscription,
-    handlers: Vec<Handler>,
-) {
-    let mut waiting = Waiting::default();
-    loop {
-        let next = match waiting.due_at() {
-            Some(due_at) => timeout_at(due_at, events.next()).await,
-            None => Ok(events.next().await),
-        };
-        let calls = match next {
-            Ok(None) => return,
-            Ok(Some(Event::Missed(missed))) => {
-                warn!(missed, "the handlers are too slow, and have missed events");
-                continue;
-            }
-            Ok(Some(event)) => waiting.add(event, Instant::now()).into_iter().collect(),
-            Err(_) => waiting.take(),
-        };
-        for call in calls {
+    };
+    // Events are read while a script runs, so that they are combined by the time of their arrival.
+    let reading = async {
+        coalesce::run(events, queue).await;
+        // The receiver runs until it gets this.
+        let _ = sender.send(None).await;
+    };
+    let running = async {
+        while let Some(Some(call)) = calls.recv().await {
             for handler in handlers.iter().filter(|handler| handler.is_for(&call)) {
                 run_one(&serf, &call, &handler.script).await;
             }
+            if let missed @ 1.. = dropped.swap(0, Ordering::Relaxed) {
+                warn!(missed, "the handlers are too slow, and have missed events");
+            }
         }
-    }
+    };
+    tokio::join!(reading, running);
 }
 
 async fn run_one(serf: &Serf<AnyTransport>, call: &Call, script: &str) {
@@ -346,7 +207,7 @@ mod tests {
     #[test]
     fn a_script_gets_its_input_and_environment() {
         let call = Call::named("user", "deploy", 7, b"v7");
-        let tags = Tags::from([("data-centre".to_owned(), "east".to_owned())]);
+        let tags = memberlist_serf::Tags::from([("data-centre".to_owned(), "east".to_owned())]);
         let script = "read line; echo $line $SERF_EVENT $SERF_USER_EVENT $SERF_USER_LTIME $SERF_TAG_DATA_CENTRE >&2";
         let output = execute(script, call.environment("a", &tags), &call.input).unwrap();
         assert_eq!(String::from_utf8(output).unwrap(), "v7 user deploy 7 east\n");

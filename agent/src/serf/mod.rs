@@ -2,10 +2,15 @@
 //!
 //! A message is a byte for its kind, then a MessagePack map (Serf `encodeMessage`).
 
+mod call;
+mod coalesce;
 pub(crate) mod commands;
+pub(crate) mod config;
 mod flags;
 mod handlers;
 pub(crate) mod pool;
+pub(crate) mod spelling;
+pub(crate) mod tags_file;
 
 use tracing::debug;
 

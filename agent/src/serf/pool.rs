@@ -1,24 +1,25 @@
 //! The agent as a member of a Serf pool.
 
+use std::collections::HashMap;
+
 use memberlist::{AnyTransport, Member, NodeState};
 use memberlist_serf::{Config, Event, Serf, StartError, Status, Subscription};
+use tokio::task::JoinHandle;
 
 use super::{SerfFlags, handlers};
 use crate::output::Output;
-use crate::report::{Report, lossy};
+use crate::report::{MemberReport, Report, lossy};
 
-/// Starts a member, and runs its handlers.
+/// Starts a member. Returns it with the task that reports its events, and the task that runs its handlers.
 pub(crate) async fn start(
     transport: AnyTransport,
     config: Config,
     flags: &SerfFlags,
-) -> Result<Serf<AnyTransport>, StartError> {
-    let serf = Serf::start(transport, config).await?;
-    let handlers = flags.handlers().to_vec();
-    if !handlers.is_empty() {
-        tokio::spawn(handlers::run(serf.clone(), serf.subscribe(), handlers));
-    }
-    Ok(serf)
+    output: Output,
+) -> Result<(Serf<AnyTransport>, [JoinHandle<()>; 2]), StartError> {
+    let (serf, [reported, handled]) = Serf::start_subscribed(transport, config).await?;
+    let handlers = tokio::spawn(handlers::run(serf.clone(), handled, flags.handlers().to_vec()));
+    Ok((serf, [tokio::spawn(report(reported, output)), handlers]))
 }
 
 /// Reports the events and queries of applications until the member stops. The member list reports the others.
@@ -44,20 +45,26 @@ pub(crate) async fn report(mut events: Subscription, output: Output) {
     }
 }
 
-/// Returns the members with the states of the pool. Only that knows which members an operator has removed.
-pub(crate) fn corrected(known: &[Member], pool: &[memberlist_serf::Member]) -> Vec<Member> {
-    let correct = |member: &Member| {
-        if member.state.is_live() {
-            return Some(member.clone());
+/// Returns the members that have failed or left.
+///
+/// The pool lists them for a day, and knows which ones an operator has removed. The member list has more details, until it
+/// reaps them.
+pub(crate) fn gone(serf: &Serf<AnyTransport>, known: &[Member]) -> Vec<MemberReport> {
+    let known: HashMap<_, _> = known.iter().map(|member| (member.id().as_str(), member)).collect();
+    let report = |member: memberlist_serf::Member| {
+        let has_left = matches!(member.status, Status::Leaving | Status::Left);
+        let state = if has_left { NodeState::Left } else { NodeState::Dead };
+        match known.get(member.name.as_str()) {
+            Some(known) if known.state.is_live() => None,
+            Some(&known) => {
+                let mut known = known.clone();
+                known.state = state;
+                Some(MemberReport::from(&known))
+            }
+            None => (!member.status.is_live()).then(|| MemberReport::reaped(member, state)),
         }
-        let in_pool = pool.iter().find(|in_pool| in_pool.name == member.id().as_str())?;
-        let mut member = member.clone();
-        if in_pool.status == Status::Left {
-            member.state = NodeState::Left;
-        }
-        Some(member)
     };
-    known.iter().filter_map(correct).collect()
+    serf.members().into_iter().filter_map(report).collect()
 }
 
 /// Waits until another node has taken the name of this one.

@@ -157,7 +157,9 @@ fn only_the_owner_can_read_a_saved_file() {
     KeyringFile::save(&path, &keys()).unwrap();
     let mode = || fs::metadata(&path).unwrap().permissions().mode() & 0o777;
     assert_eq!(mode(), 0o600);
-    for (mode, open) in [(0o640, true), (0o602, true), (0o604, true), (0o400, false)] {
+    for (mode, open) in
+        [(0o640, true), (0o602, true), (0o604, true), (0o400, false), (0o440, false)]
+    {
         fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
         assert_eq!(KeyringFile::load(&path).unwrap().open_to_others, open, "{mode:o}");
     }

@@ -1,12 +1,13 @@
 //! Commands for a running agent from another process, and reports to the service manager.
 
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Write};
 use std::os::unix::fs::PermissionsExt;
-use std::os::unix::net::UnixDatagram;
+use std::os::unix::net::{UnixDatagram, UnixListener, UnixStream};
+use std::os::unix::process::CommandExt;
 use std::process::{Command, Output, Stdio};
 
 use memberlist_tests::process::{BOUND, know_each_other, names};
-use memberlist_tests::program::{Agent, Folder, program};
+use memberlist_tests::program::{Agent, Folder, KEY, program};
 use serde_json::Value;
 
 /// Starts an agent that keeps its socket in this folder.
@@ -111,13 +112,132 @@ fn a_given_socket_path_is_used_once() {
 }
 
 #[test]
+fn a_stopped_agent_blocks_no_command_for_another_one() {
+    let folder = Folder::new("control-stopped");
+    let [_a, b] = ["a", "b"].map(|name| start(&folder, name, &[]));
+    b.signal("STOP");
+    assert_eq!(json(&ask(&folder, &["info", "--json", "--agent", "a"]))["name"], "a");
+    let refused = String::from_utf8(ask(&folder, &["leave"]).stderr).unwrap();
+    assert!(refused.contains("several agents"), "{refused}");
+}
+
+/// Subscribes as `nc` does, which shuts down its sending side. Returns the client and the first answer.
+fn subscribe(path: &str) -> (BufReader<UnixStream>, String) {
+    let mut client = UnixStream::connect(path).unwrap();
+    client.set_read_timeout(Some(BOUND)).unwrap();
+    client.write_all(b"text\nevents\n").unwrap();
+    client.shutdown(std::net::Shutdown::Write).unwrap();
+    let mut client = BufReader::new(client);
+    let mut first = String::new();
+    client.read_line(&mut first).unwrap();
+    (client, first)
+}
+
+#[test]
+fn clients_of_events_block_no_command_and_free_their_places() {
+    let folder = Folder::new("control-events");
+    let path = folder.file("a.sock");
+    let a = start(&folder, "a", &["--socket", &path]);
+    let mut both = [start(&folder, "b", &["--join", &a.addr]), a];
+    know_each_other(&mut both);
+    let mut clients: Vec<_> = (0..32).map(|_| subscribe(&path)).collect();
+    assert!(clients.iter().all(|(_, first)| first.contains("join") && first.contains("Z\"")));
+    assert!(subscribe(&path).1.contains("32 clients"));
+    json(&ask(&folder, &["info", "--json", "--socket", &path]));
+
+    both[0].say("meta new");
+    let mut next = String::new();
+    clients[0].0.read_line(&mut next).unwrap();
+    assert!(next.contains("update"), "{next}");
+    drop(clients);
+    let start = std::time::Instant::now();
+    while !subscribe(&path).1.contains("join") {
+        assert!(start.elapsed() < BOUND);
+        std::thread::sleep(std::time::Duration::from_millis(20));
+    }
+}
+
+/// Answers as an agent of an earlier release, which reads no lists. Returns the lines of this number of clients.
+fn earlier_agent(listener: &UnixListener, clients: usize) -> Vec<String> {
+    let serve = |client: UnixStream| {
+        let line = BufReader::new(&client).lines().nth(1).transpose().unwrap().unwrap_or_default();
+        let is_list = line.starts_with('[');
+        let text = if is_list { "error  unknown command" } else { "done" };
+        let answer = serde_json::json!({"is_error": is_list, "text": text});
+        if !line.is_empty() {
+            writeln!(&client, "{answer}").unwrap();
+        }
+        line
+    };
+    listener.incoming().take(clients).map(|client| serve(client.unwrap())).collect()
+}
+
+#[test]
+fn an_agent_of_an_earlier_release_gets_the_command_as_a_line() {
+    let folder = Folder::new("control-earlier");
+    let path = folder.file("a.sock");
+    let listener = UnixListener::bind(&path).unwrap();
+    let agent = std::thread::spawn(move || earlier_agent(&listener, 2));
+    assert_eq!(ask(&folder, &["event", "a b", "c", "--socket", &path]).stdout, b"done\n");
+    assert_eq!(agent.join().unwrap()[1], "event \"a b\" c");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn no_key_is_sent_to_the_socket_of_another_user() {
+    const OWNER: u32 = 54322;
+    let folder = Folder::new("control-user");
+    let [copy, run, path] = ["agent", "run", "run/a.sock"].map(|name| folder.file(name));
+    let set_mode =
+        |path: &str, mode| std::fs::set_permissions(path, PermissionsExt::from_mode(mode)).unwrap();
+    std::fs::create_dir(&run).unwrap();
+    std::os::unix::fs::chown(&run, Some(OWNER), None).unwrap();
+    set_mode(&run, 0o755);
+    // Any user could have created `run`.
+    set_mode(&folder.file(""), 0o777);
+    // Other users may have no access to the build directory. A copy by this process could leave the file open in the
+    // child of another test, and then it could not be executed.
+    assert!(Command::new("cp").arg(program()).arg(&copy).status().unwrap().success());
+    let run_as = |user: u32, args: &[&str]| {
+        let mut command = Command::new(&copy);
+        command.uid(user).args(args).args(["--socket", &path, "--json"]);
+        command
+    };
+    let flags = ["--name", "a", "--bind", "127.0.0.1:0", "--key", KEY];
+    let _a = Agent::spawn("a", run_as(OWNER, &flags));
+    set_mode(&path, 0o666);
+    let install = |user| run_as(user, &["keys", "install", KEY]).output().unwrap();
+    for user in [0, OWNER - 1] {
+        let refused = String::from_utf8(install(user).stderr).unwrap();
+        assert!(refused.contains("user 54322; nothing was sent"), "{refused}");
+    }
+    json(&install(OWNER));
+    json(&run_as(0, &["members"]).output().unwrap());
+    // Now `run` is like the runtime directory of a service.
+    set_mode(&folder.file(""), 0o755);
+    json(&install(0));
+}
+
+#[test]
 fn the_service_manager_is_told_when_the_agent_is_ready() {
     let folder = Folder::new("notify");
     let path = folder.file("notify");
-    let manager = UnixDatagram::bind(&path).unwrap();
+    assert_notifies(&UnixDatagram::bind(&path).unwrap(), &path);
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn the_socket_of_the_service_manager_may_be_abstract() {
+    use std::os::linux::net::SocketAddrExt;
+    let name = format!("memberlist-test-{}", std::process::id());
+    let address = std::os::unix::net::SocketAddr::from_abstract_name(&name).unwrap();
+    assert_notifies(&UnixDatagram::bind_addr(&address).unwrap(), &format!("@{name}"));
+}
+
+fn assert_notifies(manager: &UnixDatagram, path: &str) {
     manager.set_read_timeout(Some(BOUND)).unwrap();
     let mut command = Command::new(program());
-    command.args(["--name", "a", "--bind", "127.0.0.1:0", "--json"]).env("NOTIFY_SOCKET", &path);
+    command.args(["--name", "a", "--bind", "127.0.0.1:0", "--json"]).env("NOTIFY_SOCKET", path);
     let a = Agent::spawn("a", command);
     let next = || {
         let mut buf = [0; 999];

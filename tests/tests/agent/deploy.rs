@@ -2,10 +2,13 @@
 
 use std::path::PathBuf;
 use std::process::Command;
+use std::time::{Duration, Instant};
 
+use memberlist_tests::process::BOUND;
 use memberlist_tests::program::{Agent, Folder, program, run_to_end};
 
-use crate::keys::keygen;
+use crate::keys::{fingerprint, keygen};
+use crate::observability::http::{get, until};
 
 fn deploy(file: &str) -> String {
     let path = PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy")).join(file);
@@ -52,26 +55,125 @@ fn the_systemd_unit_starts_an_agent_with_the_documented_settings() {
 }
 
 #[test]
-fn the_flags_for_kubernetes_start_an_agent() {
+fn the_systemd_unit_never_gives_up_and_has_enough_file_descriptors() {
+    let unit = deploy("memberlist-agent.service");
+    let (general, service) = unit.split_once("[Service]").unwrap();
+    assert!(general.contains("\nStartLimitIntervalSec=0\n"));
+    let limit = service.lines().find_map(|line| line.strip_prefix("LimitNOFILE=")).unwrap();
+    assert!(limit.parse::<u32>().unwrap() >= 65_536);
+}
+
+/// An agent with the arguments of the manifest.
+struct Pod {
+    agent: Agent,
+    http: String,
+}
+
+impl Pod {
+    fn start(name: &'static str, ip: &str, seed: &str, keyring: &str, more: &[&str]) -> Self {
+        let socket = format!("{keyring}.{name}.sock");
+        let values = [
+            ("$(POD_NAME)", name),
+            ("--bind=$(POD_IP)", "--bind=[$(POD_IP)]:0"),
+            ("]:8080", "]:0"),
+            ("$(POD_IP)", ip),
+            ("memberlist.$(NAMESPACE).svc", seed),
+            ("$(NAMESPACE)", "default"),
+            ("/etc/memberlist/keyring.json", keyring),
+            ("/run/memberlist/agent.sock", &socket),
+        ];
+        let manifest = replaced(&deploy("kubernetes.yaml"), &values);
+        let flags = manifest.lines().filter_map(|line| line.trim().strip_prefix("- --"));
+        let mut command = Command::new(program());
+        command.arg("--json").args(flags.map(|flag| format!("--{flag}"))).args(more);
+        assert!(!format!("{command:?}").contains("--key="));
+        let (agent, ready) = Agent::spawn_with(name, command);
+        Self { agent, http: ready["http"].as_str().unwrap().to_owned() }
+    }
+
+    /// Waits until the manifest's probe of this kind has the status, and a body that contains `reason`.
+    fn probe(&self, kind: &str, status: u16, reason: &str) {
+        let manifest = deploy("kubernetes.yaml");
+        let (_, probe) = manifest.split_once(&format!("{kind}Probe:")).unwrap();
+        let path = probe.split_once("path: ").unwrap().1.split(',').next().unwrap();
+        until(&self.http, path, reason, |it| it.status == status && it.body.contains(reason));
+    }
+}
+
+/// The address of a seed that does not run.
+const NO_SEED: &str = "127.0.0.1:9";
+
+/// Replaces a keyring file as Kubernetes does.
+fn publish(path: &str, keys: &[&str]) {
+    let version = format!("{path}.{}", keygen(&[]).replace('/', "_"));
+    std::fs::write(&version, serde_json::to_string(keys).unwrap()).unwrap();
+    std::os::unix::fs::symlink(version, format!("{path}.next")).unwrap();
+    std::fs::rename(format!("{path}.next"), path).unwrap();
+}
+
+#[test]
+fn a_pod_that_restarts_after_a_rotation_is_a_ready_member() {
     let folder = Folder::new("kubernetes");
-    let (key, socket) = (keygen(&[]), folder.file("agent.sock"));
-    let values = [
-        ("$(POD_NAME)", "memberlist-0"),
-        ("--bind=0.0.0.0:7946", "--bind=127.0.0.1:0"),
-        ("$(POD_IP):7946", "127.0.0.1:0"),
-        ("memberlist.$(NAMESPACE).svc", "127.0.0.1:9"),
-        ("$(NAMESPACE)", "default"),
-        ("$(KEY)", &key),
-        ("/run/memberlist/agent.sock", &socket),
-    ];
-    let manifest = replaced(&deploy("kubernetes.yaml"), &values);
-    let flags = manifest.lines().filter_map(|line| line.trim().strip_prefix("- --"));
-    let mut command = Command::new(program());
-    command.arg("--json").args(flags.map(|flag| format!("--{flag}")));
-    let (_agent, ready) = Agent::spawn_with("memberlist-0", command);
-    assert_eq!(ready["label"], "default/memberlist");
-    let probe = manifest.lines().find_map(|line| line.trim().strip_prefix("command: ["));
-    let probe = probe.unwrap().trim_end_matches(']');
-    let words: Vec<&str> = probe.split(", ").skip(1).collect();
-    assert!(run_to_end(&words).status.success(), "{words:?}");
+    let keyring = folder.file("keyring.json");
+    let [old, new] = [(); 2].map(|()| keygen(&[]));
+    let ip = if memberlist_tests::skip::has_ipv6() { "::1" } else { "127.0.0.1" };
+    publish(&keyring, &[&old]);
+    let mut first = Pod::start("memberlist-0", ip, NO_SEED, &keyring, &[]);
+    first.probe("readiness", 200, "ok");
+
+    publish(&keyring, &[&new]);
+    let start = Instant::now();
+    while first.agent.ask("info", "info")["key"] != fingerprint(&new) {
+        assert!(start.elapsed() < BOUND);
+        std::thread::sleep(Duration::from_millis(50));
+    }
+    let mut second = Pod::start("memberlist-1", ip, &first.agent.addr, &keyring, &[]);
+    second.probe("readiness", 200, "ok");
+    assert_eq!(second.agent.members(), ["memberlist-0", "memberlist-1"]);
+    second.agent.ask("leave", "left");
+    second.probe("readiness", 503, "left");
+}
+
+#[test]
+fn a_pod_that_its_seed_rejects_is_alive_and_not_ready() {
+    let folder = Folder::new("kubernetes-rejected");
+    let [right, wrong] = ["right", "wrong"].map(|name| folder.file(name));
+    [&right, &wrong].iter().for_each(|path| publish(path, &[&keygen(&[])]));
+    let first = Pod::start("first", "127.0.0.1", NO_SEED, &right, &[]);
+    let socket = folder.file("twin.sock");
+    for (name, keyring, flags) in [
+        ("key", &wrong, &[][..]),
+        ("label", &right, &["--label=other"]),
+        ("wire", &right, &["--wire=hashicorp"]),
+        ("first", &right, &["--socket", &socket]),
+    ] {
+        let mut pod = Pod::start(name, "127.0.0.1", &first.agent.addr, keyring, flags);
+        pod.agent.event("error");
+        pod.probe("liveness", 200, "ok");
+        assert_eq!(get(&pod.http, "/readyz").status, 503, "{name}");
+    }
+    first.probe("readiness", 200, "ok");
+}
+
+#[test]
+fn rejected_pods_that_have_joined_each_other_are_not_ready() {
+    let folder = Folder::new("kubernetes-pair");
+    let [right, wrong] = ["right", "wrong"].map(|name| folder.file(name));
+    [&right, &wrong].iter().for_each(|path| publish(path, &[&keygen(&[])]));
+    let a = Pod::start("a", "127.0.0.1", NO_SEED, &right, &[]);
+    let b = Pod::start("b", "127.0.0.1", &a.agent.addr, &right, &[]);
+    let seeds = ["--join", &a.agent.addr, "--join", &b.agent.addr];
+    let x = Pod::start("x", "127.0.0.1", NO_SEED, &wrong, &seeds);
+    let mut y = Pod::start("y", "127.0.0.1", &x.agent.addr, &wrong, &seeds);
+    y.agent.event("joined");
+    assert_eq!(y.agent.members(), ["x", "y"]);
+    [x, y].iter().for_each(|pod| pod.probe("readiness", 503, "key"));
+    b.probe("readiness", 200, "ok");
+}
+
+#[test]
+fn the_image_has_the_version_as_its_tag() {
+    let image = format!("memberlist-agent:{}", env!("CARGO_PKG_VERSION"));
+    assert!(deploy("kubernetes.yaml").contains(&format!("image: {image}\n")));
+    assert!(deploy("Containerfile").contains(&format!("-t {image} ")));
 }

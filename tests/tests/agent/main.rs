@@ -7,6 +7,7 @@ mod control;
 mod crashes;
 mod deploy;
 mod files;
+mod habits;
 mod hosts;
 mod keys;
 mod names;
@@ -16,6 +17,8 @@ mod observability;
 mod only_tcp;
 mod output;
 mod serf;
+mod serf_config;
+mod serf_handlers;
 mod settings;
 mod terminal;
 mod tls;
@@ -181,7 +184,7 @@ fn invalid_flags_are_rejected_with_one_line() {
         (&[&bind, &["--name", "a b"]], "one word"),
         (&[&bind, &["--name", "a\nb"]], "one word"),
         (&[&bind, &["--name", &long]], "255"),
-        (&[&name, &["--bind", "127.0.0.1"]], "--bind"),
+        (&[&name, &["--bind", "127.0.0"]], "--bind"),
         (&[&name, &["--bind", "127.0.0.1:70000"]], "--bind"),
         (&[&name, &bind, &["--advertise", "0.0.0.0:1"]], "--advertise"),
         (&[&name, &bind, &["--join", "127.0.0.1:x"]], "not a port"),
@@ -242,8 +245,7 @@ fn an_address_in_use_is_reported_in_one_line() {
 
 #[test]
 fn help_and_version_succeed() {
-    for (flag, expected) in [("--help", "broadcast TEXT"), ("--version", env!("CARGO_PKG_VERSION"))]
-    {
+    for (flag, expected) in [("--help", "  broadcast "), ("--version", env!("CARGO_PKG_VERSION"))] {
         let output = run_to_end(&[flag]);
         assert_eq!(output.status.code(), Some(0));
         assert!(String::from_utf8(output.stdout).unwrap().contains(expected));

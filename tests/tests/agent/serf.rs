@@ -50,7 +50,7 @@ async fn messages_of_serf_go_to_the_log_without_their_content() {
     node.shutdown().await;
 }
 
-fn start_member(name: &'static str, flags: &[&str]) -> Agent {
+pub(crate) fn start_member(name: &'static str, flags: &[&str]) -> Agent {
     let mut command = Command::new(program());
     command.args(["serf", "--name", name, "--bind", "127.0.0.1:0", "--json", "--key", KEY]);
     command.args(flags);
@@ -129,4 +129,38 @@ fn printed_settings_of_a_member_can_be_read() {
     }
     fs::write(&file, &text).unwrap();
     assert_eq!(print(&["--config", &file]), text);
+}
+
+#[test]
+fn arguments_of_a_command_stay_whole() {
+    let folder = Folder::new("serf-arguments");
+    let socket = folder.file("a.sock");
+    let mut a = start_member("a", &["--socket", &socket]);
+    let run = |args: &[&str]| {
+        let output = run_to_end(&[args, &["--socket", &socket]].concat());
+        assert!(output.status.success(), "{output:?}");
+    };
+    run(&["tags", "opts=-v role=db"]);
+    assert_eq!(a.ask("tags", "tags")["tags"], serde_json::json!({"opts": "-v role=db"}));
+    run(&["event", "a \"b\"", "  x\ny "]);
+    let event = a.event("user_event");
+    assert_eq!((&event["name"], &event["text"]), (&"a \"b\"".into(), &"  x\ny ".into()));
+    run(&["event", "e", "one", "two"]);
+    assert_eq!(a.event("user_event")["text"], "one two");
+    assert_eq!(a.ask(r#"["event", "e", " z"]"#, "user_event")["text"], " z");
+}
+
+#[test]
+fn a_failed_member_stays_listed_after_the_member_list_has_reaped_it() {
+    let mut a = start_member("a", &["--preset", "local"]);
+    let b = start_member("b", &["--preset", "local", "--join", &a.addr, "--tag", "role=db"]);
+    a.event_of("join", "b");
+    a.ask("set probe_interval 250ms", "set");
+    a.ask("set gossip_to_the_dead_time 100ms", "set");
+    drop(b);
+    a.event_of("forgotten", "b");
+    let gone = a.ask("members", "members")["gone"][0].clone();
+    assert_eq!((&gone["state"], &gone["tags"]["role"]), (&"dead".into(), &"db".into()));
+    a.ask("force-leave b", "force_leave");
+    assert_eq!(a.ask("members", "members")["gone"][0]["state"], "left");
 }

@@ -3,5 +3,5 @@
 mod browser;
 mod devtools;
 mod exporter;
-mod http;
+pub(crate) mod http;
 mod page;

@@ -255,7 +255,7 @@ fn the_address_of_the_page_is_printed_as_text() {
     let (_, at) = ready.split_once("  http ").unwrap_or_else(|| panic!("{ready}"));
     assert_ne!(at.parse::<std::net::SocketAddr>().unwrap().port(), 0);
 
-    let help = String::from_utf8(run_to_end(&["--help"]).stdout).unwrap();
+    let help = String::from_utf8(run_to_end(&["run", "--help"]).stdout).unwrap();
     assert!(help.contains("--http") && help.contains("NO AUTHENTICATION"), "{help}");
 }
 

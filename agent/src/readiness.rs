@@ -1,0 +1,74 @@
+//! The answers to the liveness and readiness probes of an orchestrator.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use futures::FutureExt;
+use memberlist::protocol::ExchangeError;
+use memberlist::{AnyTransport, Finding, Health, Memberlist, NodeState};
+use tokio::time::timeout;
+
+/// The longest time for the node's task to answer.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Checks that the node's task runs. The state of the network does not count, since a restart would not change it.
+pub(crate) async fn liveness(node: &Memberlist<AnyTransport>) -> Result<Health, String> {
+    match timeout(ANSWER_TIMEOUT, node.health()).await {
+        Ok(health) => health.map_err(|error| error.to_string()),
+        Err(_) => Err("the node has not answered within 5 s".to_owned()),
+    }
+}
+
+/// Decides whether the node is a member of its cluster, or the first node of a new one.
+#[derive(Default)]
+pub(crate) struct Readiness {
+    /// Whether the node has had more members than rejecting seeds since it was last alone.
+    has_joined: AtomicBool,
+}
+
+impl Readiness {
+    /// A node whose seeds do not answer is ready, since it may be the first one. A node that its seeds reject is not,
+    /// even together with other rejected nodes, unless these outnumber the rejecting seeds.
+    pub(crate) async fn check(&self, node: &Memberlist<AnyTransport>) -> Result<(), String> {
+        let findings = liveness(node).await?.findings;
+        if node.local_member().is_none_or(|own| own.state == NodeState::Left) {
+            return Err("this node has left the cluster".to_owned());
+        }
+        let members = node.member_count();
+        let is_isolated = findings.iter().any(|it| matches!(it, Finding::Isolated { .. }));
+        let is_lockout =
+            |it: &&Finding| matches!(it, Finding::WrongKey(_) | Finding::Certificate(_));
+        if let Some(finding) =
+            findings.iter().find(is_lockout).filter(|_| members <= 1 || is_isolated)
+        {
+            return Err(finding.to_string());
+        }
+        // The results of the seeds are renewed only while the node is alone.
+        if members > 1 && self.has_joined.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let Some(Ok(seeds)) = tokio::task::unconstrained(node.seed_results()).now_or_never() else {
+            return Err("the first attempt to join the seeds has not ended".to_owned());
+        };
+        let attempts = seeds.iter().flat_map(|seed| &seed.attempts);
+        let errors = attempts.filter_map(|attempt| attempt.result.as_ref().err());
+        let rejections: Vec<_> = errors.filter(|error| has_answered(error)).collect();
+        self.has_joined.store(members > rejections.len().max(1), Ordering::Relaxed);
+        match rejections.first().filter(|_| rejections.len() >= members) {
+            Some(error) => Err(format!("a seed runs, but this node could not join it: {error}")),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Returns whether a process at the seed's address has caused the error.
+fn has_answered(error: &ExchangeError) -> bool {
+    match error {
+        ExchangeError::Timeout { .. } | ExchangeError::Cancelled => false,
+        // A peer with another label resets the stream, and a TLS peer sends an alert. Both arrive as I/O errors.
+        ExchangeError::Io { message, .. } => {
+            ["closed the stream", "certificate", "TLS"].iter().any(|sign| message.contains(sign))
+        }
+        _ => true,
+    }
+}

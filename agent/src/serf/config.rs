@@ -1,0 +1,294 @@
+//! Translates the configuration files of a Serf agent into settings and flags.
+//!
+//! An option without an equivalent causes a warning. It causes an error if the agent would otherwise listen at further
+//! addresses, or form a pool of its own.
+
+use std::fs;
+use std::net::{SocketAddr, ToSocketAddrs};
+use std::path::{Path, PathBuf};
+
+use serde_json::{Map, Value};
+
+use crate::address::{DEFAULT_PORT, parse_bind};
+use crate::config_file::ConfigFile;
+use crate::text_file;
+
+/// The flags of the command line on which a translation depends.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct CommandLine {
+    pub(crate) bind: Option<SocketAddr>,
+    pub(crate) has_join: bool,
+    pub(crate) has_key: bool,
+}
+
+/// The translation of an option.
+#[derive(Clone, Copy)]
+enum Rule {
+    /// A flag with the same value. A list repeats the flag.
+    Flag(&'static str),
+    /// A flag whose value is an address. Serf also accepts a host name, or only a port.
+    Address(&'static str),
+    /// A field of the settings, with its table.
+    Setting(Option<&'static str>, &'static str),
+    /// The agent ignores the option. The string says what applies instead.
+    Ignored(&'static str),
+    /// The agent behaves as if the option was true. The string describes that.
+    AlwaysOn(&'static str),
+    /// `Translation::special` handles the option.
+    Special,
+}
+
+const NO_RPC: &str = "use the commands of memberlist-agent and --socket instead of RPC";
+const LOG: &str = "the log goes to standard error, and RUST_LOG sets its level";
+const METRICS: &str = "--http serves metrics for Prometheus";
+const SIGNALS: &str = "the agent leaves the pool at SIGINT and SIGTERM";
+
+const OPTIONS: &[(&str, Rule)] = &[
+    ("advertise", Rule::Address("advertise")),
+    ("bind", Rule::Address("bind")),
+    ("broadcast_timeout", Rule::Ignored("a leave takes up to 10 s")),
+    ("disable_coordinates", Rule::Ignored("the agent always computes coordinates")),
+    ("disable_name_resolution", Rule::Flag("no-name-resolution")),
+    ("discover", Rule::Special),
+    ("enable_compression", Rule::Setting(Some("protocol"), "compression")),
+    ("enable_syslog", Rule::Ignored(LOG)),
+    ("encrypt_key", Rule::Flag("key")),
+    ("event_handlers", Rule::Flag("event-handler")),
+    ("interface", Rule::Special),
+    ("keyring_file", Rule::Flag("keyring")),
+    ("leave_on_terminate", Rule::AlwaysOn(SIGNALS)),
+    ("log_level", Rule::Ignored(LOG)),
+    ("mdns", Rule::Ignored("the agent has no mDNS")),
+    ("msgpackusenewtimeformat", Rule::Ignored("no message contains a time")),
+    ("node_name", Rule::Setting(None, "name")),
+    ("profile", Rule::Flag("preset")),
+    ("protocol", Rule::Special),
+    ("query_response_size_limit", Rule::Flag("max-answer-bytes")),
+    ("query_size_limit", Rule::Flag("max-query-bytes")),
+    ("reconnect_interval", Rule::Setting(Some("protocol"), "reconnect_interval")),
+    ("reconnect_timeout", Rule::Setting(Some("protocol"), "reconnect_timeout")),
+    (
+        "rejoin_after_leave",
+        Rule::AlwaysOn("the agent joins the members of its snapshot at each start"),
+    ),
+    ("replay_on_join", Rule::Flag("replay")),
+    ("retry_interval", Rule::Setting(None, "seed_retry_interval")),
+    ("retry_join", Rule::Flag("join")),
+    ("retry_max_attempts", Rule::Ignored("the agent retries while it is alone")),
+    ("role", Rule::Special),
+    ("rpc_addr", Rule::Ignored(NO_RPC)),
+    ("rpc_auth", Rule::Ignored(NO_RPC)),
+    ("skip_leave_on_interrupt", Rule::Ignored(SIGNALS)),
+    ("snapshot_path", Rule::Flag("snapshot")),
+    ("start_join", Rule::Flag("join")),
+    ("statsd_addr", Rule::Ignored(METRICS)),
+    ("statsite_addr", Rule::Ignored(METRICS)),
+    ("syslog_facility", Rule::Ignored(LOG)),
+    ("tags", Rule::Special),
+    ("tags_file", Rule::Flag("tags-file")),
+    ("tombstone_timeout", Rule::Flag("tombstone-timeout")),
+    ("user_event_size_limit", Rule::Flag("max-event-bytes")),
+    ("validate_node_names", Rule::Ignored("the agent accepts all names")),
+];
+
+fn rule(option: &str) -> Option<Rule> {
+    OPTIONS.iter().find(|(name, _)| *name == option).map(|(_, rule)| *rule)
+}
+
+/// Returns whether a path is a directory, or a JSON file with an option that only Serf has.
+pub(crate) fn is_of_serf(path: &Path) -> bool {
+    let is_of_serf = |option: &String| option != "protocol" && rule(option).is_some();
+    path.is_dir() || read_file(path).is_ok_and(|options| options.keys().any(is_of_serf))
+}
+
+/// Reads files, and the `.json` files of directories. Returns the settings, and the warnings.
+///
+/// As in Serf, a later file adds to lists and tags, and replaces other values.
+pub(crate) fn read(
+    paths: &[PathBuf],
+    given: CommandLine,
+) -> Result<(ConfigFile, Vec<String>), String> {
+    let mut options = Map::new();
+    for path in paths {
+        let named = |path: &Path, error| format!("{}: {error}", path.display());
+        for file in files_at(path).map_err(|error| named(path, error.to_string()))? {
+            let read = read_file(&file).map_err(|error| named(&file, error))?;
+            read.into_iter().for_each(|(option, value)| merge(&mut options, option, value));
+        }
+    }
+    if given.has_key {
+        options.remove("encrypt_key");
+    }
+    let mut translation = Translation { given, ..Translation::default() };
+    translation.flags.push(format!("--bind=0.0.0.0:{DEFAULT_PORT}"));
+    translation.settings.extend(host_name().map(|name| ("name".to_owned(), name.into())));
+    let errors: Vec<String> = (options.iter())
+        .filter_map(|(option, value)| {
+            let error = translation.add(option, value, &options).err()?;
+            Some(format!("Serf's option `{option}` {error}"))
+        })
+        .collect();
+    match errors.is_empty() {
+        true => {
+            Ok((ConfigFile::new(translation.settings, translation.flags), translation.warnings))
+        }
+        false => Err(errors.join("; ")),
+    }
+}
+
+fn files_at(path: &Path) -> std::io::Result<Vec<PathBuf>> {
+    if !path.is_dir() {
+        return Ok(vec![path.to_owned()]);
+    }
+    let mut files =
+        fs::read_dir(path)?.map(|entry| Ok(entry?.path())).collect::<std::io::Result<Vec<_>>>()?;
+    files.retain(|file| {
+        file.is_file() && file.extension().is_some_and(|it| it.eq_ignore_ascii_case("json"))
+    });
+    files.sort();
+    Ok(files)
+}
+
+/// Returns the options of a file. Their names are in lower case, since Serf ignores the case.
+fn read_file(path: &Path) -> Result<Map<String, Value>, String> {
+    let bytes = fs::read(path).map_err(|error| error.to_string())?;
+    match serde_json::from_str(text_file::decode(&bytes)?).map_err(|error| error.to_string())? {
+        Value::Object(options) => {
+            Ok(options.into_iter().map(|(name, value)| (name.to_lowercase(), value)).collect())
+        }
+        _ => Err("expected a JSON object".to_owned()),
+    }
+}
+
+fn merge(options: &mut Map<String, Value>, option: String, value: Value) {
+    match (options.get_mut(&option), value) {
+        (Some(Value::Array(items)), Value::Array(more)) => items.extend(more),
+        (Some(Value::Object(entries)), Value::Object(more)) => entries.extend(more),
+        (Some(_), value) if is_unset(&value) => {}
+        (_, value) => drop(options.insert(option, value)),
+    }
+}
+
+/// Returns whether Serf treats a value as missing.
+fn is_unset(value: &Value) -> bool {
+    match value {
+        Value::Null | Value::Bool(false) => true,
+        Value::Array(items) => items.is_empty(),
+        Value::Object(entries) => entries.is_empty(),
+        value => *value == "" || *value == 0,
+    }
+}
+
+fn host_name() -> Option<String> {
+    #[cfg(unix)]
+    return nix::unistd::gethostname().ok()?.into_string().ok();
+    #[cfg(not(unix))]
+    std::env::var("COMPUTERNAME").ok()
+}
+
+fn string(value: &Value) -> Result<&str, String> {
+    value.as_str().ok_or_else(|| "must be a string".to_owned())
+}
+
+fn resolve(address: &str) -> Result<SocketAddr, String> {
+    let address = if address.starts_with(':') && !address.starts_with("::") {
+        format!("0.0.0.0{address}")
+    } else {
+        address.to_owned()
+    };
+    parse_bind(&address).or_else(|_| {
+        let found =
+            address.to_socket_addrs().or_else(|_| (&*address, DEFAULT_PORT).to_socket_addrs());
+        // Go prefers IPv4.
+        let first = found.map(|addrs| addrs.min_by_key(SocketAddr::is_ipv6));
+        first.ok().flatten().ok_or_else(|| "is no address, and no known host name".to_owned())
+    })
+}
+
+#[derive(Default)]
+struct Translation {
+    given: CommandLine,
+    settings: Map<String, Value>,
+    flags: Vec<String>,
+    warnings: Vec<String>,
+}
+
+impl Translation {
+    fn add(&mut self, option: &str, value: &Value, all: &Map<String, Value>) -> Result<(), String> {
+        match rule(option).ok_or("is unknown")? {
+            Rule::AlwaysOn(instead) if *value == false => self.ignore(option, instead),
+            Rule::Setting(table, field) if value.is_boolean() || !is_unset(value) => match table {
+                Some(table) => {
+                    self.settings.entry(table).or_insert(Value::Null)[field] = value.clone()
+                }
+                None => drop(self.settings.insert(field.to_owned(), value.clone())),
+            },
+            Rule::AlwaysOn(_) | Rule::Setting(..) => {}
+            _ if is_unset(value) => {}
+            Rule::Flag(flag) => {
+                let items = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
+                for item in items {
+                    self.flags.push(match item {
+                        Value::Bool(true) => format!("--{flag}"),
+                        Value::Number(number) => format!("--{flag}={number}"),
+                        item => format!("--{flag}={}", string(item)?),
+                    });
+                }
+            }
+            Rule::Address(flag) => {
+                self.flags.push(format!("--{flag}={}", resolve(string(value)?)?))
+            }
+            Rule::Ignored(instead) => self.ignore(option, instead),
+            Rule::Special => self.special(option, value, all)?,
+        }
+        Ok(())
+    }
+
+    fn ignore(&mut self, option: &str, instead: &str) {
+        self.warnings.push(format!("Serf's option `{option}` is ignored: {instead}"));
+    }
+
+    fn special(
+        &mut self,
+        option: &str,
+        value: &Value,
+        all: &Map<String, Value>,
+    ) -> Result<(), String> {
+        let given = |option: &str| all.get(option).filter(|value| !is_unset(value));
+        match option {
+            "role" => self.flags.push(format!("--tag=role={}", string(value)?)),
+            "tags" => {
+                let tags = value.as_object().ok_or("must be an object")?;
+                // `role` replaces the tag of that name.
+                for (key, value) in
+                    tags.iter().filter(|(key, _)| *key != "role" || given("role").is_none())
+                {
+                    let value = value.as_str().ok_or("must have strings as values")?;
+                    self.flags.push(format!("--tag={key}={value}"));
+                }
+            }
+            "protocol" if *value == 4 || *value == 5 => {}
+            "protocol" => return Err("must be 4 or 5; upgrade the other agents first".to_owned()),
+            "discover"
+                if self.given.has_join || given("start_join").or(given("retry_join")).is_some() =>
+            {
+                self.ignore(option, "the agent has no mDNS, and joins the given members");
+            }
+            "discover" => {
+                return Err(
+                    "needs mDNS, so the agent would stay alone; add `retry_join`".to_owned()
+                );
+            }
+            _ => {
+                let bind = given("bind").and_then(|bind| resolve(bind.as_str()?).ok());
+                if self.given.bind.or(bind).is_none_or(|bind| bind.ip().is_unspecified()) {
+                    return Err("is not supported, so the agent would listen at all interfaces; \
+                                set `bind` to the address of the interface"
+                        .to_owned());
+                }
+                self.ignore(option, "the agent listens at the address of `bind`");
+            }
+        }
+        Ok(())
+    }
+}

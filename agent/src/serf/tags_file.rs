@@ -1,0 +1,73 @@
+//! The file that keeps the tags over a restart: a JSON object of strings, as in Serf.
+
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use memberlist::AnyTransport;
+use memberlist_serf::{Serf, Tags};
+use tokio::sync::Mutex;
+
+use super::Tag;
+use crate::text_file;
+
+/// The path of the file, if there is one. Changes of the tags hold the lock, so that none is lost.
+pub(crate) struct TagsFile(Mutex<Option<PathBuf>>);
+
+impl TagsFile {
+    pub(crate) fn new(path: Option<PathBuf>) -> Self {
+        Self(Mutex::new(path))
+    }
+
+    /// Reads the tags. A missing or empty file has none.
+    pub(crate) fn read(path: &Path) -> Result<Tags, String> {
+        let named = |error: String| format!("--tags-file {}: {error}", path.display());
+        let bytes = match fs::read(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+            read => read.map_err(|error| named(error.to_string()))?,
+        };
+        let text = text_file::decode(&bytes).map_err(|error| named(error.to_owned()))?;
+        if text.trim().is_empty() {
+            return Ok(Tags::new());
+        }
+        // Serf writes `null` if it has no tags.
+        let tags: Option<Tags> = serde_json::from_str(text)
+            .map_err(|error| named(format!("expected a JSON object of strings: {error}")))?;
+        Ok(tags.unwrap_or_default())
+    }
+
+    /// Changes the tags of the member, stores them, and returns them.
+    pub(super) async fn change(
+        &self,
+        serf: &Serf<AnyTransport>,
+        changes: Vec<Tag>,
+    ) -> Result<Tags, String> {
+        let path = self.0.lock().await;
+        let mut tags = serf.tags();
+        changes.into_iter().for_each(|tag| tag.apply(&mut tags));
+        serf.set_tags(tags.clone()).await.map_err(|error| error.to_string())?;
+        if let Some(path) = &*path {
+            tokio::task::block_in_place(|| write(path, &tags)).map_err(|error| {
+                let path = path.display();
+                format!("the tags are changed until a restart; could not write {path}: {error}")
+            })?;
+        }
+        Ok(tags)
+    }
+}
+
+/// Replaces the file, or the target of a symbolic link.
+fn write(path: &Path, tags: &Tags) -> io::Result<()> {
+    let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
+    let mut temporary = path.clone().into_os_string();
+    temporary.push(".new");
+    let mut options = fs::File::options();
+    #[cfg(unix)]
+    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+    let mut file = options.write(true).create(true).truncate(true).open(&temporary)?;
+    if let Ok(former) = fs::metadata(&path) {
+        file.set_permissions(former.permissions())?;
+    }
+    serde_json::to_writer_pretty(&mut file, tags)?;
+    file.sync_all()?;
+    fs::rename(temporary, path)
+}

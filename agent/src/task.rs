@@ -1,0 +1,84 @@
+//! Chooses the subcommand of the command line.
+
+use std::ffi::OsString;
+
+use clap::{CommandFactory, Parser};
+
+use crate::args::{Args, Refusal};
+use crate::certs::Certs;
+use crate::print::{self, PRINTS, Print};
+use crate::remote::Remote;
+use crate::security::Keygen;
+use crate::serf::spelling;
+
+/// The task that the command line requests.
+pub(crate) enum Task {
+    Run(Box<Args>),
+    Keygen(Keygen),
+    Certs(Certs),
+    /// A command for a running agent.
+    Remote(Remote),
+    /// The list of subcommands, completions or the manual page.
+    Print(Print),
+    PrintConfig(Box<Args>),
+}
+
+impl Task {
+    /// Reads and checks the command line. No socket is opened yet.
+    pub(crate) fn read() -> Result<Self, Refusal> {
+        let mut words: Vec<OsString> = std::env::args_os().skip(1).collect();
+        if words.first().is_some_and(|first| first == "help") {
+            words.remove(0);
+            words.push("--help".into());
+        }
+        Self::parse(&words).map_err(|refusal| {
+            let flags = Args::command();
+            let is_own = |name: &str| {
+                name == "prune" || flags.get_arguments().any(|flag| flag.get_long() == Some(name))
+            };
+            match (&refusal, spelling::error(&words, Remote::parse(&words).is_some(), is_own)) {
+                (Refusal::Bad(_), Some(error)) => Refusal::bad(error),
+                _ => refusal,
+            }
+        })
+    }
+
+    fn parse(words: &[OsString]) -> Result<Self, Refusal> {
+        if let Some(remote) = Remote::parse(words) {
+            return Ok(Self::Remote(remote?));
+        }
+        let args = match &*words.first().map(|first| first.to_string_lossy()).unwrap_or_default() {
+            "--help" | "-h" => return Ok(Self::Print(Print::Overview)),
+            "keygen" => return Ok(Self::Keygen(Keygen::try_parse_from(words)?)),
+            "certs" => {
+                let certs = Certs::try_parse_from(words)?;
+                certs.check().map_err(Refusal::bad)?;
+                return Ok(Self::Certs(certs));
+            }
+            first if PRINTS.contains(&first) => {
+                let program = OsString::from("memberlist-agent");
+                return Ok(Self::Print(Print::try_parse_from(
+                    [&program].into_iter().chain(words),
+                )?));
+            }
+            first @ ("run" | "serf") => Args::read(&words[1..], first == "serf")?,
+            first if first.is_empty() || first.starts_with('-') => Args::read(words, false)?,
+            first => return Err(unknown_command(first)),
+        };
+        let args = Box::new(args);
+        Ok(if args.print_config { Self::PrintConfig(args) } else { Self::Run(args) })
+    }
+}
+
+/// The word may be a part of a key, so the error does not repeat it.
+fn unknown_command(word: &str) -> Refusal {
+    let subcommands = print::subcommands();
+    let names: Vec<&str> = subcommands.iter().map(clap::Command::get_name).collect();
+    Refusal::bad(match memberlist::protocol::config_serde::nearest(word, &names) {
+        _ if word == "agent" => {
+            "unknown command; `serf agent` is `memberlist-agent serf`".to_owned()
+        }
+        Some(name) => format!("unknown command; did you mean `{name}`?"),
+        None => "unknown command; --help lists the commands".to_owned(),
+    })
+}

@@ -1,0 +1,68 @@
+//! The handlers of a Serf pool lose no call.
+
+use std::fs;
+use std::time::{Duration, Instant};
+
+use memberlist_tests::process::BOUND;
+use memberlist_tests::program::Folder;
+
+use crate::serf::start_member;
+
+fn logging_to(file: &str) -> String {
+    format!("*=echo $SERF_EVENT $SERF_USER_EVENT $(cut -f1) >> {file}")
+}
+
+fn wait_for_line(file: &str, line: &str) -> String {
+    let start = Instant::now();
+    loop {
+        let calls = fs::read_to_string(file).unwrap_or_default();
+        if calls.lines().any(|call| call == line) {
+            return calls;
+        }
+        assert!(start.elapsed() < BOUND, "{line} is missing in {calls}");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
+#[test]
+fn events_during_a_slow_handler_are_combined_by_their_arrival() {
+    let folder = Folder::new("slow-handler");
+    let [slow, fast, gate] = ["slow", "fast", "gate"].map(|name| folder.file(name));
+    let blocking = format!("user:block=until [ -e {gate} ]; do sleep 0.05; done");
+    let handlers = ["--event-handler", &logging_to(&slow), "--event-handler", &blocking];
+    let mut a = start_member("a", &handlers);
+    a.say("event block");
+    wait_for_line(&slow, "user block");
+    let mut b = start_member("b", &["--join", &a.addr, "--event-handler", &logging_to(&fast)]);
+    b.event("joined");
+    for version in ["v1", "v2"] {
+        a.say(&format!("event deploy {version}"));
+        // The window of the sender has started before that of the receiver.
+        wait_for_line(&fast, &format!("user deploy {version}"));
+    }
+    fs::write(&gate, "").unwrap();
+    assert!(wait_for_line(&slow, "user deploy v2").contains("user deploy v1"));
+}
+
+#[test]
+fn a_stop_runs_the_waiting_calls_and_a_restart_runs_only_the_missed_events() {
+    let folder = Folder::new("handlers-at-stop");
+    let [log, snapshot] = ["log", "snapshot"].map(|name| folder.file(name));
+    let flags = ["--event-handler", &logging_to(&log), "--snapshot", &snapshot];
+    let mut a = start_member("a", &[]);
+    a.ask("event old", "user_event");
+    let mut b = start_member("b", &[&flags[..], &["--join", &a.addr]].concat());
+    b.event("joined");
+    b.ask("event last", "user_event");
+    b.signal("INT");
+    assert!(b.end().0.success());
+    let calls = fs::read_to_string(&log).unwrap();
+    assert!(calls.contains("user last") && calls.contains("member-leave b"), "{calls}");
+
+    a.wait("the last event", |line| line["name"] == "last");
+    a.ask("event missed", "user_event");
+    let _b = start_member("b", &flags);
+    let calls = wait_for_line(&log, "user missed");
+    let events: Vec<&str> = calls.lines().filter(|call| call.starts_with("user")).collect();
+    assert_eq!(events, ["user last", "user missed"]);
+}
