@@ -84,7 +84,8 @@ impl Load {
 
 /// The load has more broadcasts than a member remembers individually.
 #[test]
-fn broadcasts_are_delivered_once_under_a_long_load() {
+#[ignore = "a long run; `.ci/full simulate` includes it"]
+fn long_loads_deliver_each_broadcast_once() {
     let time = 45 * SECOND;
     let load = Load { members: 20, senders: 1, per_second: 200, bytes: 100, time };
     let outcome = load.run();

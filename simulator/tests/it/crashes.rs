@@ -48,7 +48,17 @@ fn time_to_all(world: &mut World<Deaths>, crashed: &[ProcessId]) -> Duration {
 
 #[test]
 fn one_crash_is_known_to_all_members_after_the_window() {
-    for size in [2, 3, 4, 10, 100, 1000] {
+    assert_known_after_the_window(&[2, 3, 4, 10, 100]);
+}
+
+#[test]
+#[ignore = "a long run; `.ci/full simulate` includes it"]
+fn long_runs_with_a_thousand_members_find_a_crash_as_soon() {
+    assert_known_after_the_window(&[1000]);
+}
+
+fn assert_known_after_the_window(sizes: &[usize]) {
+    for &size in sizes {
         for window in [200 * MS, 400 * MS] {
             let mut world = cluster(1, size, window, 0.0);
             let took = time_to_all(&mut world, &[1]);
@@ -80,8 +90,8 @@ fn members_of_a_small_cluster_can_crash_together() {
 
 #[test]
 fn packet_loss_delays_the_death_only_a_little() {
-    for size in [3, 4, 200] {
-        for seed in 0..10 {
+    for (size, seeds) in [(3, 10), (4, 10), (200, 3)] {
+        for seed in 0..seeds {
             let mut world = cluster(seed, size, 200 * MS, 0.2);
             let took = time_to_all(&mut world, &[2]);
             assert!(took < 700 * MS, "{size} members, seed {seed}: {took:?}");

@@ -25,12 +25,14 @@ fn a_leave_message_below_the_incarnation_of_an_earlier_start_is_accepted() {
 /// A process that had left declared members dead whose refutations it could not receive. Or it still sent old deaths
 /// when other members found it again.
 #[test]
+#[ignore = "a long run; `.ci/full simulate` includes it"]
 fn a_member_that_has_left_spreads_no_deaths() {
     all_hold(&[2118, 6000, 8203, 9808, 10839, 13970, 17436]);
 }
 
 /// A returning process brought back members that all others had reaped long ago.
 #[test]
+#[ignore = "a long run; `.ci/full simulate` includes it"]
 fn a_returning_member_brings_back_no_dead_ones() {
     all_hold(&[13992, 17654]);
 }
