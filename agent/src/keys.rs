@@ -177,6 +177,9 @@ impl KeysCommand {
             ),
             Self::Here(step) => return Ok(step.execute(keys).await?),
         };
+        if matches!(step, "rotate" | "remove") && !report.absent.is_empty() {
+            note.get_or_insert("members that have left may need a copy of the keyring to return");
+        }
         Ok(KeysReport { note, ..KeysReport::new(step, key, &report) })
     }
 }

@@ -97,7 +97,9 @@ fn words(usage: &'static str) -> Arg {
     let words = Arg::new("words").num_args(0..);
     match usage {
         "" => words.hide(true),
-        usage => words.value_name(usage).help("A word that begins with - must come after --"),
+        usage => words
+            .value_name("ARGUMENT")
+            .help(format!("{usage}. One that begins with - must come after --")),
     }
 }
 

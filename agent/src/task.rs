@@ -61,6 +61,13 @@ impl Task {
                     [&program].into_iter().chain(words),
                 )?));
             }
+            "serf"
+                if words.get(1).is_some_and(|next| !next.as_encoded_bytes().starts_with(b"-")) =>
+            {
+                let text = "`memberlist-agent serf` replaces `serf agent`, and takes only flags; \
+                            for other commands, leave out `serf`";
+                return Err(Refusal::bad(text.to_owned()));
+            }
             first @ ("run" | "serf") => Args::read(&words[1..], first == "serf")?,
             first if first.is_empty() || first.starts_with('-') => Args::read(words, false)?,
             first => return Err(unknown_command(first)),

@@ -42,6 +42,21 @@ const CLIENT_FLAGS: Flags = &[
     (&["format"], "use --json"),
     (&["set", "delete"], "use `tags KEY=VALUE` to set a tag, and `tags KEY=` to delete it"),
     (&["prune"], "use --prune"),
+    (
+        &[
+            "coalesce",
+            "detailed",
+            "name",
+            "no-ack",
+            "node",
+            "relay-factor",
+            "replay",
+            "status",
+            "tag",
+            "timeout",
+        ],
+        "the commands for a running agent have no equivalent",
+    ),
     (&["list", "install", "use", "remove"], "use `keys list|install|activate|remove`"),
 ];
 

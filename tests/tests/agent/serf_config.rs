@@ -98,6 +98,8 @@ fn a_flag_in_the_spelling_of_serf_gets_an_error_that_names_ours() {
         (&["serf", "-bind", "127.0.0.1"], "--bind"),
         (&["serf", &encrypt], "--key"),
         (&["members", "-format=json"], "--json"),
+        (&["query", "-tag", "role=web", "load"], "no equivalent"),
+        (&["serf", "agent"], "takes only flags"),
     ] {
         let output = run_to_end(args);
         let error = String::from_utf8(output.stderr).unwrap();
