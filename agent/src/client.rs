@@ -81,7 +81,7 @@ impl Remote {
         let mut status = Some(ExitCode::SUCCESS);
         let mut is_first = true;
         let print = |answer: Answer| {
-            let is_unknown = answer.is_error && answer.text.contains(UNKNOWN_COMMAND);
+            let is_unknown = answer.is_error && is_unknown_command(&answer.text);
             if mem::take(&mut is_first) && is_list && is_unknown {
                 status = None;
                 return false;
@@ -128,6 +128,13 @@ impl Remote {
                 .to_owned(),
         })
     }
+}
+
+/// Returns whether the error of an answer, as text or JSON, starts with [`UNKNOWN_COMMAND`].
+fn is_unknown_command(answer: &str) -> bool {
+    let json: serde_json::Value = serde_json::from_str(answer).unwrap_or_default();
+    let error = json["error"].as_str().or(answer.strip_prefix("error"));
+    error.is_some_and(|error| error.trim_start().starts_with(UNKNOWN_COMMAND))
 }
 
 /// Returns the agents with a socket in this directory that have the wanted name, or may have it.

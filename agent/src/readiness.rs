@@ -35,11 +35,13 @@ impl Readiness {
             return Err("this node has left the cluster".to_owned());
         }
         let members = node.member_count();
-        let is_isolated = findings.iter().any(|it| matches!(it, Finding::Isolated { .. }));
+        // Any peer can cause a finding about keys or certificates. So it counts only if this node has lost its members.
+        let is_cut_off =
+            |it: &Finding| matches!(it, Finding::Isolated { .. } | Finding::LostAllMembers { .. });
         let is_lockout =
             |it: &&Finding| matches!(it, Finding::WrongKey(_) | Finding::Certificate(_));
         if let Some(finding) =
-            findings.iter().find(is_lockout).filter(|_| members <= 1 || is_isolated)
+            findings.iter().find(is_lockout).filter(|_| findings.iter().any(is_cut_off))
         {
             return Err(finding.to_string());
         }

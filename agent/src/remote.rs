@@ -99,7 +99,7 @@ fn words(usage: &'static str) -> Arg {
         "" => words.hide(true),
         usage => words
             .value_name("ARGUMENT")
-            .help(format!("{usage}. One that begins with - must come after --")),
+            .help(format!("{usage}. An argument that begins with - must come after --")),
     }
 }
 

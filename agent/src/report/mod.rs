@@ -456,13 +456,24 @@ impl Report {
     /// Returns whether the report is an event or a message, and no answer to a command.
     fn is_event(&self) -> bool {
         use Report::*;
-        matches!(self, Join(_) | Leave(_) | Dead(_) | Suspect(_) | Alive(_) | Update(_))
-            || matches!(
-                self,
-                Forgotten { .. } | Conflict { .. } | Refuted { .. } | Awareness { .. }
-            )
-            || matches!(self, Snapshot { .. } | Message { .. } | State { .. } | UserEvent { .. })
-            || matches!(self, Query { .. })
+        matches!(
+            self,
+            Join(_)
+                | Leave(_)
+                | Dead(_)
+                | Suspect(_)
+                | Alive(_)
+                | Update(_)
+                | Forgotten { .. }
+                | Conflict { .. }
+                | Refuted { .. }
+                | Awareness { .. }
+                | Snapshot { .. }
+                | Message { .. }
+                | State { .. }
+                | UserEvent { .. }
+                | Query { .. }
+        )
     }
 
     /// Returns the report without a final line break. Text may have several lines, JSON always has one.

@@ -66,6 +66,8 @@ fn operators_can_talk_to_a_running_agent() {
     let long = "x".repeat(70_000);
     let cut = ask(&folder, &["send", "b", &long, "--agent", "a"]);
     assert!(String::from_utf8_lossy(&cut.stderr).contains("was skipped"), "{cut:?}");
+    let quoted = ask(&folder, &["explain", "unknown command", "--agent", "a"]);
+    assert!(String::from_utf8_lossy(&quoted.stderr).contains("no member is called"), "{quoted:?}");
     let unknown_flag = ask(&folder, &["members", "--agnt", "a"]);
     assert_eq!(unknown_flag.status.code(), Some(2));
 

@@ -172,6 +172,36 @@ fn rejected_pods_that_have_joined_each_other_are_not_ready() {
 }
 
 #[test]
+fn a_foreign_certificate_makes_only_the_joining_pod_not_ready() {
+    let folder = Folder::new("kubernetes-certificates");
+    let keyring = folder.file("keyring.json");
+    publish(&keyring, &[&keygen(&[])]);
+    for name in ["first", "foreign"] {
+        assert!(
+            run_to_end(&["certs", "--out", &folder.file(name), "--name", name]).status.success()
+        );
+    }
+    for transport in ["tcp", "quic"] {
+        let start = |name: &'static str, seed: &str| {
+            let [cert, key, ca] = [&format!("{name}.pem"), &format!("{name}.key"), "ca.pem"]
+                .map(|file| folder.file(&format!("{name}/{file}")));
+            let flags =
+                ["--transport", transport, "--tls-cert", &cert, "--tls-key", &key, "--tls-ca", &ca];
+            Pod::start(name, "127.0.0.1", seed, &keyring, &flags)
+        };
+        let mut first = start("first", NO_SEED);
+        first.probe("readiness", 200, "ok");
+        start("foreign", &first.agent.addr).probe("readiness", 503, "certificate");
+        let start = Instant::now();
+        while !first.agent.ask("health", "health")["findings"].to_string().contains("certificate") {
+            assert!(start.elapsed() < BOUND);
+            std::thread::sleep(Duration::from_millis(50));
+        }
+        assert_eq!(get(&first.http, "/readyz").status, 200, "{transport}");
+    }
+}
+
+#[test]
 fn the_image_has_the_version_as_its_tag() {
     let image = format!("memberlist-agent:{}", env!("CARGO_PKG_VERSION"));
     assert!(deploy("kubernetes.yaml").contains(&format!("image: {image}\n")));
