@@ -10,6 +10,9 @@ use crate::tags::Tags;
 /// The versions of Serf's protocol that this crate supports: minimum, maximum and current.
 const SERF_VERSIONS: (u8, u8, u8) = (2, 5, 4);
 
+/// The most bytes that a packet needs besides a message and the label: for encryption, the checksum and headers.
+const PACKET_OVERHEAD: usize = 64;
+
 /// The settings of a member of a Serf pool.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
@@ -31,6 +34,8 @@ pub struct Config {
     /// The longest name and payload of an event, in bytes. Default: 512.
     pub max_event_bytes: usize,
     /// The longest query that this member sends, with all its fields, in bytes. Default: 1,024.
+    ///
+    /// A query must also fit one packet of [`max_packet_bytes`](memberlist::protocol::Config::max_packet_bytes).
     pub max_query_bytes: usize,
     /// The longest answer that this member sends, with all its fields, in bytes. Default: 1,024.
     pub max_answer_bytes: usize,
@@ -65,5 +70,11 @@ impl Config {
             tombstone_timeout: Duration::from_secs(24 * 3600),
             resolve_name_conflicts: true,
         }
+    }
+
+    /// Returns the length of the longest query that gossip can carry, up to `max_query_bytes`.
+    pub(crate) fn query_limit(&self) -> usize {
+        let overhead = PACKET_OVERHEAD + self.memberlist.label.len();
+        self.max_query_bytes.min(self.memberlist.protocol.max_packet_bytes.saturating_sub(overhead))
     }
 }

@@ -309,7 +309,7 @@ impl<T: Transport> Serf<T> {
             relay_factor: options.relay_factor,
             wants_receipts: options.wants_receipts,
             timeout,
-            max_bytes: self.inner.config.max_query_bytes,
+            max_bytes: self.inner.config.query_limit(),
         };
         let time = shared.with(|pool| pool.start_query(query, sender, now()))?;
         Ok(Answers { answers, deadline, time, shared: Arc::clone(shared) })
@@ -435,7 +435,7 @@ impl<T: Transport> Serf<T> {
 
     /// Removes a failed member from the pool, and ends the reconnects to it. With `prune`, members delete its record.
     ///
-    /// A live member refutes, and so does this one.
+    /// A live member refutes. The call has no effect on this member.
     pub async fn force_leave(&self, name: &str, prune: bool) {
         if let Some(number) = self.inner.shared.with(|pool| pool.force_leave(name, prune, now())) {
             self.wait_until_sent(number, Duration::from_secs(5)).await;

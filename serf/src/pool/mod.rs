@@ -5,7 +5,7 @@
 
 pub(crate) mod answers;
 pub(crate) mod members;
-mod pattern;
+pub(crate) mod pattern;
 pub(crate) mod queries;
 mod queue;
 mod recent;
@@ -51,7 +51,7 @@ pub(crate) enum Action {
     Keys(Query),
     /// Another node uses the name of this one. Ask the members which node they list.
     Vote,
-    /// An operator has removed this failed member. End the reconnects to it.
+    /// This member has left, or an operator has removed it. End the reconnects to it.
     Abandon(String),
 }
 

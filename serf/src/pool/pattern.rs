@@ -32,7 +32,7 @@ const SURROGATES: RangeInclusive<u32> = 0xd800..=0xdfff;
 const NOTHING: &str = r"[^\x00-\x{10ffff}]";
 
 /// Returns whether the expression matches a part of the value, or `None` if the expression is invalid.
-pub(super) fn matches(expression: &str, value: &str) -> Option<bool> {
+pub(crate) fn matches(expression: &str, value: &str) -> Option<bool> {
     let translated = Translator { rest: expression, value, ..Translator::default() }.run()?;
     // An unanchored search finds `\B` inside of a character, and then misses a match that starts before it.
     let anchored = format!(r"\A(?s:.)*?(?:{translated})");

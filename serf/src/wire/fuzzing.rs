@@ -7,8 +7,9 @@ use bytes::Bytes;
 use super::value::Value;
 use super::{
     ConflictResponse, EventsAt, Join, KeyRequest, KeyResponse, Leave, Message, PastEvent, PushPull,
-    Query, QueryResponse, RelayHeader, TagFilter, UserEvent, decode, encode,
+    Query, QueryResponse, RelayHeader, TagFilter, UserEvent, decode, encode, raw,
 };
+use crate::pool::pattern;
 use crate::{Coordinate, Filters, Tags, tags};
 
 /// Reads the bytes as a message, tags, a coordinate and a filter. Returns whether any parser accepts them.
@@ -28,7 +29,29 @@ pub fn check(bytes: &[u8]) -> bool {
         [1, value @ ..] => check_value::<TagFilter>(value) | check_value::<Coordinate>(value),
         _ => false,
     };
+    check_raw(bytes);
+    check_pattern(bytes);
     message.is_ok() || tags.is_some() || is_value
+}
+
+/// Members read events and states with the names as bytes. These readers must accept what `Message` accepts.
+fn check_raw(bytes: &[u8]) {
+    let is_accepted = match bytes {
+        [raw::PUSH_PULL, body @ ..] => check_value::<raw::PushPull>(body),
+        [raw::USER_EVENT, body @ ..] => check_value::<raw::UserEvent>(body),
+        _ => return,
+    };
+    assert!(is_accepted || Message::decode(bytes).is_err());
+}
+
+/// The translation of a regular expression must not panic, and must accept an expression for all values or for none.
+fn check_pattern(bytes: &[u8]) {
+    // A query fits one packet.
+    let Some(expression) = std::str::from_utf8(bytes).ok().filter(|it| it.len() <= 1400) else {
+        return;
+    };
+    let [one, other] = ["a", "b"].map(|value| pattern::matches(expression, value));
+    assert_eq!(one.is_some(), other.is_some(), "{expression}");
 }
 
 fn check_value<T: Value + PartialEq + Debug>(bytes: &[u8]) -> bool {

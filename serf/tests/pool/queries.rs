@@ -108,6 +108,8 @@ async fn a_query_over_1024_bytes_needs_a_higher_limit() {
     let _answers = second.query("sent", vec![0; 1024], &QueryOptions::default()).unwrap();
     sleep(GOSSIP_TIME).await;
     assert_eq!(events.names().await, ["sent"]);
+    let error = second.query("no packet", vec![0; 1500], &QueryOptions::default()).err().unwrap();
+    assert!(matches!(error, SendError::TooLarge { limit: ..1400, .. }), "{error}");
 }
 
 #[tokio::test(start_paused = true)]
