@@ -37,6 +37,7 @@ mod field_error;
 #[cfg(feature = "serde")]
 #[doc(hidden)]
 pub use config_serde as human;
+mod compact_instant;
 pub mod keys;
 pub mod membership;
 pub mod message;
@@ -47,7 +48,6 @@ mod packet_kind;
 mod printable;
 mod rejection;
 pub mod replay;
-mod stamp;
 mod stats;
 pub mod user_state;
 pub mod wire;

@@ -13,9 +13,9 @@ use super::outgoing::{Outgoing, Riding};
 use super::timer::Timer;
 use super::user_queue::Queued;
 use super::{Event, Membership, OperationId, scale};
+use crate::compact_instant::CompactInstant;
 use crate::message::{Dead, Message, MessageKind};
 use crate::node::{Node, NodeId, NodeState, Peer};
-use crate::stamp::Stamp;
 use crate::stats::DropReason;
 use crate::wire::{Dialect, PacketWriter};
 
@@ -25,7 +25,7 @@ pub(crate) struct QueuedUpdate {
     pub(crate) kind: MessageKind,
     /// The operation that ends when the update has been sent.
     pub(crate) done: Option<OperationId>,
-    pub(crate) queued_at: Stamp,
+    pub(crate) queued_at: CompactInstant,
     /// Whether eager rounds skip the update until a gossip tick has sent it. This applies to suspicions, and to deaths
     /// that this node declares. See `eager`.
     pub(crate) waits_for_tick: bool,

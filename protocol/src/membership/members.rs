@@ -27,8 +27,8 @@ use super::growth;
 use super::suspicion::Suspicion;
 use super::tombstones::{Tombstone, Tombstones};
 use super::zones::table::{ZoneId, Zones};
+use crate::compact_instant::CompactInstant;
 use crate::node::{Node, NodeId, NodeState};
-use crate::stamp::Stamp;
 
 /// What is stored about a member.
 #[derive(Clone, Debug)]
@@ -51,7 +51,7 @@ pub(crate) struct Record {
     /// Whether the application has ended the reconnects to this dead member.
     is_abandoned: bool,
     /// When the last packet came from the member's address.
-    pub(crate) received_at: Option<Stamp>,
+    pub(crate) received_at: Option<CompactInstant>,
     /// The last round trip in microseconds, rounded up.
     rtt: Option<NonZeroU32>,
     /// The zone that the member names. The member table sets it.

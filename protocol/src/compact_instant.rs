@@ -11,9 +11,9 @@ const MIDDLE: u64 = 1 << 63;
 
 /// An `Instant`, exact to the nanosecond for 292 years around the origin.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) struct Stamp(NonZeroU64);
+pub(crate) struct CompactInstant(NonZeroU64);
 
-impl From<Instant> for Stamp {
+impl From<Instant> for CompactInstant {
     fn from(at: Instant) -> Self {
         let origin = *ORIGIN.get_or_init(|| at);
         let nanos = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
@@ -25,9 +25,9 @@ impl From<Instant> for Stamp {
     }
 }
 
-impl From<Stamp> for Instant {
-    fn from(Stamp(value): Stamp) -> Self {
-        let origin = *ORIGIN.get().expect("each stamp has set the origin");
+impl From<CompactInstant> for Instant {
+    fn from(CompactInstant(value): CompactInstant) -> Self {
+        let origin = *ORIGIN.get().expect("the creation of each value sets the origin");
         let distance = Duration::from_nanos(value.get().abs_diff(MIDDLE));
         if value.get() >= MIDDLE { origin + distance } else { origin - distance }
     }
@@ -41,8 +41,8 @@ mod tests {
     fn times_and_their_order_are_kept() {
         let start = Instant::now();
         let times = [86_400_000_000_001, 0, 1].map(|nanos| start + Duration::from_nanos(nanos));
-        let stamps = times.map(Stamp::from);
-        assert_eq!(stamps.map(Instant::from), times);
-        assert!(stamps[1] < stamps[2] && stamps[2] < stamps[0]);
+        let compact = times.map(CompactInstant::from);
+        assert_eq!(compact.map(Instant::from), times);
+        assert!(compact[1] < compact[2] && compact[2] < compact[0]);
     }
 }
