@@ -90,8 +90,8 @@ fn members_of_a_small_cluster_can_crash_together() {
 
 #[test]
 fn packet_loss_delays_the_death_only_a_little() {
-    for (size, seeds) in [(3, 10), (4, 10), (200, 3)] {
-        for seed in 0..seeds {
+    for size in [3, 4, 200] {
+        for seed in 0..10 {
             let mut world = cluster(seed, size, 200 * MS, 0.2);
             let took = time_to_all(&mut world, &[2]);
             assert!(took < 700 * MS, "{size} members, seed {seed}: {took:?}");

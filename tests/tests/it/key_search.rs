@@ -176,7 +176,7 @@ fn search(seeds: std::ops::Range<u64>) {
 
 #[test]
 fn key_steps_with_partitions_and_restarts_never_split_the_cluster() {
-    search(0..10);
+    search(0..30);
 }
 
 #[test]

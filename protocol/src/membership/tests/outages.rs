@@ -82,7 +82,7 @@ fn a_cut_of_one_node_costs_no_other_member() {
 
 #[test]
 fn a_lost_host_is_suspect_everywhere_within_two_seconds() {
-    for lost in (0..21).step_by(3) {
+    for lost in 0..21 {
         for mut net in clusters(21, lost as u64) {
             net.crash(lost);
             net.run(secs(2));
@@ -103,7 +103,7 @@ fn a_pause_of_three_seconds_costs_no_member() {
 
 #[test]
 fn a_flapping_member_is_rarely_suspect_and_its_loss_is_still_found() {
-    for seed in 0..4 {
+    for seed in 0..10 {
         let mut net = warm(Net::cluster(21, Config::lan(), seed));
         for _ in 0..20 {
             net.pause(1);

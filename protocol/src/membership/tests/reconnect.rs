@@ -300,7 +300,7 @@ fn a_tombstone_does_not_reject_updates_for_ever() {
 
 #[test]
 fn two_halves_merge_with_few_exchanges() {
-    const HALF: usize = 20;
+    const HALF: usize = 40;
     let mut net = Net::cluster(2 * HALF, Config { delta_sync: true, ..reconnecting() }, 3);
     net.run(secs(2));
     net.lose(|from, to, _| (from < HALF) != (to < HALF));

@@ -80,7 +80,7 @@ pub(crate) async fn a_node_with_a_large_state_and_another_key_receives_the_reaso
     let mut config = encrypted("joiner", &[2]);
     config.protocol.compression = false;
     let joiner = cluster.start(Builder::new(config).delegate(Large)).await;
-    for _ in 0..3 {
+    for _ in 0..10 {
         let error = refused(&joiner, &seed).await;
         assert!(error.to_string().contains("no key of the peer opens the stream"), "{error}");
     }
