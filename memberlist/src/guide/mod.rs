@@ -1,39 +1,25 @@
-//! The manual for users.
+//! The manual for users. Start with the first two pages.
 //!
-//! Start here:
-//!
-//! | page | question |
+//! | page | content |
 //! |---|---|
-//! | [`first_cluster`] | How do I get from an empty project to three nodes that exchange messages? |
-//! | [`concepts`] | How does the cluster detect failures and spread updates? What do the terms mean? |
+//! | [`first_cluster`] | three nodes that exchange messages; cargo features |
+//! | [`concepts`] | failure detection, gossip, and their terms |
+//! | [`transports`] | UDP and TCP, TCP alone, or QUIC; addresses and firewalls |
+//! | [`security`] | what labels, keys and certificates protect |
+//! | [`rotation`] | introducing and replacing them at run time |
+//! | [`operating`] | the agent, settings files, seeds, metrics, the log, diagnosis |
+//! | [`failures`] | crashes, partitions and outages, as an application sees them |
+//! | [`tuning`] | all settings; Kubernetes |
+//! | [`zones`] | less traffic between the zones of a cloud |
+//! | [`dissemination`] | the cost of updates and broadcasts |
+//! | [`testing`] | a cluster in one process |
+//! | [`writing_a_transport`] | packets and streams over another network |
+//! | [`go_interop`] | clusters with Go nodes, and their replacement |
+//! | [`serf`] | full members of a Serf pool |
+//! | [`from_go`], [`from_other_crates`] | porting a program; comparison with other crates |
 //!
-//! Run a cluster:
-//!
-//! | page | question |
-//! |---|---|
-//! | [`transports`] | UDP and TCP, or QUIC? Which addresses and ports do nodes need? |
-//! | [`security`] | What do labels, keys and certificates protect? |
-//! | [`rotation`] | How do I introduce and replace keys, labels and certificates at run time? |
-//! | [`operating`] | How do I run and watch nodes: settings from a file, seeds, metrics, alerts, logs? Why is a member dead? |
-//! | [`failures`] | What does my application see in a crash, a partition or an outage? How do I route safely? |
-//! | [`tuning`] | What does each setting do? What do I set on Kubernetes? |
-//! | [`zones`] | How do I save traffic between the zones of a cloud? |
-//! | [`dissemination`] | What do gossip, delta sync and broadcasts cost? How do I switch parts off? |
-//!
-//! Write and port programs:
-//!
-//! | page | question |
-//! |---|---|
-//! | [`testing`] | How do I test my application with a cluster in one process? |
-//! | [`writing_a_transport`] | How do I carry packets and streams over another network? |
-//! | [`go_interop`] | How does a node join a cluster of Go memberlist or Serf? How do I replace Go nodes one by one? |
-//! | [`serf`] | How does a process become a full member of a Serf pool? |
-//! | [`from_go`] | How do I port a program from Go memberlist? |
-//! | [`from_other_crates`] | How does this library compare with other Rust crates? |
-//!
-//! All Rust examples are compiled. Those that need only loopback are also run. The reference is on the pages of the
-//! crate's types and functions. In the repository, `docs/LIMITS.md` lists all limits, and `docs/DEPARTURES_FROM_GO.md`
-//! all differences from Go memberlist.
+//! In the repository, `docs/LIMITS.md` lists all limits, and `docs/DEPARTURES_FROM_GO.md` all differences from Go
+//! memberlist.
 
 #[doc = include_str!("concepts.md")]
 pub mod concepts {}
