@@ -4,7 +4,7 @@
 //! Decoding allocates nothing, so updates that are already known cost little.
 //!
 //! A new message needs a line in `messages!`, its encoding in `wire::native`, and its handler in
-//! `membership::incoming`.
+//! `membership::io::incoming`.
 
 use std::net::SocketAddr;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::members::Record;
+use super::table::members::Record;
 use super::{Member, Membership, Tombstone};
 use crate::config::Config;
 use crate::node::NodeId;

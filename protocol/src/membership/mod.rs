@@ -48,58 +48,23 @@
 //! | `timer`, `scale`, `rate`, `event` | wake-ups, formulas, rate limits, events |
 
 mod application;
-mod awareness;
-pub(crate) mod broadcast;
-mod buckets;
-mod busy;
-mod claim;
-mod compare;
 mod crash;
-mod dialect;
-mod digest;
-mod eager;
-mod early_leaves;
 mod event;
-mod exchange;
-mod extension;
 mod getters;
 mod gossip;
-mod incoming;
-mod isolation;
+mod io;
 mod join;
-mod leave;
-mod load;
-mod meet;
-pub(crate) mod members;
-mod merge;
-mod outgoing;
-mod packet_size;
+mod local;
 mod peers;
 mod probe;
-mod push_pull;
 mod rate;
-mod reap;
 mod reconfigure;
-mod reconnect;
-mod refute;
-mod relay;
-mod relocate;
 pub(crate) mod scale;
-mod seeds;
-mod sessions;
-mod sources;
-mod suspicion;
 mod sync;
+pub(crate) mod table;
 pub mod testing;
 mod timer;
-mod tombstones;
-mod transition;
-mod user_broadcast;
-mod user_queue;
-mod user_rounds;
-mod verify;
-mod view;
-mod zones;
+mod user;
 
 #[cfg(test)]
 mod tests;
@@ -115,19 +80,19 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 
 pub use application::Application;
-pub use broadcast::{Encoded, Invalidates, Relation};
 pub use event::{
     CrashEvidence, Death, Event, FailedProbe, Member, OperationId, RelayOutcome, StreamOutcome,
     SuspicionSummary,
 };
-pub use exchange::{
+pub use getters::Pending;
+pub use gossip::queue::{Encoded, Invalidates, Relation};
+pub use io::exchange::{
     SYNC_TOPIC, StreamEnd, StreamRequest, StreamRequestKind, StreamResponse, WATCH_TOPIC,
 };
-pub use getters::Pending;
-pub use outgoing::Transmit;
-pub use seeds::SeedSchedule;
-pub use tombstones::Tombstone;
-pub use user_queue::Priority;
+pub use io::outgoing::Transmit;
+pub use join::seeds::SeedSchedule;
+pub use table::tombstones::Tombstone;
+pub use user::queue::Priority;
 
 pub use crate::observe::{
     AddressFault, Explanation, Finding, Gauges, Health, HealthCause, HealthChange, ProbeOutcome,
@@ -135,15 +100,15 @@ pub use crate::observe::{
 };
 pub use crate::printable::Shown;
 
-use self::awareness::Awareness;
-use self::exchange::Exchange;
-use self::members::{Members, Record};
-use self::merge::Merge;
-use self::outgoing::Outgoing;
+use self::io::exchange::Exchange;
+use self::io::outgoing::Outgoing;
 use self::probe::Prober;
-use self::relay::PendingPing;
+use self::probe::awareness::Awareness;
+use self::probe::relay::PendingPing;
+use self::sync::merge::Merge;
+use self::table::members::{Members, Record};
 use self::timer::{Timer, TimerKey, Timers};
-use self::user_queue::UserQueues;
+use self::user::queue::UserQueues;
 use crate::config::Config;
 use crate::error::{MetaError, Refusal, StartError};
 use crate::node::{Node, NodeId, NodeState, Peer, canonical};
@@ -217,7 +182,7 @@ pub struct Membership {
     pub(crate) id: NodeId,
     /// This node's incarnation. The record has the same one.
     incarnation: u32,
-    refutations: refute::RefutationState,
+    refutations: local::refute::RefutationState,
     leaving: bool,
     /// Whether this node has left and tries to join again. It is alive again when a join succeeds.
     returning: bool,
@@ -232,23 +197,23 @@ pub struct Membership {
     probe_timer: Option<TimerKey>,
     push_pull_timer: Option<TimerKey>,
     prober: Prober,
-    isolation: isolation::Isolation,
+    isolation: probe::isolation::Isolation,
     /// `None` without replay protection.
-    sessions: Option<Box<sessions::Sessions>>,
+    sessions: Option<Box<io::sessions::Sessions>>,
     pending_pings: BTreeMap<u32, PendingPing>,
     relays: usize,
     next_sequence: u32,
 
-    pub(crate) updates: broadcast::BroadcastQueue<NodeId, gossip::QueuedUpdate>,
+    pub(crate) updates: gossip::queue::BroadcastQueue<NodeId, gossip::QueuedUpdate>,
     pub(crate) user: UserQueues,
     /// A random number that identifies this run. Together with its sequence number, it identifies a broadcast.
     broadcast_epoch: u32,
     broadcasts_made: u64,
-    seen_broadcasts: user_broadcast::SeenBroadcasts,
+    seen_broadcasts: user::receive::SeenBroadcasts,
     gossip_timer: Option<TimerKey>,
     gossip_phase: Instant,
-    eager: eager::Eager,
-    load: load::Load,
+    eager: gossip::eager::Eager,
+    load: probe::load::Load,
     reconnect_timer: Option<TimerKey>,
     /// Bytes that the outer layers add to a packet.
     outer_overhead: usize,
@@ -259,27 +224,27 @@ pub struct Membership {
     /// Whether packets carry a checksum.
     checksum: bool,
 
-    sources: sources::Sources,
-    meeting: meet::Meeting,
-    relocation: relocate::Relocation,
+    sources: join::sources::Sources,
+    meeting: join::rediscover::Meeting,
+    relocation: local::relocate::Relocation,
     pub(crate) addresses: AddressNotes,
     /// Joining nodes that the application has admitted, until their announcements are merged.
     admitted: VecDeque<Node>,
 
     exchanges: BTreeMap<OperationId, Exchange>,
-    deferred_joins: BTreeMap<OperationId, busy::DeferredJoin>,
-    join_burst: Option<busy::JoinBurst>,
+    deferred_joins: BTreeMap<OperationId, join::backoff::DeferredJoin>,
+    join_burst: Option<join::backoff::JoinBurst>,
     serving: usize,
     merges: VecDeque<Merge>,
     /// When the next slice of a merge is due.
     merge_due: Option<Instant>,
     next_operation: NonZeroU64,
-    pub(crate) sync: sync::DeltaSync,
-    own_update: Option<view::OwnUpdate>,
+    pub(crate) sync: sync::schedule::DeltaSync,
+    own_update: Option<local::confirm::OwnUpdate>,
     pub(crate) history: History,
     crash: crash::CrashDetection,
     topology: peers::Topology,
-    zones: zones::ZoneState,
+    zones: peers::own_zone::ZoneState,
 
     outbox: VecDeque<Outgoing>,
     requests: VecDeque<StreamRequest>,
@@ -321,33 +286,33 @@ impl Membership {
         app: Box<dyn Application + Send>,
     ) -> Result<Self, StartError> {
         let addr = check_start(&config, addr, &meta)?;
-        let mut rng = members::seeded_rng(seed);
+        let mut rng = table::members::seeded_rng(seed);
         let members = Members::new(config.max_tombstones, &mut rng);
         let has_stamps = app.has_keys() && config.wire_format == WireFormat::Native;
         let mut machine = Self {
-            updates: broadcast::BroadcastQueue::new(rng.random()),
+            updates: gossip::queue::BroadcastQueue::new(rng.random()),
             user: UserQueues::new(rng.random()),
             awareness: Awareness::new(config.awareness_max_multiplier),
             assured_packet_bytes: config.max_packet_bytes,
             safe_packet_bytes: usize::MAX,
             checksum: config.checksum,
-            eager: eager::Eager::new(&config, now),
-            load: load::Load::default(),
+            eager: gossip::eager::Eager::new(&config, now),
+            load: probe::load::Load::default(),
             crash: crash::CrashDetection::new(app.supports_idle_streams()),
             topology: peers::Topology::new(app.needs_connections()),
-            zones: zones::ZoneState::default(),
-            sessions: has_stamps.then(|| sessions::Sessions::new(rng.random())),
+            zones: peers::own_zone::ZoneState::default(),
+            sessions: has_stamps.then(|| io::sessions::Sessions::new(rng.random())),
             config,
             app,
             next_sequence: rng.random(),
             broadcast_epoch: rng.random(),
-            seen_broadcasts: user_broadcast::SeenBroadcasts::new(rng.random()),
+            seen_broadcasts: user::receive::SeenBroadcasts::new(rng.random()),
             rng,
             stats: Stats::default(),
             clock: now,
             id: id.clone(),
             incarnation: 0,
-            refutations: refute::RefutationState::new(now),
+            refutations: local::refute::RefutationState::new(now),
             leaving: false,
             returning: false,
             leave_operation: None,
@@ -357,7 +322,7 @@ impl Membership {
             probe_timer: None,
             push_pull_timer: None,
             prober: Prober::default(),
-            isolation: isolation::Isolation::default(),
+            isolation: probe::isolation::Isolation::default(),
             pending_pings: BTreeMap::new(),
             relays: 0,
             broadcasts_made: 0,
@@ -365,9 +330,9 @@ impl Membership {
             gossip_phase: now,
             reconnect_timer: None,
             outer_overhead: 0,
-            sources: sources::Sources::default(),
-            meeting: meet::Meeting::default(),
-            relocation: relocate::Relocation::default(),
+            sources: join::sources::Sources::default(),
+            meeting: join::rediscover::Meeting::default(),
+            relocation: local::relocate::Relocation::default(),
             addresses: AddressNotes::default(),
             admitted: VecDeque::new(),
             exchanges: BTreeMap::new(),
@@ -377,7 +342,7 @@ impl Membership {
             merges: VecDeque::new(),
             merge_due: None,
             next_operation: NonZeroU64::MIN,
-            sync: sync::DeltaSync::new(now),
+            sync: sync::schedule::DeltaSync::new(now),
             own_update: None,
             history: History::default(),
             outbox: VecDeque::new(),

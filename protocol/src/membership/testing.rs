@@ -5,11 +5,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-pub use super::broadcast::{BroadcastQueue, Part, Space};
-use super::members::Record;
-pub use super::members::partition_to_end;
+pub use super::gossip::queue::{BroadcastQueue, Part, Space};
 pub use super::scale::{push_pull_interval, retransmit_limit};
-pub use super::suspicion::{suspicion_timeout, suspicion_timeout_after};
+use super::table::members::Record;
+pub use super::table::members::partition_to_end;
+pub use super::table::suspicion::{suspicion_timeout, suspicion_timeout_after};
 use super::{Membership, Relation};
 use crate::message::{Alive, Dead, Message, Suspect};
 use crate::node::{Node, NodeState, Peer};

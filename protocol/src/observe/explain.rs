@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use super::finding::{Finding, list};
 use super::history::{HealthChange, ProbeRecord, Span, Stall, StreamRecord};
-use crate::membership::members::Record;
+use crate::membership::table::members::Record;
 use crate::membership::{Death, Member, Membership, Tombstone};
 use crate::node::NodeId;
 use crate::printable::Shown;

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::super::Membership;
-use super::super::event::CrashEvidence;
-use super::super::timer::Timer;
 use super::{DialResult, shows_crashes};
+use crate::membership::Membership;
+use crate::membership::event::CrashEvidence;
+use crate::membership::timer::Timer;
 use crate::message::{CrashStep, Dead};
 use crate::node::{Node, NodeId, Peer};
 

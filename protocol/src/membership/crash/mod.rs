@@ -25,10 +25,10 @@ use std::time::{Duration, Instant};
 
 use self::inquiry::Inquiry;
 use self::watch::{Changes, Watch};
-use super::digest::ViewDigest;
-use super::exchange::{StreamEnd, StreamResponse};
-use super::outgoing::Outgoing;
-use super::relay::Purpose;
+use super::io::exchange::{StreamEnd, StreamResponse};
+use super::io::outgoing::Outgoing;
+use super::probe::relay::Purpose;
+use super::table::digest::ViewDigest;
 use super::timer::{Timer, TimerKey};
 use super::{Membership, OperationId, StreamRequest, StreamRequestKind};
 use crate::error::ExchangeError;

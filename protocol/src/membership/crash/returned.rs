@@ -6,9 +6,9 @@
 
 use std::time::{Duration, Instant};
 
-use super::super::Membership;
-use super::super::relay::Purpose;
-use super::super::timer::Timer;
+use crate::membership::Membership;
+use crate::membership::probe::relay::Purpose;
+use crate::membership::timer::Timer;
 use crate::node::{NodeId, NodeState, Peer};
 
 /// The time between two pings of a crashed member.

@@ -6,10 +6,10 @@
 
 use std::time::{Duration, Instant};
 
-use super::super::digest::ViewDigest;
-use super::super::exchange::StreamEnd;
-use super::super::timer::Timer;
-use super::super::{Event, Membership, OperationId, StreamRequestKind};
+use crate::membership::io::exchange::StreamEnd;
+use crate::membership::table::digest::ViewDigest;
+use crate::membership::timer::Timer;
+use crate::membership::{Event, Membership, OperationId, StreamRequestKind};
 use crate::node::{NodeId, Peer};
 
 /// How long the members must be the same before the ring is computed.

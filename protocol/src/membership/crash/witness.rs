@@ -2,9 +2,9 @@
 
 use std::time::Instant;
 
-use super::super::Membership;
-use super::super::relay::Answers;
 use super::DialResult;
+use crate::membership::Membership;
+use crate::membership::probe::relay::Answers;
 use crate::message::{CrashCheck, CrashStep};
 use crate::node::{NodeId, Peer};
 use crate::stats::DropReason;

@@ -2,10 +2,10 @@
 
 use std::time::Instant;
 
-use super::super::digest::ViewDigest;
-use super::super::members::Record;
 use super::ring::nearest;
 use super::{Selector, is_in};
+use crate::membership::table::digest::ViewDigest;
+use crate::membership::table::members::Record;
 use crate::node::{NodeId, NodeState};
 use crate::wire::WireFormat;
 

@@ -24,12 +24,12 @@ use std::time::{Duration, Instant};
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 
-use super::super::digest::{self, ViewDigest};
-use super::super::members::Record;
-use super::super::zones::table::ZoneId;
 use super::Selector;
 use super::probes::Reap;
 use super::ring::{distance_from, nearest};
+use crate::membership::table::digest::{self, ViewDigest};
+use crate::membership::table::members::Record;
+use crate::membership::table::zones::ZoneId;
 use crate::node::NodeId;
 
 /// For each ring, its hash key and the number of partners in each direction.

@@ -14,6 +14,7 @@
 
 mod gossip;
 mod mesh;
+pub(crate) mod own_zone;
 mod probes;
 mod relays;
 mod ring;
@@ -29,8 +30,8 @@ use self::gossip::Successors;
 use self::mesh::Mesh;
 use self::ring::CachedRing;
 use super::Membership;
-use super::members::{Members, Record};
-use super::zones::table::ZoneId;
+use super::table::members::{Members, Record};
+use super::table::zones::ZoneId;
 use crate::config::Config;
 use crate::node::{NodeId, NodeState, Peer};
 

@@ -2,9 +2,9 @@
 
 use rand::RngExt;
 
-use super::super::members::{Members, Record};
-use super::super::zones::table::ZoneId;
 use super::Selector;
+use crate::membership::table::members::{Members, Record};
+use crate::membership::table::zones::ZoneId;
 use crate::node::{NodeId, NodeState};
 
 /// The number of suspicions that count as a mass failure, if each has lasted for a probe interval.

@@ -2,9 +2,9 @@
 
 use rand::seq::SliceRandom;
 
-use super::super::members::Record;
-use super::super::zones::table::ZoneId;
 use super::Selector;
+use crate::membership::table::members::Record;
+use crate::membership::table::zones::ZoneId;
 use crate::node::{NodeId, NodeState};
 
 impl Selector<'_> {

@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
-use super::super::digest::{self, RING_KEY, ViewDigest};
 use super::Selector;
+use crate::membership::table::digest::{self, RING_KEY, ViewDigest};
 use crate::node::NodeId;
 
 /// The next members on the probe ring, and the inputs from which they were computed.

@@ -2,12 +2,12 @@
 
 use rand::RngExt;
 
-use super::super::digest::RING_KEY;
-use super::super::members::Record;
-use super::super::zones::table::ZoneId;
 use super::ring::{distance_from, nearest};
 use super::{Selector, is_in};
 use crate::extensions::Capability;
+use crate::membership::table::digest::RING_KEY;
+use crate::membership::table::members::Record;
+use crate::membership::table::zones::ZoneId;
 use crate::node::NodeId;
 
 /// The share of the periodic state exchanges that may go to other zones.

@@ -3,12 +3,12 @@
 use rand::RngExt;
 use rand::seq::SliceRandom;
 
-use super::super::digest::RING_KEY;
-use super::super::members::Record;
-use super::super::scale;
-use super::super::zones::table::ZoneId;
 use super::Selector;
 use super::ring::distance_from;
+use crate::membership::scale;
+use crate::membership::table::digest::RING_KEY;
+use crate::membership::table::members::Record;
+use crate::membership::table::zones::ZoneId;
 use crate::node::NodeState;
 
 /// The number of copies of an update that a zone receives from all other zones together. With three copies and 5 % loss,

@@ -10,7 +10,11 @@
 //! A degraded node lengthens the probe interval. It does not lengthen the timeout of the direct ping. Go does the same.
 //! The paper lengthens both.
 
+pub(crate) mod awareness;
 mod flapping;
+pub(crate) mod isolation;
+pub(crate) mod load;
+pub(crate) mod relay;
 mod schedule;
 
 use std::net::SocketAddr;
@@ -19,11 +23,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
+use self::relay::not_from;
 pub(crate) use self::schedule::Prober;
 use super::event::{FailedProbe, OperationId, RelayOutcome, StreamOutcome};
-use super::exchange::Purpose as ExchangePurpose;
-use super::outgoing::Outgoing;
-use super::relay::not_from;
+use super::io::exchange::Purpose as ExchangePurpose;
+use super::io::outgoing::Outgoing;
 use super::timer::{Timer, TimerKey, Timers};
 use super::{Event, Membership, StreamRequestKind};
 use crate::message::{Ack, Suspect};

@@ -9,11 +9,11 @@
 
 use std::time::{Duration, Instant};
 
-use super::super::Membership;
-use super::super::members::Record;
-use super::super::timer::Timer;
 use super::Probe;
 use super::flapping::Flapping;
+use crate::membership::Membership;
+use crate::membership::table::members::Record;
+use crate::membership::timer::Timer;
 use crate::node::{NodeId, NodeState};
 use crate::wire::WireFormat;
 

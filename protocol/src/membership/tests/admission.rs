@@ -3,7 +3,7 @@
 use super::*;
 use crate::error::{ExchangeError, Refusal};
 use crate::membership::StreamRequestKind;
-use crate::membership::sources::GREETING;
+use crate::membership::join::sources::GREETING;
 use crate::rejection::Rejection;
 
 /// Returns the answer to a node that joins with this announcement.

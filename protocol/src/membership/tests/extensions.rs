@@ -4,7 +4,7 @@ use super::net::{Kind, Net};
 use super::*;
 use crate::config::ALIVE_FIXED_BYTES;
 use crate::membership::MAX_INCARNATION;
-use crate::membership::merge::Origin;
+use crate::membership::sync::merge::Origin;
 use crate::wire::WireFormat;
 use crate::wire::stream::{
     FrameNumber, MessageFrames, MessageReader, PushPullStart, StreamItem, StreamLimits, preamble,

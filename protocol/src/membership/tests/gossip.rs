@@ -7,7 +7,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::error::BroadcastError;
-use crate::membership::outgoing::Outgoing;
+use crate::membership::io::outgoing::Outgoing;
 use crate::membership::{Priority, Relation, scale};
 use crate::message::Broadcast;
 use crate::stats::{PacketKind, Packets};

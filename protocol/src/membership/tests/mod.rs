@@ -216,7 +216,7 @@ fn check_invariants(machine: &Membership) {
     let members = &machine.members;
     let live = || members.iter().filter(|record| record.state().is_live());
     assert_eq!(members.live(), live().count());
-    let mut view = super::digest::ViewDigest::default();
+    let mut view = super::table::digest::ViewDigest::default();
     live().for_each(|record| view.add(record.node.id.as_str(), record.incarnation()));
     assert_eq!(members.view(), view);
     assert!(members.len() <= machine.config.max_members);
@@ -303,7 +303,7 @@ impl SingleNode {
             // A member that does not refute its suspicion does not answer the verification either.
             let is_silent = packet.kinds()[0] == MessageKind::Ping
                 && (self.machine.pending_pings.get(&packet.sequence()))
-                    .is_some_and(|ping| matches!(ping.purpose, super::relay::Purpose::Verify));
+                    .is_some_and(|ping| matches!(ping.purpose, super::probe::relay::Purpose::Verify));
             if let (Message::Ping(ping), true) = (packet.messages()[0], self.healthy && !is_silent)
             {
                 let answer = self::packet(&[ack(ping.sequence)]);

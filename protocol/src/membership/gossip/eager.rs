@@ -1,0 +1,195 @@
+//! Eager gossip: new updates are sent at once, and each member whose table changes forwards them at once.
+//!
+//! An eager round sends all new updates to `gossip_nodes` live members. Rounds follow each other every
+//! `eager_gossip_spacing` while there are new updates. An update stops being new after `e` transmissions. Gossip ticks
+//! make the other transmissions, which repair losses.
+//!
+//! Let `l` be the retransmit limit. Then `e` is three quarters of `l`, or `l` itself if `l` is enough to reach every
+//! member. Let `r` be the bytes per second of full gossip ticks. A node keeps two limits:
+//!
+//! ```text
+//! transmissions of an update   ≤ l
+//! bytes of eager rounds in t   ≤ r · t / 5 + 2 rounds in full packets + 1 packet
+//! ```
+//!
+//! Eager rounds and ticks share a counter, which keeps the first limit. A token bucket keeps the second one. No member
+//! can keep an update in circulation, since only a node whose table has changed forwards the update.
+//!
+//! Suspicions wait for the gossip tick at every node, unless they are witnessed (see `probe`). A death waits for the tick
+//! of the node that declares it. Refutations do not wait, and overtake both. That matters in two cases:
+//!
+//! - A slow member that is awake for a moment receives the refutation together with the suspicion.
+//! - A suspecting member that was itself cut off may receive the refutation before it has sent its suspicion.
+//!
+//! So failures are detected as fast as without eager gossip, and false suspicions do not spread further.
+//!
+//! A given member misses an update with a probability of about exp(−`e`). With 1,000 members, `e` is 12. Then one of
+//! 160 updates misses a single member, and the next tick repairs this.
+
+use std::time::{Duration, Instant};
+
+use crate::config::Config;
+use crate::membership::Membership;
+use crate::membership::io::outgoing::Outgoing;
+use crate::membership::scale;
+use crate::membership::timer::{Timer, TimerKey};
+use crate::node::NodeState;
+
+/// The maximum rate of eager rounds, in percent of the bytes of full gossip ticks.
+const SHARE_PERCENT: u64 = 20;
+/// The number of full rounds that may be sent at once after a quiet time.
+const BURST_ROUNDS: u64 = 2;
+/// The headers of a UDP packet in bytes.
+const HEADER_BYTES: usize = 28;
+
+/// The timer and the budget of eager rounds.
+#[derive(Debug)]
+pub(crate) struct Eager {
+    timer: Option<TimerKey>,
+    last_round: Option<Instant>,
+    bucket: Bucket,
+}
+
+/// A token bucket with one token per byte. It may go below zero by one packet. The next round then waits.
+#[derive(Debug)]
+struct Bucket {
+    tokens: i64,
+    filled_at: Instant,
+    /// The part of the last refill that was less than one byte, in bytes × nanoseconds.
+    rest: u128,
+}
+
+/// Returns the bytes of full gossip ticks per gossip interval.
+fn tick_bytes(config: &Config) -> u64 {
+    (config.gossip_nodes as u64).saturating_mul(config.max_packet_bytes as u64)
+}
+
+impl Bucket {
+    fn most(config: &Config) -> i64 {
+        i64::try_from(tick_bytes(config).saturating_mul(BURST_ROUNDS)).unwrap_or(i64::MAX)
+    }
+
+    /// Returns the tokens for this time, multiplied by the gossip interval in nanoseconds.
+    fn earned(config: &Config, time: Duration) -> u128 {
+        u128::from(tick_bytes(config) / 100 * SHARE_PERCENT).saturating_mul(time.as_nanos())
+    }
+
+    fn fill(&mut self, config: &Config, now: Instant) {
+        let since = now.saturating_duration_since(self.filled_at);
+        let interval = config.gossip_interval.as_nanos().max(1);
+        let earned = Self::earned(config, since).saturating_add(self.rest);
+        self.filled_at = now;
+        self.rest = earned % interval;
+        let earned = i64::try_from(earned / interval).unwrap_or(i64::MAX);
+        self.tokens = self.tokens.saturating_add(earned).min(Self::most(config));
+    }
+
+    /// Returns the time until there is a token again.
+    fn wait(&self, config: &Config) -> Duration {
+        let missing = u128::try_from(1 - self.tokens).unwrap_or(0);
+        let nanos = missing.saturating_mul(config.gossip_interval.as_nanos());
+        let rate = u128::from(tick_bytes(config) / 100 * SHARE_PERCENT).max(1);
+        Duration::from_nanos(u64::try_from(nanos.div_ceil(rate)).unwrap_or(u64::MAX))
+    }
+}
+
+impl Eager {
+    pub(crate) fn new(config: &Config, now: Instant) -> Self {
+        let bucket = Bucket { tokens: Bucket::most(config), filled_at: now, rest: 0 };
+        Self { timer: None, last_round: None, bucket }
+    }
+
+    /// Charges the bytes of a packet that a round has sent.
+    pub(crate) fn charge(&mut self, packet_bytes: usize) {
+        let cost = i64::try_from(packet_bytes + HEADER_BYTES).unwrap_or(i64::MAX);
+        self.bucket.tokens = self.bucket.tokens.saturating_sub(cost);
+    }
+}
+
+/// Returns after how many transmissions an item no longer takes part in eager rounds. Gossip ticks make the rest.
+///
+/// If `limit` is enough to reach every member, eager rounds may make all transmissions. Otherwise they would skip some
+/// members.
+fn eager_limit(limit: u32, others: u32) -> u32 {
+    if limit >= others { limit } else { limit - limit / 4 }
+}
+
+impl Membership {
+    fn is_eager(&self) -> bool {
+        let config = &self.config;
+        let spaced = !config.eager_gossip_spacing.is_zero();
+        spaced && !config.gossip_interval.is_zero() && config.gossip_nodes > 0
+    }
+
+    /// Starts the timer of the next round if it is not running.
+    pub(crate) fn arm_eager(&mut self, now: Instant) {
+        if !self.is_eager() || self.eager.timer.is_some() {
+            return;
+        }
+        let spacing = self.config.eager_gossip_spacing;
+        let next = self.eager.last_round.map_or(now, |at| at + spacing);
+        let next = next.max(now + self.load.rest(now));
+        self.eager.timer = Some(self.timers.arm(next, Timer::EagerRound));
+    }
+
+    /// Restarts the timer after a change of settings.
+    pub(crate) fn restart_eager(&mut self, now: Instant) {
+        self.eager.timer.take().into_iter().for_each(|key| self.timers.cancel(key));
+        self.arm_eager(now);
+    }
+
+    /// Lets suspicions take part in eager rounds after a gossip tick has sent them.
+    pub(crate) fn release_suspicions(&mut self, now: Instant) {
+        let mut has_released = false;
+        for update in self.updates.tags_mut() {
+            has_released |= std::mem::take(&mut update.waits_for_tick);
+        }
+        if has_released {
+            self.eager.last_round = Some(now);
+            self.arm_eager(now);
+        }
+    }
+
+    /// Returns after how many transmissions an update, and a user broadcast, no longer take part in eager rounds.
+    pub(crate) fn fresh_below(&self) -> (u32, u32) {
+        let n = self.members.len();
+        let updates = scale::update_limit(self.config.retransmit_mult, n);
+        let (user, _) = self.user_broadcast_limits(updates, n);
+        let others = scale::others(n);
+        (eager_limit(updates, others), eager_limit(user, others))
+    }
+
+    pub(crate) fn eager_round(&mut self, now: Instant) {
+        self.eager.timer = None;
+        let (updates, user) = self.fresh_below();
+        let has_user_broadcasts = !self.has_user_rounds() && self.user.has_fresh(user);
+        if !self.updates.has_fresh(updates, |update| !update.waits_for_tick) && !has_user_broadcasts
+        {
+            return;
+        }
+        self.eager.bucket.fill(&self.config, now);
+        if self.eager.bucket.tokens <= 0 {
+            let at = now + self.eager.bucket.wait(&self.config);
+            self.eager.timer = Some(self.timers.arm(at, Timer::EagerRound));
+            return;
+        }
+        let packet = self.config.max_packet_bytes + HEADER_BYTES;
+        let affordable = self.eager.bucket.tokens as usize / packet;
+        let fan_out = affordable.clamp(1, self.config.gossip_nodes);
+        // Suspects are included, because they must receive the suspicion to refute it.
+        let chosen = self.select(now).gossip(fan_out, |record| record.state().is_live());
+        self.gossip_across_zones(chosen.len(), true, now);
+        let mut reaches_alive = false;
+        for position in chosen {
+            reaches_alive |= self.members.at(position).state() == NodeState::Alive;
+            let to = self.peer_at(position);
+            self.send_later(Outgoing::Gossip { to, eager: true });
+        }
+        self.eager.last_round = Some(now);
+        if reaches_alive {
+            // Transmissions to suspects do not count. After a round to suspects only, another round would send the same
+            // updates again, without end.
+            self.arm_eager(now);
+        }
+    }
+}

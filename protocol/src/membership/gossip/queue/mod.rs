@@ -1,0 +1,574 @@
+//! The transmit-limited queue (SWIM §4.1; Go `TransmitLimitedQueue`).
+//!
+//! Items with the fewest transmissions are taken first, so that new updates are sent before old ones. Of items with
+//! equally many transmissions, the largest is taken first, because this fills packets well. Of equally large items, the
+//! newest is taken first. An item leaves the queue after `limit` transmissions. A packet carries each item at most
+//! once. The queue has at most one update about each member: the newest.
+
+#[cfg(test)]
+mod tests;
+
+use std::borrow::Borrow;
+use std::cmp::Reverse;
+use std::collections::VecDeque;
+use std::fmt;
+use std::hash::{BuildHasher, Hash};
+use std::sync::Arc;
+
+use foldhash::quality::SeedableRandomState;
+use hashbrown::HashTable;
+use slab::Slab;
+
+use crate::membership::growth;
+use crate::node::Node;
+use crate::wire::Dialect;
+
+/// The number of items for which an almost empty queue keeps memory.
+const KEPT_PLACES: usize = 64;
+
+/// The order of items: fewer transmissions first, then larger items, then newer ones. Numbers above the maximum count
+/// as the maximum.
+type Rank = (u16, Reverse<u16>, Reverse<u64>);
+
+fn rank(transmits: u32, len: usize, id: u64) -> Rank {
+    let transmits = u16::try_from(transmits).unwrap_or(u16::MAX);
+    let len = u16::try_from(len).unwrap_or(u16::MAX);
+    (transmits, Reverse(len), Reverse(id))
+}
+
+/// An item's place in the order. It repeats the rank, since a search would otherwise read many items, and most of them
+/// are not in the processor's cache.
+#[derive(Clone, Copy, Debug)]
+struct Place {
+    transmits: u16,
+    len: Reverse<u16>,
+    slot: u32,
+    id: Reverse<u64>,
+}
+
+impl Place {
+    fn rank(&self) -> Rank {
+        (self.transmits, self.len, self.id)
+    }
+}
+
+/// Which queued items a new item replaces.
+pub enum Relation<K> {
+    /// The item replaces the queued item with the same name.
+    Named(K),
+    /// The item replaces no other item, and no other item replaces it.
+    Unique,
+    /// The item replaces each queued `Invalidating` item for which this function returns `true`.
+    Invalidating(Invalidates),
+}
+
+/// A function that gets the bytes of a queued item. It returns whether the new item replaces the queued one.
+pub type Invalidates = Box<dyn Fn(&[u8]) -> bool + Send + Sync>;
+
+impl<K: fmt::Debug> fmt::Debug for Relation<K> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Named(name) => write!(f, "Named({name:?})"),
+            Self::Unique => f.write_str("Unique"),
+            Self::Invalidating(_) => f.write_str("Invalidating"),
+        }
+    }
+}
+
+/// One message, in each wire format in which it is sent.
+///
+/// Most messages are stored as bytes. An announcement is stored as a reference to the member's record, which saves
+/// memory. It is encoded when it is sent.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Encoded(Content);
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+enum Content {
+    /// The native encoding, followed by the encoding in Go's format.
+    Bytes { bytes: Box<[u8]>, native_len: u32 },
+    /// An announcement, with its length in each format.
+    Alive { node: Arc<Node>, incarnation: u32, lens: [u16; 2] },
+}
+
+/// A message in one wire format, to be written into a packet.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Part<'a> {
+    /// The encoded message.
+    Encoded(&'a [u8]),
+    /// An announcement that still has to be encoded.
+    Alive(&'a Node, u32),
+}
+
+impl Encoded {
+    /// Creates a message in one wire format.
+    pub fn new(dialect: Dialect, bytes: &[u8]) -> Self {
+        match dialect {
+            Dialect::Native => Self::joined(bytes, bytes.len()),
+            Dialect::Hashicorp => Self::joined(bytes, 0),
+        }
+    }
+
+    /// Creates a message in both wire formats.
+    ///
+    /// The first `native_len` bytes are the native encoding, and the rest the one in Go's format. Either part may be
+    /// empty.
+    ///
+    /// # Panics
+    /// Panics if `native_len` exceeds the number of bytes, or if there are more than 4 GiB.
+    pub fn joined(bytes: &[u8], native_len: usize) -> Self {
+        assert!(native_len <= bytes.len() && u32::try_from(bytes.len()).is_ok());
+        Self(Content::Bytes { bytes: bytes.into(), native_len: native_len as u32 })
+    }
+
+    /// Creates an announcement. `lens` has its lengths in the native format and in Go's format. A length of 0 means
+    /// that the announcement is not sent in that format.
+    pub(crate) fn alive(node: Arc<Node>, incarnation: u32, lens: [u16; 2]) -> Self {
+        Self(Content::Alive { node, incarnation, lens })
+    }
+
+    /// Returns the message in that format, or `None` if it is not sent in that format.
+    pub fn get(&self, dialect: Dialect) -> Option<Part<'_>> {
+        let len = self.len_in(dialect);
+        let part = match &self.0 {
+            Content::Alive { node, incarnation, .. } => Part::Alive(node, *incarnation),
+            Content::Bytes { bytes, native_len } => match dialect {
+                Dialect::Native => Part::Encoded(&bytes[..len]),
+                Dialect::Hashicorp => Part::Encoded(&bytes[*native_len as usize..]),
+            },
+        };
+        (len > 0).then_some(part)
+    }
+
+    /// Returns the length in that format in bytes, or 0 if the message is not sent in that format.
+    pub fn len_in(&self, dialect: Dialect) -> usize {
+        let [native, hashicorp] = match &self.0 {
+            Content::Bytes { bytes, native_len } => {
+                [*native_len as usize, bytes.len() - *native_len as usize]
+            }
+            Content::Alive { lens, .. } => lens.map(usize::from),
+        };
+        match dialect {
+            Dialect::Native => native,
+            Dialect::Hashicorp => hashicorp,
+        }
+    }
+
+    /// Returns whether the message is sent in that format only.
+    pub fn is_only_in(&self, dialect: Dialect) -> bool {
+        self.len_in(dialect) > 0 && self.len_in(dialect) == self.total()
+    }
+
+    fn total(&self) -> usize {
+        self.len_in(Dialect::Native) + self.len_in(Dialect::Hashicorp)
+    }
+
+    /// Returns the native encoding, or the encoding in Go's format if there is no native one.
+    fn any(&self) -> &[u8] {
+        let parts = [Dialect::Native, Dialect::Hashicorp].map(|dialect| self.get(dialect));
+        match parts.into_iter().flatten().next() {
+            Some(Part::Encoded(bytes)) => bytes,
+            _ => &[],
+        }
+    }
+
+    /// Returns the length in bytes, in the format in which the message is longer.
+    pub fn len(&self) -> usize {
+        self.len_in(Dialect::Native).max(self.len_in(Dialect::Hashicorp))
+    }
+
+    /// Returns whether the message is sent in no format.
+    pub fn is_empty(&self) -> bool {
+        self.total() == 0
+    }
+}
+
+/// The space that a packet has for items of a queue.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Space {
+    /// The wire format of the packet.
+    pub dialect: Dialect,
+    /// The bytes that each item needs besides its own length.
+    pub overhead: usize,
+    /// The bytes for all items together.
+    pub budget: usize,
+}
+
+#[derive(Debug)]
+struct Item<K, T> {
+    encoded: Encoded,
+    relation: Relation<K>,
+    transmits: u32,
+    id: u64,
+    tag: T,
+}
+
+impl<K, T> Item<K, T> {
+    fn rank(&self) -> Rank {
+        rank(self.transmits, self.encoded.len(), self.id)
+    }
+
+    fn is_named<Q: Eq + ?Sized>(&self, name: &Q) -> bool
+    where
+        K: Borrow<Q>,
+    {
+        matches!(&self.relation, Relation::Named(own) if own.borrow() == name)
+    }
+}
+
+/// A queue of encoded items.
+///
+/// `K` is the type of an item's name. `T` is a tag, which the queue returns when the item leaves the queue: after its
+/// last transmission, or because it was replaced or dropped.
+///
+/// Each item stays in one slot of `items`, and `order` and `names` refer to the slots. So a change moves little memory.
+/// During a join burst, the queue is large, since it has an update about every new member.
+#[derive(Debug)]
+pub struct BroadcastQueue<K, T> {
+    items: Slab<Item<K, T>>,
+    /// Sorted by [`Rank`]. Most changes are near the front, or between the items with no and with one transmission.
+    order: VecDeque<Place>,
+    /// The slot numbers of named items, by the hash of the name.
+    names: HashTable<u32>,
+    hasher: SeedableRandomState,
+    next_id: u64,
+    bytes: usize,
+    /// The number of items that were never sent, and their encoded bytes.
+    fresh: (usize, usize),
+    /// Slot numbers of items that return to `order` when the current packet is complete.
+    again: Vec<u32>,
+}
+
+impl<K: Clone + Eq + Hash, T> BroadcastQueue<K, T> {
+    /// Creates an empty queue. `seed` determines the hashes of the names.
+    pub fn new(seed: u64) -> Self {
+        Self {
+            items: Slab::new(),
+            order: VecDeque::new(),
+            names: HashTable::new(),
+            hasher: SeedableRandomState::with_seed(seed, foldhash::SharedSeed::global_fixed()),
+            next_id: 0,
+            bytes: 0,
+            fresh: (0, 0),
+            again: Vec::new(),
+        }
+    }
+
+    /// Returns the number of waiting items.
+    pub fn len(&self) -> usize {
+        self.items.len()
+    }
+
+    /// Returns whether no item waits.
+    pub fn is_empty(&self) -> bool {
+        self.items.is_empty()
+    }
+
+    /// Returns the encoded bytes of all waiting items.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Returns the number of items that were never sent, and their encoded bytes.
+    pub(crate) fn fresh(&self) -> (usize, usize) {
+        self.fresh
+    }
+
+    /// Returns the items in the order in which they would be taken.
+    pub fn iter(&self) -> impl Iterator<Item = (&Encoded, &T)> {
+        self.in_order().map(|item| (&item.encoded, &item.tag))
+    }
+
+    fn in_order(&self) -> impl Iterator<Item = &Item<K, T>> {
+        self.order.iter().map(|place| &self.items[place.slot as usize])
+    }
+
+    /// Returns the tags of all items, in no particular order.
+    pub fn tags_mut(&mut self) -> impl Iterator<Item = &mut T> {
+        self.items.iter_mut().map(|(_, item)| &mut item.tag)
+    }
+
+    /// Returns the tags of the items that were sent, in no particular order.
+    pub(crate) fn sent_tags_mut(&mut self) -> impl Iterator<Item = &mut T> {
+        self.items.iter_mut().filter(|(_, item)| item.transmits > 0).map(|(_, item)| &mut item.tag)
+    }
+
+    /// Adds an item. `replaced` is called with the tag of each item that the new one replaces.
+    pub fn push(
+        &mut self,
+        encoded: Encoded,
+        relation: Relation<K>,
+        tag: T,
+        mut replaced: impl FnMut(T),
+    ) {
+        match &relation {
+            Relation::Named(name) => {
+                if let Some(old) = self.remove_named(name) {
+                    replaced(old);
+                }
+            }
+            Relation::Unique => {}
+            Relation::Invalidating(invalidates) => {
+                let is_stale = |item: &Item<K, T>| {
+                    matches!(item.relation, Relation::Invalidating(_))
+                        && invalidates(item.encoded.any())
+                };
+                for tag in self.remove_all(is_stale) {
+                    replaced(tag);
+                }
+            }
+        }
+        self.next_id += 1;
+        self.bytes += encoded.len();
+        self.fresh = (self.fresh.0 + 1, self.fresh.1 + encoded.len());
+        if self.items.len() == self.items.capacity() {
+            self.items.reserve_exact(growth(self.items.len()));
+            self.order.reserve_exact(growth(self.items.len()));
+        }
+        let item = Item { encoded, relation, transmits: 0, id: self.next_id, tag };
+        let at = self.items.insert(item) as u32;
+        self.put_in_order(at);
+        self.note_name(at);
+    }
+
+    /// Returns how many items come before an item of that rank.
+    fn before(&self, rank: Rank) -> usize {
+        self.order.partition_point(|place| place.rank() < rank)
+    }
+
+    fn put_in_order(&mut self, at: u32) {
+        let rank = self.items[at as usize].rank();
+        let (transmits, len, id) = rank;
+        self.order.insert(self.before(rank), Place { transmits, len, slot: at, id });
+    }
+
+    fn note_name(&mut self, at: u32) {
+        let (items, hasher) = (&self.items, &self.hasher);
+        // Only named items are in this table, so the other case does not occur.
+        let hash = |&at: &u32| match &items[at as usize].relation {
+            Relation::Named(name) => hasher.hash_one(name),
+            _ => 0,
+        };
+        if let Relation::Named(_) = &items[at as usize].relation {
+            self.names.insert_unique(hash(&at), at, hash);
+        }
+    }
+
+    /// Returns the tag of the item with that name, if the item was never sent.
+    pub(crate) fn fresh_named<Q>(&self, name: &Q) -> Option<&T>
+    where
+        K: Borrow<Q>,
+        Q: Eq + Hash + ?Sized,
+    {
+        let is_it = |&at: &u32| self.items[at as usize].is_named(name);
+        let at = *self.names.find(self.hasher.hash_one(name), is_it)?;
+        let item = &self.items[at as usize];
+        (item.transmits == 0).then_some(&item.tag)
+    }
+
+    /// Returns the tag of the item with that name.
+    pub(crate) fn tag_mut<Q>(&mut self, name: &Q) -> Option<&mut T>
+    where
+        K: Borrow<Q>,
+        Q: Eq + Hash + ?Sized,
+    {
+        let items = &self.items;
+        let is_it = |&at: &u32| items[at as usize].is_named(name);
+        let at = *self.names.find(self.hasher.hash_one(name), is_it)?;
+        Some(&mut self.items[at as usize].tag)
+    }
+
+    /// Removes the item with that name, and returns its tag.
+    pub fn remove_named<Q>(&mut self, name: &Q) -> Option<T>
+    where
+        K: Borrow<Q>,
+        Q: Eq + Hash + ?Sized,
+    {
+        let items = &self.items;
+        let is_it = |&at: &u32| items[at as usize].is_named(name);
+        let at = *self.names.find(self.hasher.hash_one(name), is_it)?;
+        self.order.remove(self.before(self.items[at as usize].rank()));
+        Some(self.finish(at))
+    }
+
+    /// Drops items until `max` remain. Items with the most transmissions are dropped first, then the smallest and
+    /// oldest ones.
+    pub fn prune(&mut self, max: usize, mut dropped: impl FnMut(T)) {
+        while self.items.len() > max {
+            let Some(last) = self.order.pop_back() else {
+                return;
+            };
+            dropped(self.finish(last.slot));
+        }
+    }
+
+    /// Drops the items for which `unwanted` returns `true`. Returns their number.
+    pub fn remove_if(
+        &mut self,
+        unwanted: impl Fn(&Relation<K>, &Encoded) -> bool,
+        dropped: impl FnMut(T),
+    ) -> usize {
+        let removed = self.remove_all(|item| unwanted(&item.relation, &item.encoded));
+        let count = removed.len();
+        removed.into_iter().for_each(dropped);
+        count
+    }
+
+    /// Removes the items for which `unwanted` returns `true`, in the order in which they would be taken.
+    fn remove_all(&mut self, unwanted: impl Fn(&Item<K, T>) -> bool) -> Vec<T> {
+        let items = &self.items;
+        let mut stale = Vec::new();
+        self.order.retain(|place| {
+            let stays = !unwanted(&items[place.slot as usize]);
+            if !stays {
+                stale.push(place.slot);
+            }
+            stays
+        });
+        stale.into_iter().map(|at| self.finish(at)).collect()
+    }
+
+    /// Frees memory that the waiting items do not need.
+    pub fn release_memory(&mut self) {
+        self.items.shrink_to_fit();
+        self.order.shrink_to_fit();
+        self.again.shrink_to_fit();
+        let (items, hasher) = (&self.items, &self.hasher);
+        self.names.shrink_to_fit(|&at| match &items[at as usize].relation {
+            Relation::Named(name) => hasher.hash_one(name),
+            _ => 0,
+        });
+    }
+
+    /// Returns whether an item has fewer than `below` transmissions, and a tag that `wanted` accepts.
+    pub fn has_fresh(&self, below: u32, mut wanted: impl FnMut(&T) -> bool) -> bool {
+        let mut fresh = self.in_order().take_while(|item| item.transmits < below);
+        fresh.any(|item| wanted(&item.tag))
+    }
+
+    /// Takes items for one packet. Returns the number of bytes that they use.
+    ///
+    /// - Only items with fewer than `below` transmissions, and with a tag that `wanted` accepts, are taken.
+    /// - `limit` returns after how many transmissions the item leaves the queue, or `None` if this transmission does
+    ///   not count.
+    /// - `take` gets the message and the tag. It returns whether the message fitted.
+    /// - `finished` gets the tags of items that leave the queue after their last transmission.
+    pub fn take(
+        &mut self,
+        Space { dialect, overhead, budget }: Space,
+        (below, wanted): (u32, impl Fn(&T) -> bool),
+        limit: impl Fn(&Encoded) -> Option<u32>,
+        mut take: impl FnMut(Part<'_>, &T) -> bool,
+        mut finished: impl FnMut(T),
+    ) -> usize {
+        let (mut used, mut next) = (0, 0);
+        while let Some(free) = budget.checked_sub(used + overhead).filter(|free| *free > 0) {
+            let Some(&Place { slot: at, .. }) = self.order.get(next) else {
+                break;
+            };
+            let item = &self.items[at as usize];
+            if item.transmits >= below {
+                break;
+            }
+            if item.encoded.len() > free {
+                // Skip the other items with the same number of transmissions that are too large.
+                // Lengths above the maximum of a rank look equal, so the search alone might not move on.
+                next = self.before(rank(item.transmits, free, u64::MAX)).max(next + 1);
+                continue;
+            }
+            next += 1;
+            let Some(part) = item.encoded.get(dialect).filter(|_| wanted(&item.tag)) else {
+                continue;
+            };
+            if !take(part, &item.tag) {
+                break;
+            }
+            used += item.encoded.len_in(dialect) + overhead;
+            if let Some(limit) = limit(&item.encoded) {
+                next -= 1;
+                self.order.remove(next);
+                self.transmitted(at, limit, &mut finished);
+            }
+        }
+        let mut again = std::mem::take(&mut self.again);
+        again.drain(..).for_each(|at| self.put_in_order(at));
+        self.again = again;
+        if self.items.capacity() > 4 * self.items.len() + KEPT_PLACES {
+            // Frees the memory of a join burst. The queue may never become empty, so this cannot wait until then.
+            self.items.shrink_to_fit();
+            self.order.shrink_to_fit();
+        }
+        used
+    }
+
+    /// Takes items that were never sent, the oldest first, up to `budget` bytes.
+    ///
+    /// `wanted` selects the items, and `take` gets each one with its tag. `times` is added to the transmissions of each
+    /// taken item. An item with at least `limit` transmissions leaves the queue.
+    pub(crate) fn take_fresh(
+        &mut self,
+        budget: usize,
+        wanted: impl Fn(&Encoded) -> bool,
+        (times, limit): (u32, u32),
+        mut take: impl FnMut(&Encoded, &mut T),
+    ) {
+        let items = &self.items;
+        let fresh = self.order.iter().take_while(|place| place.transmits == 0);
+        let mut chosen: Vec<u32> = (fresh.map(|place| place.slot))
+            .filter(|&at| wanted(&items[at as usize].encoded))
+            .collect();
+        chosen.sort_unstable_by_key(|&at| items[at as usize].id);
+        let mut used = 0;
+        for at in chosen {
+            used += self.items[at as usize].encoded.len();
+            if used > budget {
+                return;
+            }
+            self.order.remove(self.before(self.items[at as usize].rank()));
+            let item = &mut self.items[at as usize];
+            take(&item.encoded, &mut item.tag);
+            self.count_transmissions(at, times);
+            match self.items[at as usize].transmits >= limit {
+                true => drop(self.finish(at)),
+                false => self.put_in_order(at),
+            }
+        }
+    }
+
+    fn count_transmissions(&mut self, at: u32, times: u32) {
+        let item = &mut self.items[at as usize];
+        if item.transmits == 0 {
+            self.fresh = (self.fresh.0 - 1, self.fresh.1 - item.encoded.len());
+        }
+        item.transmits += times;
+    }
+
+    /// Removes the sent items whose tag `unwanted` accepts.
+    pub(crate) fn remove_sent(&mut self, unwanted: impl Fn(&T) -> bool) {
+        self.remove_all(|item| item.transmits > 0 && unwanted(&item.tag));
+    }
+
+    /// Counts a transmission of an item that was removed from `order`. The item returns to `order` when the packet is
+    /// complete, unless it has reached its limit.
+    fn transmitted(&mut self, at: u32, limit: u32, finished: &mut impl FnMut(T)) {
+        self.count_transmissions(at, 1);
+        if self.items[at as usize].transmits >= limit {
+            return finished(self.finish(at));
+        }
+        self.again.push(at);
+    }
+
+    /// Removes an item that is no longer in `order`. Returns its tag.
+    fn finish(&mut self, at: u32) -> T {
+        let item = self.items.remove(at as usize);
+        self.bytes -= item.encoded.len();
+        if item.transmits == 0 {
+            self.fresh = (self.fresh.0 - 1, self.fresh.1 - item.encoded.len());
+        }
+        if let Relation::Named(name) = &item.relation {
+            let found = self.names.find_entry(self.hasher.hash_one(name), |&other| other == at);
+            // The entry exists, since the name was added together with the item.
+            let _ = found.map(|entry| entry.remove());
+        }
+        item.tag
+    }
+}

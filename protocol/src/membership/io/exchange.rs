@@ -1,0 +1,289 @@
+//! Streams that this node requests, and their results.
+
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+
+use crate::error::ExchangeError;
+use crate::membership::sync::merge::Origin;
+use crate::membership::{Event, Membership, OperationId};
+use crate::node::Peer;
+use crate::wire::Dialect;
+use crate::wire::stream::{Busy, RemoteState};
+use crate::wire::sync::SyncBody;
+
+/// A stream that the state machine requests.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct StreamRequest {
+    /// The operation to pass to [`Membership::handle_stream_response`].
+    pub id: OperationId,
+    /// The peer to connect to.
+    pub to: Peer,
+    /// The wire format of the stream.
+    pub dialect: Dialect,
+    /// The purpose of the stream.
+    pub kind: StreamRequestKind,
+    /// The time limit for the whole exchange, from dialling to the end of the answer.
+    pub timeout: Duration,
+}
+
+/// The purpose of a requested stream.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum StreamRequestKind {
+    /// Send this node's state, and read the peer's.
+    PushPull {
+        /// Whether this node joins the peer's cluster.
+        join: bool,
+    },
+    /// Send a ping, and read its ack.
+    Ping {
+        /// The sequence number of the ping and its ack.
+        sequence: u32,
+        /// The time that is left for the answer.
+        timeout: Duration,
+    },
+    /// Send a step of delta sync as a request on [`SYNC_TOPIC`], and read the response.
+    Sync {
+        /// The bytes of the step.
+        body: Bytes,
+    },
+    /// Exchange the states of the applications if they have changed. The caller does this without the state machine.
+    /// The wire format is always the native one.
+    UserState,
+    /// Open an idle stream with a request on [`WATCH_TOPIC`], and wait for its end. It has no time limit.
+    Watch,
+    /// Open a connection and close it at once. The result shows whether the peer's process still exists.
+    Dial,
+}
+
+/// The topic of requests for delta sync. See [`Membership::serve_sync`].
+pub const SYNC_TOPIC: u16 = 3;
+
+/// The topic of requests for an idle stream. Both sides then call
+/// [`handle_watcher_end`](Membership::handle_watcher_end) or return [`StreamResponse::Ended`] when the stream ends.
+pub const WATCH_TOPIC: u16 = 9;
+
+/// How an idle stream has ended.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum StreamEnd {
+    /// The peer's kernel has closed it. The process may have ended.
+    Closed,
+    /// The peer has sent a goodbye before it closed the stream.
+    Goodbye,
+    /// The stream was reset, or failed in another way.
+    Failed,
+}
+
+/// The result of a [`StreamRequest`].
+#[derive(Clone, PartialEq, Debug)]
+#[non_exhaustive]
+pub enum StreamResponse {
+    /// The peer's state.
+    PushPull(RemoteState),
+    /// The ack of a ping.
+    Ack {
+        /// The sequence number of the ack.
+        sequence: u32,
+    },
+    /// The answer to a step of delta sync.
+    Sync(SyncBody),
+    /// The applications have exchanged their states, or there was nothing to exchange.
+    UserState,
+    /// The peer has accepted the connection of a [`StreamRequestKind::Dial`].
+    Connected,
+    /// The idle stream of a [`StreamRequestKind::Watch`] has ended.
+    Ended(StreamEnd),
+    /// The peer is busy. The answer has the retry delay, and other members to ask.
+    Busy(Busy),
+    /// The exchange failed.
+    Failed(ExchangeError),
+}
+
+/// A stream that was requested and has no result yet.
+#[derive(Debug)]
+pub(crate) struct Exchange {
+    pub(crate) peer: Peer,
+    pub(crate) purpose: Purpose,
+    /// The earlier attempts of a join.
+    retry: Option<Retry>,
+}
+
+/// Why a stream was requested.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Purpose {
+    Join,
+    /// A peer pings this node by name, but is not in the member table. See `meet`.
+    Meet,
+    Periodic,
+    Reconnect,
+    ProbePing,
+    Sync,
+    UserState,
+}
+
+/// The attempts of a join so far.
+#[derive(Debug)]
+pub(crate) struct Retry {
+    pub(crate) seed: Peer,
+    pub(crate) began: Instant,
+    pub(crate) attempts: u32,
+    /// No further attempt starts after this time.
+    pub(crate) until: Instant,
+}
+
+impl Membership {
+    pub(crate) fn start_exchange(
+        &mut self,
+        to: Peer,
+        kind: StreamRequestKind,
+        purpose: Purpose,
+    ) -> OperationId {
+        let id = self.next_operation();
+        self.request_exchange(id, to, kind, purpose, None);
+        id
+    }
+
+    pub(crate) fn request_exchange(
+        &mut self,
+        id: OperationId,
+        to: Peer,
+        kind: StreamRequestKind,
+        purpose: Purpose,
+        retry: Option<Retry>,
+    ) {
+        let timeout = match kind {
+            StreamRequestKind::PushPull { .. } => {
+                self.stats.push_pulls += 1;
+                self.config.stream_timeout
+            }
+            StreamRequestKind::Sync { .. } => self.config.stream_timeout,
+            StreamRequestKind::UserState => {
+                self.stats.user_state_exchanges += 1;
+                self.config.stream_timeout
+            }
+            StreamRequestKind::Ping { timeout, .. } => timeout,
+            // Crash detection requests these streams itself.
+            StreamRequestKind::Watch | StreamRequestKind::Dial => self.config.stream_timeout,
+        };
+        self.exchanges.insert(id, Exchange { peer: to.clone(), purpose, retry });
+        let dialect = match kind {
+            // These requests go only to members that show digests, and those read the native format.
+            StreamRequestKind::Sync { .. } | StreamRequestKind::UserState => Dialect::Native,
+            _ => self.dialect_for(&to),
+        };
+        self.requests.push_back(StreamRequest { id, to, dialect, kind, timeout });
+    }
+
+    /// Removes the exchange of a join. Returns its peer if there was one.
+    pub(crate) fn remove_join(&mut self, id: OperationId) -> Option<Peer> {
+        let is_join = |exchange: &Exchange| exchange.purpose == Purpose::Join;
+        self.exchanges.get(&id).filter(|exchange| is_join(exchange))?;
+        self.requests.retain(|request| request.id != id);
+        self.exchanges.remove(&id).map(|exchange| exchange.peer)
+    }
+
+    pub(crate) fn is_exchanging(&self, purpose: Purpose) -> bool {
+        self.exchanges.values().any(|exchange| exchange.purpose == purpose)
+    }
+
+    /// Processes the result of a [`StreamRequest`].
+    pub fn handle_stream_response(
+        &mut self,
+        id: OperationId,
+        response: StreamResponse,
+        now: Instant,
+    ) {
+        if self.take_crash_response(id, &response, now) {
+            return;
+        }
+        let Some(Exchange { peer, purpose, retry }) = self.exchanges.remove(&id) else {
+            return;
+        };
+        let join = (purpose == Purpose::Join).then_some(id);
+        let error = match &response {
+            StreamResponse::Failed(error) => Some(error),
+            _ => None,
+        };
+        if error.is_some() {
+            self.reset_dialect(&peer);
+        }
+        self.note_stream(&peer, error, now);
+        match response {
+            response if purpose == Purpose::Sync => {
+                let answer = match response {
+                    StreamResponse::Sync(body) => Ok(body),
+                    StreamResponse::Failed(error) => Err(error),
+                    _ => Err(of_another_kind(peer)),
+                };
+                self.sync_answered(id, answer, now);
+            }
+            StreamResponse::UserState if purpose == Purpose::UserState => {}
+            StreamResponse::Failed(error) if purpose == Purpose::UserState => {
+                self.user_state_failed(error);
+            }
+            _ if purpose == Purpose::UserState => self.user_state_failed(of_another_kind(peer)),
+            StreamResponse::PushPull(state) if purpose != Purpose::ProbePing => {
+                if purpose == Purpose::Reconnect {
+                    self.stats.reconnects_succeeded += 1;
+                }
+                let origin = match purpose {
+                    Purpose::Join => Origin::Joined(id),
+                    Purpose::Meet => Origin::Met,
+                    _ => Origin::Exchanged,
+                };
+                match self.check_answer(&peer, &state, origin) {
+                    Ok(()) => self.merge(peer, false, state, origin, now),
+                    Err(error) => self.attempt_failed(peer, join, retry, error, now),
+                }
+            }
+            StreamResponse::Ack { sequence } if purpose == Purpose::ProbePing => {
+                self.probe_stream_done(id, Some(sequence));
+            }
+            StreamResponse::Failed(_) if purpose == Purpose::ProbePing => {
+                self.probe_stream_done(id, None);
+            }
+            StreamResponse::Busy(busy) if purpose == Purpose::Join => {
+                self.defer_join(id, peer, retry, busy, now);
+            }
+            StreamResponse::Busy(Busy { retry_after, .. }) => {
+                let error = ExchangeError::Busy { peer: peer.clone(), attempts: 1, retry_after };
+                self.exchange_failed(peer, join, error);
+            }
+            StreamResponse::Failed(error) => self.attempt_failed(peer, join, retry, error, now),
+            StreamResponse::Ack { .. }
+            | StreamResponse::PushPull(_)
+            | StreamResponse::Sync(_)
+            | StreamResponse::Connected
+            | StreamResponse::Ended(_)
+            | StreamResponse::UserState => {
+                let error = of_another_kind(peer.clone());
+                self.attempt_failed(peer, join, retry, error, now);
+            }
+        }
+    }
+
+    /// Counts and reports a failed exchange of application states. The next periodic exchange replaces it.
+    fn user_state_failed(&mut self, error: ExchangeError) {
+        self.stats.user_state_exchanges_failed += 1;
+        self.events.push_back(Event::ExchangeFailed(error));
+    }
+
+    pub(crate) fn exchange_failed(
+        &mut self,
+        peer: Peer,
+        join: Option<OperationId>,
+        error: ExchangeError,
+    ) {
+        self.stats.push_pulls_failed += 1;
+        self.events.push_back(match join {
+            Some(id) => Event::JoinDone { id, peer, result: Err(error) },
+            None => Event::ExchangeFailed(error),
+        });
+    }
+}
+
+fn of_another_kind(peer: Peer) -> ExchangeError {
+    ExchangeError::BadAnswer { peer, message: "the answer does not fit the request".to_owned() }
+}

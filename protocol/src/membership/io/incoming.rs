@@ -1,0 +1,205 @@
+//! Received packets. Each message goes to the module that handles it.
+
+use std::net::SocketAddr;
+use std::time::Instant;
+
+use bytes::Bytes;
+
+use crate::membership::join::sources;
+use crate::membership::probe::relay;
+use crate::membership::{Event, MAX_WAITING_MESSAGES, Membership};
+use crate::message::{Alive, ExtendedAlive, Message};
+use crate::node::{NodeId, Peer};
+use crate::stats::{DropReason, PacketKind};
+use crate::wire::{Dialect, Packet, PacketError};
+
+impl Membership {
+    /// Processes one packet, without its outer layers.
+    ///
+    /// `from.name` is the name that the transport has verified, if any.
+    ///
+    /// # Errors
+    /// Fails if the packet as a whole cannot be read. The failure is already counted in the statistics. A single
+    /// unreadable message is counted and skipped, and the others are processed.
+    pub fn handle_packet(
+        &mut self,
+        from: &Peer,
+        packet: &[u8],
+        now: Instant,
+    ) -> Result<(), PacketError> {
+        self.accept_packet(from, packet, now).map(drop)
+    }
+
+    /// Works like [`handle_packet`](Self::handle_packet), and returns `false` if replay protection has dropped the packet.
+    ///
+    /// # Errors
+    /// The same as for `handle_packet`.
+    pub fn accept_packet(
+        &mut self,
+        from: &Peer,
+        packet: &[u8],
+        now: Instant,
+    ) -> Result<bool, PacketError> {
+        self.clock = now;
+        let mut reader = std::mem::take(&mut self.reader);
+        let read = reader.read(self.config.wire_format, packet);
+        let read = read.map(|content| self.handle_messages(from, packet, content, now));
+        if let Err(error) = &read {
+            self.count_drop(error.reason());
+        }
+        let kind = read.as_ref().ok().copied().flatten();
+        self.stats.count_packet_received(kind.unwrap_or(PacketKind::Unreadable), packet.len());
+        self.reader = reader;
+        self.release_packets(now);
+        self.check_ring(now);
+        self.limit_sessions(now);
+        Ok(read?.is_some())
+    }
+
+    /// Applies the updates of a packet that was stored until its sender became known.
+    pub(crate) fn take_updates(&mut self, from: &Peer, packet: &[u8], now: Instant) {
+        let mut reader = std::mem::take(&mut self.reader);
+        if let Ok(content) = reader.read(self.config.wire_format, packet) {
+            let mut answers = self.answers_per_packet(content.dialect(), packet.len());
+            content.with_extensions().for_each(|message| match message {
+                Ok(message) if sources::is_update(&message) => {
+                    answers.is_accepted = true;
+                    self.handle_message(from, &message, &mut answers, now);
+                }
+                _ => {}
+            });
+            self.answer_old_leave_message(&mut answers, now);
+        }
+        self.reader = reader;
+        self.watch_view(now);
+    }
+
+    /// Returns the kind of the packet, or `None` if it is not fresh.
+    fn handle_messages(
+        &mut self,
+        from: &Peer,
+        bytes: &[u8],
+        mut packet: Packet<'_>,
+        now: Instant,
+    ) -> Option<PacketKind> {
+        let stamp = packet.take_stamp();
+        let packet = self.check_stamp(from, stamp, packet, now)?;
+        self.history.last_packet = Some(now);
+        let dialect = packet.dialect();
+        self.stats.packets_received_hashicorp += u64::from(dialect == Dialect::Hashicorp);
+        let mut answers = self.answers_per_packet(dialect, bytes.len());
+        let mut kind = None;
+        packet.with_extensions().for_each(|message| match message {
+            Ok(message) => {
+                kind.get_or_insert(message.kind().packet_kind());
+                self.handle_message(from, &message, &mut answers, now);
+            }
+            Err(error) => self.count_drop(error.reason()),
+        });
+        self.answer_old_leave_message(&mut answers, now);
+        if let Some(sender) = &answers.sender {
+            self.note_received(sender.as_str(), now);
+            self.note_session(sender, from.addr, stamp);
+            if self.members.position(sender.as_str()).is_some() {
+                self.topology.note_contact(sender, now);
+            }
+        }
+        if answers.has_refused {
+            self.hold_packet(from, bytes, now);
+        }
+        // The sender's digest already includes the updates of this packet, so it is compared afterwards.
+        match (answers.sender, answers.view) {
+            (Some(sender), Some(digest)) => self.receive_digest(&sender, digest, now),
+            (Some(sender), None) => self.note_missing_digest(&sender),
+            (None, _) => {}
+        }
+        self.watch_view(now);
+        kind.or(stamp.map(|_| PacketKind::Ack)).or(Some(PacketKind::Unreadable))
+    }
+
+    fn handle_message(
+        &mut self,
+        from: &Peer,
+        message: &Message<'_>,
+        answers: &mut relay::Answers,
+        now: Instant,
+    ) {
+        self.stats.count_received(message.kind());
+        if !self.may_update(from, message, answers) {
+            answers.has_refused = true;
+            return;
+        }
+        let reported = match message {
+            Message::Suspect(suspect) | Message::WitnessedSuspect(suspect) => suspect.node,
+            Message::Dead(dead) | Message::ProvenDead(dead) => dead.node,
+            _ => "",
+        };
+        if self.is_self(reported) {
+            self.meet_suspecting_node(from, now);
+        }
+        match message {
+            Message::Ping(ping) => self.handle_ping(from, ping, answers, now),
+            Message::IndirectPing(ping) => self.handle_indirect_ping(from, ping, answers, now),
+            Message::Ack(ack) => {
+                answers.sender = self.asked_member(from, ack.sequence);
+                // The sender has answered a ping that named it.
+                answers.is_accepted |= answers.sender.is_some();
+                self.handle_ack(from, ack, now);
+            }
+            Message::Nack(nack) => self.handle_nack(from, *nack, now),
+            Message::Suspect(suspect) | Message::WitnessedSuspect(suspect) => {
+                self.answer_old_suspicion(from, suspect, answers, now);
+                self.repeat_leave_message(suspect, now);
+                let is_witnessed = matches!(message, Message::WitnessedSuspect(_));
+                self.suspect_with(suspect, None, is_witnessed, now);
+            }
+            Message::Alive(alive) | Message::ExtendedAlive(ExtendedAlive { alive, .. })
+                if self.claims_other_name(from, alive.node, alive.addr) =>
+            {
+                self.count_drop(DropReason::IdentityMismatch);
+            }
+            Message::Alive(alive) => self.take_alive(alive, &[], answers, now),
+            Message::ExtendedAlive(ExtendedAlive { alive, extensions }) => {
+                self.take_alive(alive, extensions, answers, now);
+            }
+            Message::Dead(dead) => {
+                self.note_old_leave_message(from, dead, answers);
+                self.dead(dead, now);
+            }
+            Message::ProvenDead(dead) => self.proven_dead(dead, None, now),
+            Message::User(payload) => self.deliver(from.addr, self.sender_at(from), payload),
+            Message::Broadcast(broadcast) => self.handle_broadcast(from.addr, broadcast, now),
+            Message::View(view) => self.handle_view(from, view, answers),
+            Message::CrashCheck(check) => self.handle_crash_check(from, check, answers),
+            Message::Sync(body) => {
+                self.handle_sync(from, answers.sender.clone(), body, answers, now);
+            }
+        }
+    }
+
+    fn take_alive(
+        &mut self,
+        alive: &Alive<'_>,
+        extensions: &[u8],
+        answers: &mut relay::Answers,
+        now: Instant,
+    ) {
+        // After a move, a node sends a leave message and an announcement in one packet. It has not left.
+        let is_sender = |(sender, _): &(Peer, u32)| {
+            sender.name.as_ref().is_some_and(|id| id.as_str() == alive.node)
+        };
+        answers.old_leave.take_if(|old_leave| is_sender(old_leave));
+        self.alive(alive, extensions, now);
+    }
+
+    /// Reports a user message, unless too many are waiting.
+    pub(crate) fn deliver(&mut self, from: SocketAddr, origin: Option<NodeId>, payload: &[u8]) {
+        if self.waiting_messages >= MAX_WAITING_MESSAGES {
+            return self.count_drop(DropReason::MessageQueueFull);
+        }
+        self.waiting_messages += 1;
+        self.note_user_message(payload);
+        let payload = Bytes::copy_from_slice(payload);
+        self.events.push_back(Event::UserMessage { from, origin, payload });
+    }
+}

@@ -1,0 +1,423 @@
+//! Packets to send: the content of each kind, and how it is written.
+//!
+//! A packet is written when the caller asks for it, so that it has the latest updates. It never exceeds the space
+//! that its destination allows. Only members receive updates.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::membership::Membership;
+use crate::membership::gossip::queue::Encoded;
+use crate::message::{
+    Ack, CrashCheck, CrashStep, Dead, IndirectPing, Message, MessageKind, Nack, Ping, PingSource,
+    Suspect, View,
+};
+use crate::node::{Node, NodeId, NodeState, Peer};
+use crate::replay::SessionId;
+use crate::stats::{DropReason, PacketKind};
+use crate::wire::{Dialect, PacketWriter, Room};
+
+/// The maximum number of packets that wait for `poll_transmit`. A caller that empties the queue after each input never
+/// reaches the limit.
+const MAX_OUTBOX: usize = 8192;
+
+/// A packet that waits to be written.
+#[derive(Debug)]
+pub(crate) enum Outgoing {
+    /// A ping. With `suspected_at` it also carries the suspicion of this incarnation, so that the target can refute.
+    Ping {
+        to: Peer,
+        /// The wire format, if it is not the peer's normal one.
+        dialect: Option<Dialect>,
+        sequence: u32,
+        suspected_at: Option<u32>,
+        piggyback: bool,
+    },
+    IndirectPing {
+        to: Peer,
+        sequence: u32,
+        target: Arc<Node>,
+        nack: bool,
+    },
+    Ack {
+        to: Peer,
+        /// The wire format of the request.
+        dialect: Dialect,
+        sequence: u32,
+        payload: Bytes,
+        piggyback: bool,
+    },
+    Nack {
+        to: Peer,
+        dialect: Dialect,
+        sequence: u32,
+    },
+    /// A suspicion for the suspected member, which can then refute.
+    Suspicion {
+        to: Peer,
+        incarnation: u32,
+        from: NodeId,
+    },
+    /// This node's announcement, for a peer that has missed it.
+    OwnAlive {
+        to: Peer,
+        /// The wire format of the packet that showed that the peer has missed it.
+        dialect: Dialect,
+    },
+    /// Queued updates. A packet of an eager round has new updates only.
+    Gossip {
+        to: Peer,
+        eager: bool,
+    },
+    /// User broadcasts of a round, from the index `next` on.
+    Broadcasts {
+        to: Peer,
+        broadcasts: Arc<[Sendable]>,
+        next: usize,
+    },
+    User {
+        to: Peer,
+        payload: Bytes,
+    },
+    /// The digest of this node's view.
+    View {
+        to: Peer,
+        ask: bool,
+    },
+    /// A step of delta sync.
+    Sync {
+        to: Peer,
+        body: Bytes,
+    },
+    /// The answer to a packet for another session: a stamp, and the ack if the packet was a ping.
+    Session {
+        to: Peer,
+        receiver: SessionId,
+        ack: Option<(u32, Bytes)>,
+    },
+    /// A step of crash detection.
+    CrashCheck {
+        to: Peer,
+        step: CrashStep,
+        member: NodeId,
+        incarnation: u32,
+    },
+}
+
+/// One broadcast of a round.
+#[derive(Clone, Debug)]
+pub(crate) struct Sendable {
+    pub(crate) encoded: Encoded,
+    /// The sender from which this node received the broadcast. It does not need a copy.
+    pub(crate) from: Option<SocketAddr>,
+}
+
+impl Outgoing {
+    pub(crate) fn to(&self) -> &Peer {
+        match self {
+            Self::Ping { to, .. }
+            | Self::IndirectPing { to, .. }
+            | Self::Ack { to, .. }
+            | Self::Nack { to, .. }
+            | Self::Suspicion { to, .. }
+            | Self::OwnAlive { to, .. }
+            | Self::Gossip { to, .. }
+            | Self::Broadcasts { to, .. }
+            | Self::User { to, .. }
+            | Self::View { to, .. }
+            | Self::Sync { to, .. }
+            | Self::Session { to, .. }
+            | Self::CrashCheck { to, .. } => to,
+        }
+    }
+
+    fn kind(&self) -> PacketKind {
+        match self {
+            Self::Ping { .. } => PacketKind::Ping,
+            Self::IndirectPing { .. } => PacketKind::IndirectPing,
+            Self::Ack { .. } | Self::Session { .. } => PacketKind::Ack,
+            Self::Nack { .. } => PacketKind::Nack,
+            Self::Suspicion { .. }
+            | Self::OwnAlive { .. }
+            | Self::Broadcasts { .. }
+            | Self::Gossip { .. } => PacketKind::Gossip,
+            Self::User { .. } => PacketKind::User,
+            Self::View { .. } | Self::Sync { .. } => PacketKind::Sync,
+            Self::CrashCheck { .. } => PacketKind::CrashCheck,
+        }
+    }
+
+    /// Returns whether queued updates may fill the rest of the packet.
+    fn carries_updates(&self) -> bool {
+        match self {
+            Self::Ping { piggyback, .. } | Self::Ack { piggyback, .. } => *piggyback,
+            Self::IndirectPing { .. } | Self::Gossip { .. } => true,
+            _ => false,
+        }
+    }
+
+    fn riding(&self) -> Riding {
+        match self {
+            Self::Gossip { eager: true, .. } => Riding::Eager,
+            Self::Gossip { eager: false, .. } => Riding::Tick,
+            _ => Riding::Along,
+        }
+    }
+
+    /// Returns the wire format. `None` stands for the normal format of the peer.
+    fn dialect(&self) -> Option<Dialect> {
+        match self {
+            Self::Ping { dialect, .. } => *dialect,
+            Self::Ack { dialect, .. }
+            | Self::Nack { dialect, .. }
+            | Self::OwnAlive { dialect, .. } => Some(*dialect),
+            Self::View { .. } | Self::Sync { .. } | Self::CrashCheck { .. } => {
+                Some(Dialect::Native)
+            }
+            _ => None,
+        }
+    }
+}
+
+/// The state of the destination. Only members get updates. Only transmissions to alive members count towards the
+/// retransmit limit.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Recipient {
+    /// The destination is not a member and gets no updates. Its pings could use up their transmissions.
+    NonMember,
+    /// An alive member.
+    Alive,
+    /// A suspect, dead, left or reaped member.
+    Unsure,
+}
+
+/// The kind of a packet that carries updates.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Riding {
+    /// The packet has another purpose, such as a ping.
+    Along,
+    /// The packet belongs to a gossip tick.
+    Tick,
+    /// The packet belongs to an eager round, and carries new updates only.
+    Eager,
+}
+
+/// A packet that was written.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Transmit {
+    /// The destination.
+    pub to: Peer,
+    /// The length of the packet in bytes, without the space for outer layers.
+    pub len: usize,
+}
+
+impl Membership {
+    /// Writes the next packet into `buf`. Returns `None` if there is none.
+    ///
+    /// `room` is called first, with the destination. It returns the size limit of the packet, and the space that outer
+    /// layers need before and after the content. So the packet can be encrypted in place. `buf` is cleared. The content
+    /// starts at `head`, and the capacity for `tail` is reserved.
+    pub fn poll_transmit(
+        &mut self,
+        buf: &mut Vec<u8>,
+        room: &mut dyn FnMut(&Peer) -> Room,
+    ) -> Option<Transmit> {
+        loop {
+            let outgoing = self.outbox.pop_front()?;
+            let to = outgoing.to().clone();
+            let mut room = room(&to);
+            room.max_packet_bytes = room.max_packet_bytes.min(self.config.max_packet_bytes);
+            room.max_packet_bytes = self.packet_limit(&outgoing, &room);
+            let kind = outgoing.kind();
+            if let Some(len) = self.write_packet(outgoing, buf, room) {
+                self.stats.count_packet_sent(kind, len);
+                if self.is_in_other_zone(&to) {
+                    self.stats.sent_to_other_zones.count(len);
+                }
+                return Some(Transmit { to, len });
+            }
+        }
+    }
+
+    /// Writes a packet. Returns `None` if it would be empty.
+    fn write_packet(&mut self, out: Outgoing, buf: &mut Vec<u8>, room: Room) -> Option<usize> {
+        let dialect = out.dialect().unwrap_or_else(|| self.dialect_for(out.to()));
+        let checksum = self.checksum_for(out.to(), dialect);
+        let mut writer = PacketWriter::new(buf, dialect, checksum, room);
+        if self.stamp_for(&out).is_some_and(|stamp| !writer.push_stamp(stamp)) {
+            return None;
+        }
+        let (recipient, riding) = (self.recipient(out.to()), out.riding());
+        if !self.write_content(&mut writer, &out) {
+            return None;
+        }
+        let greeting = match riding {
+            Riding::Along => 0,
+            Riding::Tick | Riding::Eager => self.greet(&mut writer, out.to()),
+        };
+        let piggyback = out.carries_updates();
+        let is_alive = recipient == Recipient::Alive;
+        if is_alive && piggyback && dialect == Dialect::Native && self.uses_delta_sync() {
+            self.write_digest(&mut writer, riding);
+        }
+        let beside = if riding == Riding::Along { 0 } else { writer.parts() };
+        if piggyback && recipient != Recipient::NonMember {
+            self.fill(&mut writer, out.to(), is_alive, riding);
+        }
+        if writer.parts() == beside && !matches!(out, Outgoing::Session { .. }) {
+            return None;
+        }
+        self.stats.packets_sent_hashicorp += u64::from(dialect == Dialect::Hashicorp);
+        let len = match self.config.compression {
+            true => writer.finish_compressed(),
+            false => writer.finish(),
+        };
+        if riding == Riding::Eager {
+            // Greetings are sent only for a few seconds after a join. If they counted, they would slow down a join
+            // burst.
+            self.eager.charge(len.saturating_sub(greeting) + self.outer_overhead);
+        }
+        Some(len)
+    }
+
+    /// Writes the digest of this node's view. Eager rounds send many small packets, so these have no digest.
+    ///
+    /// The digest comes before the updates. During a join burst, updates fill the packets, and digests matter most.
+    fn write_digest(&mut self, writer: &mut PacketWriter<'_>, riding: Riding) {
+        let own = self.id.clone();
+        let name = match riding {
+            Riding::Eager => return,
+            // A ping or an ack already identifies the sender.
+            Riding::Along => "",
+            Riding::Tick => own.as_str(),
+        };
+        let view = Message::View(self.own_view(name, false));
+        self.write(writer, &view);
+    }
+
+    /// Writes the main content of the packet. Returns `false` if it does not fit.
+    fn write_content(&mut self, writer: &mut PacketWriter<'_>, out: &Outgoing) -> bool {
+        let own = Arc::clone(&self.own_record().node);
+        let source = Some(PingSource { node: own.id.as_str(), addr: own.addr });
+        match out {
+            Outgoing::Ping { to, sequence, suspected_at, piggyback, .. } => {
+                let node = to.name.as_ref().map_or("", NodeId::as_str);
+                let native = self.config.wire_format.announces_native();
+                let ping = Ping { sequence: *sequence, node, source, native };
+                let wrote = self.write(writer, &Message::Ping(ping));
+                // If there is no room for the suspicion, the ping is sent without it.
+                if let Some(incarnation) = suspected_at.filter(|_| wrote) {
+                    let from = own.id.as_str();
+                    self.write(writer, &Message::Suspect(Suspect { incarnation, node, from }));
+                }
+                // The neighbours on the ring would get nearly all repetitions.
+                self.repeat_zone(writer, *piggyback && !self.prober.is_successor(node));
+                wrote
+            }
+            Outgoing::IndirectPing { sequence, target, nack, .. } => {
+                let (node, target) = (target.id.as_str(), target.addr);
+                let (sequence, nack) = (*sequence, *nack);
+                let ping = IndirectPing { sequence, node, target, nack, source };
+                self.write(writer, &Message::IndirectPing(ping))
+            }
+            Outgoing::Ack { sequence, payload, piggyback, .. } => {
+                self.write_ack(writer, *sequence, payload, *piggyback)
+            }
+            Outgoing::Nack { sequence, .. } => {
+                self.write(writer, &Message::Nack(Nack { sequence: *sequence }))
+            }
+            Outgoing::Broadcasts { to, broadcasts, next } => {
+                self.write_broadcasts(writer, to, broadcasts, *next)
+            }
+            Outgoing::User { payload, .. } => self.write(writer, &Message::User(payload)),
+            Outgoing::CrashCheck { step, member, incarnation, .. } => {
+                let (step, incarnation) = (*step, *incarnation);
+                let check = CrashCheck { step, incarnation, node: member.as_str() };
+                self.write(writer, &Message::CrashCheck(check))
+            }
+            Outgoing::Suspicion { to, incarnation, from } => {
+                let node = to.name.as_ref().map_or("", NodeId::as_str);
+                let suspect = Suspect { incarnation: *incarnation, node, from: from.as_str() };
+                self.write(writer, &Message::Suspect(suspect))
+            }
+            Outgoing::OwnAlive { to, .. } => self.write_own_alive(writer, to),
+            Outgoing::View { ask, .. } => {
+                self.write(writer, &Message::View(self.own_view(own.id.as_str(), *ask)))
+            }
+            Outgoing::Sync { body, .. } => {
+                // This message identifies the sender of the sync step.
+                self.write(writer, &Message::View(self.own_view(own.id.as_str(), false)))
+                    && self.write(writer, &Message::Sync(body))
+            }
+            Outgoing::Session { ack: Some((sequence, payload)), .. } => {
+                self.write_ack(writer, *sequence, payload, false)
+            }
+            Outgoing::Gossip { .. } | Outgoing::Session { .. } => true,
+        }
+    }
+
+    fn write_ack(
+        &mut self,
+        writer: &mut PacketWriter<'_>,
+        sequence: u32,
+        payload: &[u8],
+        piggyback: bool,
+    ) -> bool {
+        let native = self.config.wire_format.announces_native();
+        let ack = |payload| Message::Ack(Ack { sequence, payload, native });
+        // If there is no room for the payload, the ack is sent without it.
+        let wrote = self.write(writer, &ack(payload)) || self.write(writer, &ack(&[]));
+        // A member that still pings after the leave message was sent has missed it.
+        if wrote && piggyback && self.leaving && self.leave_operation.is_none() {
+            let (own, incarnation) = (self.id.clone(), self.incarnation);
+            let leave = Dead { incarnation, node: own.as_str(), from: own.as_str() };
+            self.write(writer, &Message::Dead(leave));
+        }
+        self.repeat_zone(writer, piggyback && !self.probes_on_ring());
+        wrote
+    }
+
+    /// Adds this node's announcement to a ping or ack, if members may lack this node's zone.
+    fn repeat_zone(&mut self, writer: &mut PacketWriter<'_>, piggyback: bool) {
+        if !piggyback || writer.dialect() != Dialect::Native || !self.must_repeat_zone() {
+            return;
+        }
+        let own = Arc::clone(&self.own_record().node);
+        if writer.push(&Message::announcing(&own, self.incarnation)) {
+            self.stats.count_sent(MessageKind::Alive);
+        }
+    }
+
+    fn own_view<'a>(&self, node: &'a str, ask: bool) -> View<'a> {
+        View { digest: self.members.view().to_u64(), node, ask }
+    }
+
+    pub(crate) fn write(&mut self, writer: &mut PacketWriter<'_>, message: &Message<'_>) -> bool {
+        let wrote = writer.push(message);
+        match wrote {
+            true => self.stats.count_sent(message.kind()),
+            false => self.count_drop(DropReason::TooLargeToSend),
+        }
+        wrote
+    }
+
+    fn recipient(&self, peer: &Peer) -> Recipient {
+        let known = peer.name.as_ref().and_then(|name| self.members.known(name.as_str()));
+        match known.map(|known| known.state) {
+            None => Recipient::NonMember,
+            Some(NodeState::Alive) => Recipient::Alive,
+            // After a partition, both sides have declared each other dead. The updates in these packets reunite them.
+            Some(_) => Recipient::Unsure,
+        }
+    }
+
+    pub(crate) fn send_later(&mut self, outgoing: Outgoing) {
+        if self.outbox.len() >= MAX_OUTBOX {
+            return self.count_drop(DropReason::SendQueueFull);
+        }
+        self.outbox.push_back(outgoing);
+    }
+}

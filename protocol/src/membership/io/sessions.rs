@@ -1,0 +1,175 @@
+//! Finds the session of each receiver for [`replay`](crate::replay), and handles packets for other sessions.
+//!
+//! A member announces its session in its record. If the record is outdated or missing, the receiver drops the packet and
+//! answers with a stamp alone, which has its session. A ping still gets its ack, so a restart causes no suspicion.
+//!
+//! Packets without a stamp are accepted, since earlier releases send them.
+
+use std::collections::VecDeque;
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use rand::RngExt;
+
+use super::outgoing::Outgoing;
+use crate::extensions::Capability;
+use crate::membership::Membership;
+use crate::membership::probe::relay::Purpose;
+use crate::message::Message;
+use crate::node::{Node, NodeId, NodeState, Peer};
+use crate::replay::{Freshness, ReplayGuard, SessionId, Stamp};
+use crate::stats::DropReason;
+use crate::wire::Packet;
+
+/// A node draws a new session after this many peer sessions, plus four for each member.
+const MAX_PEERS: usize = 16_384;
+const MAX_UNDELIVERED: usize = 1024;
+const MAX_UNDELIVERED_TIME: Duration = Duration::from_secs(2);
+
+/// The state of replay protection.
+#[derive(Debug)]
+pub(crate) struct Sessions {
+    guard: ReplayGuard,
+    /// User messages to non-members with an unknown session. They are sent again when the session arrives.
+    undelivered: VecDeque<(Peer, Bytes, Instant)>,
+}
+
+impl Sessions {
+    pub(crate) fn new(random: u64) -> Box<Self> {
+        Box::new(Self {
+            guard: ReplayGuard::new(SessionId::new(random)),
+            undelivered: VecDeque::new(),
+        })
+    }
+
+    /// Lets a newer record decide about the session at its address.
+    pub(crate) fn note_announcement(&mut self, addr: SocketAddr) {
+        self.guard.clear_session_at(addr);
+    }
+
+    fn drop_old_messages(&mut self, now: Instant) {
+        let old = self.undelivered.partition_point(|(.., at)| *at + MAX_UNDELIVERED_TIME < now);
+        self.undelivered.drain(..old.max(self.undelivered.len().saturating_sub(MAX_UNDELIVERED)));
+    }
+}
+
+impl Membership {
+    pub(crate) fn own_session(&self) -> Option<SessionId> {
+        self.sessions.as_ref().map(|sessions| sessions.guard.session())
+    }
+
+    /// Returns the stamp of a packet. Returns `None` if this node or the receiver uses no stamps.
+    pub(crate) fn stamp_for(&mut self, out: &Outgoing) -> Option<Stamp> {
+        let guard = &self.sessions.as_ref()?.guard;
+        let receiver = match out {
+            Outgoing::Session { receiver, .. } => *receiver,
+            _ => guard.session_at(out.to().addr).or_else(|| self.announced_session(out.to()))?,
+        };
+        let sessions = self.sessions.as_mut()?;
+        if let (SessionId::UNKNOWN, Outgoing::User { to, payload }) = (receiver, out) {
+            sessions.undelivered.push_back((to.clone(), payload.clone(), self.clock));
+            sessions.drop_old_messages(self.clock);
+        }
+        Some(sessions.guard.stamp(receiver))
+    }
+
+    fn announced_session(&self, peer: &Peer) -> Option<SessionId> {
+        let named = peer.name.as_ref().and_then(|name| self.members.known(name.as_str()));
+        let there = || self.members.at_addr(peer.addr).find(|record| record.state().is_live());
+        match named.map(|known| known.node).or_else(|| there().map(|record| &record.node)) {
+            Some(node) if !node.supports(Capability::ChecksStamps) => None,
+            node => {
+                Some(node.and_then(|node| node.extensions.session()).unwrap_or(SessionId::UNKNOWN))
+            }
+        }
+    }
+
+    /// Returns the packet if it is fresh. Counts and answers other packets.
+    pub(crate) fn check_stamp<'p>(
+        &mut self,
+        from: &Peer,
+        stamp: Option<Stamp>,
+        packet: Packet<'p>,
+        now: Instant,
+    ) -> Option<Packet<'p>> {
+        let (Some(sessions), Some(stamp)) = (&mut self.sessions, stamp) else {
+            return Some(packet);
+        };
+        match sessions.guard.check(stamp, from.addr, now) {
+            Freshness::Fresh => {}
+            Freshness::NewPeer => self.greet_session(from.addr, stamp.sender, now),
+            Freshness::Repeated => {
+                self.count_drop(DropReason::Replayed);
+                return None;
+            }
+            Freshness::OtherSession => {
+                self.count_drop(DropReason::OtherSession);
+                self.answer_with_session(from, stamp.sender, packet);
+                return None;
+            }
+        }
+        Some(packet)
+    }
+
+    /// Answers a packet for another session. A stamp alone gets no answer, so two nodes cannot loop.
+    fn answer_with_session(&mut self, from: &Peer, receiver: SessionId, packet: Packet<'_>) {
+        let mut answer = None;
+        packet.for_each(|message| {
+            answer.get_or_insert_with(|| match message {
+                Ok(Message::Ping(ping)) if self.may_answer(from, &ping) => {
+                    let (to, is_member) = self.answer_address(from, ping.source);
+                    let payload = if is_member { self.app.ack_payload() } else { Bytes::new() };
+                    Outgoing::Session { to, receiver, ack: Some((ping.sequence, payload)) }
+                }
+                _ => Outgoing::Session { to: from.clone(), receiver, ack: None },
+            });
+        });
+        answer.into_iter().for_each(|answer| self.send_later(answer));
+    }
+
+    /// Repeats the packets that matter most to a new session: user messages, and a ping if a member has restarted.
+    fn greet_session(&mut self, addr: SocketAddr, session: SessionId, now: Instant) {
+        let Some(sessions) = &mut self.sessions else { return };
+        sessions.drop_old_messages(now);
+        let (due, rest) = std::mem::take(&mut sessions.undelivered)
+            .into_iter()
+            .partition(|(to, ..)| to.addr == addr);
+        sessions.undelivered = rest;
+        for (to, payload, _) in due {
+            self.send_later(Outgoing::User { to, payload });
+        }
+        let newest = self.members.at_addr(addr).max_by_key(|record| record.since);
+        let restarted = newest.filter(|record| record.node.extensions.session() != Some(session));
+        if let Some(record) =
+            restarted.filter(|record| record.state() != NodeState::Left && !self.leaving)
+        {
+            let dead_at = record.state().is_gone().then(|| record.incarnation());
+            let member = Peer::named(addr, record.id.clone());
+            self.send_ping(member, dead_at, now + self.config.probe_timeout, Purpose::AskToRefute);
+        }
+    }
+
+    /// Stores the session of a member that sends from another address than the advertised one.
+    pub(crate) fn note_session(&mut self, member: &NodeId, from: SocketAddr, stamp: Option<Stamp>) {
+        let (Some(sessions), Some(stamp)) = (&mut self.sessions, stamp) else { return };
+        if let Some(record) = self.members.get(member.as_str()).filter(|it| it.node.addr != from) {
+            sessions.guard.set_session_at(record.node.addr, stamp.sender);
+        }
+    }
+
+    /// Draws and announces a new session if the guard is full.
+    pub(crate) fn limit_sessions(&mut self, now: Instant) {
+        let max_peers = MAX_PEERS + 4 * self.members.len();
+        if !self.sessions.as_ref().is_some_and(|sessions| sessions.guard.is_full(max_peers)) {
+            return;
+        }
+        self.sessions = Some(Sessions::new(self.rng.random()));
+        let node =
+            Node { extensions: self.own_extensions(), ..Node::clone(&self.own_record().node) };
+        match self.leaving {
+            true => self.set_own_node(node),
+            false => self.announce_self(node, None, now),
+        }
+    }
+}

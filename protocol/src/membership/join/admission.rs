@@ -1,0 +1,314 @@
+//! Admission of joining nodes, and names that move to another address.
+//!
+//! A crashed process may return under its name at another address. The name may move if its old address does not
+//! answer. So the seed pings the old address by name, and rejects the join until the result is known. The admitted
+//! process receives the death of its former run and announces a higher incarnation. All members accept that
+//! announcement without pings of their own.
+//!
+//! The name of a live member never moves. A conflict is reported only after the owner has answered.
+//!
+//! Over connections, the address of a live member is checked in the same way. Two nodes behind different NATs can have
+//! the same private address. Each would get packets for the other one, and its answers would prove a death.
+
+use std::time::Instant;
+
+use crate::error::ExchangeError;
+use crate::membership::event::Event;
+use crate::membership::probe::relay::Purpose;
+use crate::membership::table::extension;
+use crate::membership::table::members::Tenancy;
+use crate::membership::table::transition::{check_compatible, check_versions};
+use crate::membership::{Membership, Refusal};
+use crate::message::Dead;
+use crate::node::{Node, NodeId, NodeState, Peer};
+use crate::rejection::Rejection;
+use crate::stats::DropReason;
+use crate::wire::stream::{RemoteRecord, RemoteState};
+
+/// The number of unanswered pings after which the address of a name's owner counts as vacant.
+pub(crate) const OWNER_PINGS: u32 = 3;
+/// The maximum number of owners that are checked at the same time.
+const MAX_CHECKS: usize = 64;
+
+/// The reason for a rejection, with an explanation for the node's operator.
+type Rejected = (Rejection, String);
+
+impl Membership {
+    // ---- joining nodes ------------------------------------------------------------------------
+
+    /// Checks a joining node before it is answered.
+    pub(crate) fn check_newcomer(
+        &mut self,
+        peer: &Peer,
+        state: &RemoteState,
+    ) -> Result<(), ExchangeError> {
+        let Some(record) = newcomer(state) else { return Ok(()) };
+        self.judge_newcomer(record).map_err(|(reason, message)| {
+            self.count_drop(match reason {
+                Rejection::NameInUse | Rejection::NameNotFree | Rejection::AddressInUse => {
+                    DropReason::AddressConflict
+                }
+                Rejection::Full => DropReason::TooManyMembers,
+                Rejection::Application => DropReason::NotAdmitted,
+                _ => DropReason::Incompatible,
+            });
+            ExchangeError::Rejected { peer: peer.clone(), reason, message }
+        })?;
+        // Updates from the node are accepted from now on, even if its own record is not accepted at once.
+        self.accept_source(record.node.addr);
+        Ok(())
+    }
+
+    fn judge_newcomer(&mut self, record: &RemoteRecord) -> Result<(), Rejected> {
+        let (node, now) = (&record.node, self.clock);
+        let name = node.id.as_str();
+        if self.is_self(name) {
+            let own = self.own_record().node.addr;
+            if node.addr == own {
+                return Ok(());
+            }
+            self.dispute(node.clone(), now);
+            return Err(in_use(node, own));
+        }
+        self.check_suitable(node)?;
+        let own = self.own_record().node.addr;
+        if node.addr == own {
+            self.note_same_address(&node.id, own);
+            let message = format!(
+                "{} advertises {own}, which is the address of {}; set an advertise address of its own",
+                node.id, self.id
+            );
+            return Err((Rejection::AddressInUse, message));
+        }
+        self.judge_address(node, now)?;
+        let Some(position) = self.members.position(name) else {
+            if self.members.len() >= self.config.max_members {
+                let message = format!("the member table is full ({} members)", self.members.len());
+                return Err((Rejection::Full, message));
+            }
+            return self.admit(node);
+        };
+        let known = self.members.at(position);
+        let extensions = node.extensions.as_bytes();
+        if known.node.addr != node.addr
+            && !extension::has_moved(known, record.incarnation, extensions)
+        {
+            self.judge_claim(position, node, now)?;
+        } else if known.incarnation() >= record.incarnation && *known.node == *node {
+            // The application has already decided about this announcement.
+            return Ok(());
+        }
+        self.admit(node)
+    }
+
+    fn check_suitable(&self, node: &Node) -> Result<(), Rejected> {
+        let (len, limit) = (node.meta.len(), self.config.max_meta_bytes);
+        if len > limit {
+            let message = format!("its meta has {len} bytes; the limit is {limit}");
+            return Err((Rejection::Unsuitable, message));
+        }
+        let own = self.own_record().node.versions;
+        match check_versions(node.versions).and_then(|()| check_compatible(own, node.versions)) {
+            Ok(()) => Ok(()),
+            Err(_) => {
+                let message = "its protocol or application version is outside this cluster's range";
+                Err((Rejection::Unsuitable, message.to_owned()))
+            }
+        }
+    }
+
+    /// Asks the application whether to admit the node. The application is not asked again when the state is merged.
+    fn admit(&mut self, node: &Node) -> Result<(), Rejected> {
+        if let Err(Refusal(message)) = self.app.admit_alive(node) {
+            return Err((Rejection::Application, message));
+        }
+        self.admitted.retain(|admitted| admitted.id != node.id);
+        if self.admitted.len() >= self.config.max_push_pulls.max(1) {
+            self.admitted.pop_front();
+        }
+        self.admitted.push_back(node.clone());
+        Ok(())
+    }
+
+    /// Returns whether the application has already admitted this announcement. Each admission counts once.
+    pub(crate) fn take_admission(&mut self, node: &Node) -> bool {
+        let at = self.admitted.iter().position(|admitted| admitted == node);
+        at.is_some_and(|at| self.admitted.remove(at).is_some())
+    }
+
+    // ---- the old owner ------------------------------------------------------------------------
+
+    /// Checks whether the name of a known member may move to the address of `node`.
+    fn judge_claim(&mut self, position: usize, node: &Node, now: Instant) -> Result<(), Rejected> {
+        let record = self.members.at(position);
+        let (state, tenancy, addr) = (record.state(), record.tenancy, record.node.addr);
+        let is_free = match state {
+            NodeState::Left => true,
+            NodeState::Dead => tenancy == Tenancy::Vacant || self.is_reclaimable(record, now),
+            NodeState::Alive | NodeState::Suspect => false,
+        };
+        if is_free {
+            return Ok(());
+        }
+        if self.owner_has_answered(position, Some(node), now) {
+            return Err(in_use(node, addr));
+        }
+        let message = format!(
+            "{} was last at {addr}, and that process may still run; retry in a few seconds",
+            node.id
+        );
+        Err((Rejection::NameNotFree, message))
+    }
+
+    /// Checks that no other live member has the address of a new member.
+    ///
+    /// Datagrams reach only the real owner of an address, so they need no check. Go nodes would not retry the join.
+    fn judge_address(&mut self, node: &Node, now: Instant) -> Result<(), Rejected> {
+        let addr = node.addr;
+        let live = || self.members.at_addr(addr).filter(|record| record.state().is_live());
+        if !self.app.needs_connections() || live().any(|record| record.id == node.id) {
+            return Ok(());
+        }
+        let owner = live().filter_map(|record| self.members.position(record.id.as_str())).min();
+        let Some(position) = owner else { return Ok(()) };
+        let owner = self.members.at(position).id.clone();
+        let clash = format!("{} advertises {addr}, which is the address of {owner}", node.id);
+        Err(match self.owner_has_answered(position, None, now) {
+            true => {
+                (Rejection::AddressInUse, format!("{clash}; set an advertise address of its own"))
+            }
+            false => (Rejection::NameNotFree, format!("{clash}, and that process may still run")),
+        })
+    }
+
+    /// Returns whether a member has answered at its address since the last call. Otherwise, its check continues.
+    fn owner_has_answered(&mut self, position: usize, claim: Option<&Node>, now: Instant) -> bool {
+        let record = self.members.at_mut(position);
+        let tenancy = record.tenancy;
+        match tenancy {
+            // The next claim starts a new check.
+            Tenancy::Occupied => record.tenancy = Tenancy::Unchecked,
+            // The address does not answer. A probe decides whether the owner is dead.
+            Tenancy::Vacant => self.prober.prefer(Some(record.id.clone())),
+            Tenancy::Unchecked => self.check_owner(position, claim.cloned(), now),
+            Tenancy::Checking => {}
+        }
+        tenancy == Tenancy::Occupied
+    }
+
+    /// Checks a claim to the name of a live member. A conflict is reported if the owner answers.
+    pub(crate) fn dispute(&mut self, claim: Node, now: Instant) {
+        let Some(position) = self.members.position(claim.id.as_str()) else { return };
+        if self.is_self(claim.id.as_str()) {
+            let existing = self.members.at(position).node.clone();
+            self.events.push_back(Event::Conflict { existing, other: Box::new(claim) });
+        } else if self.members.at(position).tenancy != Tenancy::Checking {
+            self.check_owner(position, Some(claim), now);
+        }
+    }
+
+    /// Pings the owner of a name at its address.
+    fn check_owner(&mut self, position: usize, claim: Option<Node>, now: Instant) {
+        let is_check = |purpose: &Purpose| matches!(purpose, Purpose::Owner { .. });
+        let running = self.pending_pings.values().filter(|ping| is_check(&ping.purpose)).count();
+        if running >= MAX_CHECKS {
+            return;
+        }
+        let record = self.members.at_mut(position);
+        record.tenancy = Tenancy::Checking;
+        let to = Peer::named(record.node.addr, record.node.id.clone());
+        self.ping_owner(to, claim.map(Box::new), OWNER_PINGS, now);
+    }
+
+    fn ping_owner(&mut self, to: Peer, claim: Option<Box<Node>>, left: u32, now: Instant) {
+        let known = to.name.as_ref().and_then(|name| self.members.known(name.as_str()));
+        // If the owner was wrongly declared dead, the ping lets it refute.
+        let suspected_at =
+            known.filter(|known| known.state.is_gone()).map(|known| known.incarnation);
+        let expiry = now + self.config.probe_timeout;
+        self.send_ping(to, suspected_at, expiry, Purpose::Owner { claim, left: left - 1 });
+    }
+
+    /// Records that the owner of a claimed name has answered at its address.
+    pub(crate) fn owner_answered(&mut self, owner: &Peer, claim: Option<Box<Node>>) {
+        let Some(position) = self.set_tenancy(owner, Tenancy::Occupied) else { return };
+        if let Some(other) = claim {
+            let existing = self.members.at(position).node.clone();
+            self.events.push_back(Event::Conflict { existing, other });
+        }
+    }
+
+    /// Repeats a ping that the owner did not answer, or ends the check.
+    pub(crate) fn owner_silent(
+        &mut self,
+        owner: Peer,
+        claim: Option<Box<Node>>,
+        left: u32,
+        now: Instant,
+    ) {
+        match left {
+            0 => self.owner_gone(&owner),
+            left => self.ping_owner(owner, claim, left, now),
+        }
+    }
+
+    /// Records that the owner of a claimed name does not answer at its address, or that another member answers there.
+    pub(crate) fn owner_gone(&mut self, owner: &Peer) {
+        let position = self.set_tenancy(owner, Tenancy::Vacant);
+        if position.is_some_and(|position| self.members.at(position).state().is_live()) {
+            self.prober.prefer(owner.name.clone());
+        }
+    }
+
+    fn set_tenancy(&mut self, owner: &Peer, tenancy: Tenancy) -> Option<usize> {
+        let position = self.members.position(owner.name.as_ref()?.as_str())?;
+        let record = self.members.at_mut(position);
+        if record.node.addr != owner.addr {
+            return None;
+        }
+        record.tenancy = tenancy;
+        Some(position)
+    }
+
+    // ---- another name at a member's address ---------------------------------------------------
+
+    /// Declares a member dead, because another one has answered a ping at its address.
+    pub(crate) fn replaced(&mut self, member: &Peer, now: Instant) {
+        self.owner_gone(member);
+        let Some(name) = &member.name else { return };
+        let Some(record) = self.members.get(name.as_str()) else { return };
+        if record.node.addr != member.addr || !record.state().is_live() || self.leaving {
+            return;
+        }
+        let (incarnation, own) = (record.incarnation(), self.id.clone());
+        self.proven_dead(&Dead { incarnation, node: name.as_str(), from: own.as_str() }, None, now);
+    }
+
+    /// Schedules a probe of a member if a new member announces the same address. One process cannot have two names.
+    ///
+    /// By a random choice, about three members of the cluster do this.
+    pub(crate) fn probe_former_owner(&mut self, newcomer: &NodeId, addr: std::net::SocketAddr) {
+        let former = |id: &NodeId| id != newcomer && *id != self.id;
+        let former = (self.members.at_addr(addr))
+            .find(|record| record.state().is_live() && former(&record.node.id))
+            .map(|record| record.node.id.clone());
+        if former.is_some() && self.is_one_of(3.0) {
+            self.prober.prefer(former);
+        }
+    }
+}
+
+/// Returns the record of the joining node. `state.from` names the node. Without it, only a state with a single record
+/// identifies the node.
+fn newcomer(state: &RemoteState) -> Option<&RemoteRecord> {
+    match (&state.from, &*state.nodes) {
+        (Some(from), nodes) => nodes.iter().find(|record| record.node.id == *from),
+        (None, [alone]) => Some(alone),
+        (None, _) => None,
+    }
+}
+
+fn in_use(node: &Node, addr: std::net::SocketAddr) -> Rejected {
+    let message = format!("{} is a live member at {addr}; choose another name", node.id);
+    (Rejection::NameInUse, message)
+}

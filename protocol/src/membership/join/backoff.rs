@@ -1,0 +1,251 @@
+//! Join bursts: how a busy seed spreads the joining nodes over time, and how they retry.
+//!
+//! A seed serves some joining nodes, and sends a retry delay to the others, with members that they may ask instead.
+//! Every node that has joined can serve others, so the capacity of the cluster doubles within the time of one
+//! push/pull. The delays therefore grow with the logarithm of the number of rejected nodes. The seed only counts them.
+//! Go closes streams above its limit, and the join fails.
+//!
+//! The joining node limits the effect of a hostile seed:
+//!
+//! - A join makes at most ten attempts. The last one starts at most three stream timeouts after the first busy answer.
+//! - It contacts only its seed and members that the seed names. These must have the names that the seed gave.
+//! - If such a member fails or is busy, the node asks the seed again.
+
+use std::time::{Duration, Instant};
+
+use rand::RngExt;
+
+use super::admission::OWNER_PINGS;
+use crate::config::Config;
+use crate::error::ExchangeError;
+use crate::membership::io::exchange::{Purpose, Retry};
+use crate::membership::timer::{Timer, TimerKey};
+use crate::membership::{Membership, OperationId, StreamRequestKind};
+use crate::node::{NodeId, Peer};
+use crate::rejection::Rejection;
+use crate::stats::DropReason;
+use crate::wire::stream::{Busy, MAX_BUSY_OTHERS, MAX_RETRY_AFTER};
+
+/// Attempts of a join, including the first one.
+const MAX_ATTEMPTS: u32 = 10;
+/// How long a join retries after the first busy answer, in stream timeouts.
+const RETRY_TIMEOUTS: u32 = 3;
+/// The expected duration of one push/pull, which determines the retry delays.
+const EXPECTED_SERVICE: Duration = Duration::from_millis(100);
+/// The shortest retry delay. With shorter ones, retries would be most of the work.
+const MIN_RETRY_AFTER: Duration = Duration::from_millis(100);
+/// The time without a busy answer after which a join burst has ended.
+const BURST_END: Duration = Duration::from_secs(1);
+/// The longest pause between attempts while this node's name is not free.
+const MAX_NAME_PAUSE: Duration = Duration::from_secs(5);
+/// The time until a crashed member is usually declared dead, in probe intervals.
+const DEATH_KNOWN_INTERVALS: u32 = 60;
+/// The random part of a retry delay, up or down. It spreads nodes that got the same delay.
+const JITTER: f64 = 0.25;
+
+/// The busy answers of the current join burst.
+#[derive(Debug)]
+pub(crate) struct JoinBurst {
+    answers: usize,
+    last_at: Instant,
+}
+
+/// A join that waits for its next attempt.
+#[derive(Debug)]
+pub(crate) struct DeferredJoin {
+    next: Peer,
+    retry: Retry,
+    timer: TimerKey,
+}
+
+impl Membership {
+    // ---- the side that is asked ---------------------------------------------------------------
+
+    /// Returns whether another push/pull would be served now. If so, a request that failed with
+    /// [`ExchangeError::Busy`] may be repeated.
+    pub fn has_push_pull_place(&self) -> bool {
+        self.serving + self.merges.len() < self.config.max_push_pulls
+    }
+
+    /// Returns the busy answer for a peer whose push/pull cannot be served, in the native format.
+    ///
+    /// It has a retry delay, which grows with each answer, and some random live members. `asker` is the name that the
+    /// peer gives. The answer counts as [`joins_deferred`](crate::Stats::joins_deferred) for a join, and as
+    /// [`DropReason::TooManyPushPulls`] otherwise.
+    pub fn tell_busy(&mut self, asker: Option<&NodeId>, join: bool, now: Instant) -> Busy {
+        match join {
+            true => self.stats.joins_deferred += 1,
+            false => self.count_drop(DropReason::TooManyPushPulls),
+        }
+        let longest = self.config.stream_timeout.min(MAX_RETRY_AFTER);
+        let wait = self.next_retry_delay(now).clamp(MIN_RETRY_AFTER, longest.max(MIN_RETRY_AFTER));
+        let retry_after = self.jittered(wait).min(MAX_RETRY_AFTER);
+        Busy { retry_after, others: self.others_for(asker) }
+    }
+
+    /// Returns how long it takes until the cluster has a place for one more rejected node.
+    fn next_retry_delay(&mut self, now: Instant) -> Duration {
+        let burst = self.join_burst.take_if(|burst| now < burst.last_at + BURST_END);
+        let answers = burst.map_or(0, |burst| burst.answers) + 1;
+        self.join_burst = Some(JoinBurst { answers, last_at: now });
+        let full_rounds = answers / self.config.max_push_pulls.max(1);
+        EXPECTED_SERVICE.mul_f64((full_rounds as f64 + 2.0).log2())
+    }
+
+    /// Returns live members that the peer may ask instead. A node that has left names none.
+    fn others_for(&mut self, asker: Option<&NodeId>) -> Vec<Peer> {
+        if self.leaving {
+            return Vec::new();
+        }
+        let chosen =
+            self.select(self.clock).any_alive(MAX_BUSY_OTHERS, |record| Some(&record.id) != asker);
+        chosen.into_iter().map(|at| self.peer_at(at)).collect()
+    }
+
+    // ---- the side that asks -------------------------------------------------------------------
+
+    /// Schedules another attempt after a busy answer, unless the limits are reached.
+    pub(crate) fn defer_join(
+        &mut self,
+        id: OperationId,
+        peer: Peer,
+        retry: Option<Retry>,
+        busy: Busy,
+        now: Instant,
+    ) {
+        if self.leaving && !self.returning {
+            return self.exchange_failed(peer, Some(id), ExchangeError::Cancelled);
+        }
+        let retry = retry.unwrap_or_else(|| self.first_retry(&peer, now));
+        let next = match peer == retry.seed {
+            true => self.one_of(busy.others).unwrap_or_else(|| retry.seed.clone()),
+            false => retry.seed.clone(),
+        };
+        let retry_after = busy.retry_after.min(MAX_RETRY_AFTER);
+        let (seed, attempts) = (retry.seed.clone(), retry.attempts);
+        // The random part only lengthens the delay, so that the node never returns too early.
+        let wait = retry_after.max(MIN_RETRY_AFTER);
+        let wait = wait + self.random_part(wait.mul_f64(JITTER));
+        let error = ExchangeError::Busy { peer: seed, attempts, retry_after };
+        self.ask_later(id, next, retry, wait, error, now);
+    }
+
+    fn first_retry(&self, seed: &Peer, now: Instant) -> Retry {
+        let duration = self.config.stream_timeout.saturating_mul(RETRY_TIMEOUTS);
+        // If the sum overflows, any long limit will do.
+        let until = now.checked_add(duration).unwrap_or(now + MAX_RETRY_AFTER * MAX_ATTEMPTS);
+        Retry { seed: seed.clone(), began: now, attempts: 1, until }
+    }
+
+    /// Handles a failed exchange.
+    ///
+    /// If a member that the seed named has failed, the join returns to the seed. If the name of this node is not free
+    /// yet, the join is repeated.
+    pub(crate) fn attempt_failed(
+        &mut self,
+        peer: Peer,
+        join: Option<OperationId>,
+        retry: Option<Retry>,
+        error: ExchangeError,
+        now: Instant,
+    ) {
+        let error = if join.is_some() { error.of_a_join() } else { error };
+        let gone = error == ExchangeError::Cancelled || (self.leaving && !self.returning);
+        let is_early =
+            matches!(&error, ExchangeError::Rejected { reason: Rejection::NameNotFree, .. });
+        match (join, retry) {
+            (Some(id), retry) if is_early && !gone => {
+                let retry = retry.unwrap_or_else(|| self.first_retry(&peer, now));
+                self.wait_for_name(id, retry, error, now);
+            }
+            (Some(id), Some(retry)) if peer != retry.seed && !gone => {
+                let wait = self.jittered(MIN_RETRY_AFTER);
+                self.ask_later(id, retry.seed.clone(), retry, wait, error, now);
+            }
+            (join, _) => self.exchange_failed(peer, join, error),
+        }
+    }
+
+    /// Waits until the seed has determined whether the former owner of this node's name or address is dead. Only time
+    /// limits these attempts.
+    fn wait_for_name(&mut self, id: OperationId, retry: Retry, error: ExchangeError, now: Instant) {
+        let Config { probe_interval, probe_timeout, .. } = self.config;
+        let checked = probe_timeout * (OWNER_PINGS + 1);
+        // An answer at the old address ends the check after one round trip, so the first attempts follow soon.
+        let backoff = now.saturating_duration_since(retry.began).min(checked);
+        let wait = self.jittered(backoff.clamp(MIN_RETRY_AFTER, MAX_NAME_PAUSE));
+        let until_death = probe_interval.saturating_mul(DEATH_KNOWN_INTERVALS);
+        let until =
+            retry.began.checked_add(until_death).map_or(retry.until, |at| at.max(retry.until));
+        let retry = Retry { until, attempts: retry.attempts - 1, ..retry };
+        self.ask_later(id, retry.seed.clone(), retry, wait, error, now);
+    }
+
+    /// Schedules another attempt, or ends the join with the error if the limits are reached.
+    fn ask_later(
+        &mut self,
+        id: OperationId,
+        next: Peer,
+        retry: Retry,
+        wait: Duration,
+        error: ExchangeError,
+        now: Instant,
+    ) {
+        let at = now + wait;
+        if retry.attempts >= MAX_ATTEMPTS || at > retry.until {
+            return self.exchange_failed(retry.seed, Some(id), error);
+        }
+        let timer = self.timers.arm(at, Timer::JoinRetry(id));
+        self.deferred_joins.insert(id, DeferredJoin { next, retry, timer });
+    }
+
+    pub(crate) fn retry_join(&mut self, id: OperationId) {
+        let Some(DeferredJoin { next, mut retry, .. }) = self.deferred_joins.remove(&id) else {
+            return;
+        };
+        retry.attempts += 1;
+        self.stats.joins_retried += 1;
+        let kind = StreamRequestKind::PushPull { join: true };
+        self.request_exchange(id, next, kind, Purpose::Join, Some(retry));
+    }
+
+    /// Returns a random one of the members that a busy seed has named, without this node.
+    fn one_of(&mut self, mut others: Vec<Peer>) -> Option<Peer> {
+        let own = self.own_record().node.addr;
+        let another = |other: &Peer| {
+            let named = other.name.as_ref().is_some_and(|name| *name != self.id);
+            named && other.addr != own
+        };
+        others.retain(another);
+        others.truncate(MAX_BUSY_OTHERS);
+        match others.len() {
+            0 => None,
+            n => Some(others.swap_remove(self.rng.random_range(0..n))),
+        }
+    }
+
+    /// Ends a join with [`ExchangeError::Cancelled`], whether it is running or waiting for its next attempt.
+    ///
+    /// A later answer is not merged. The call has no effect if the join has ended or its state is being merged.
+    pub fn cancel_join(&mut self, id: OperationId) {
+        let waiting = self.deferred_joins.remove(&id).map(|join| {
+            self.timers.cancel(join.timer);
+            join.retry.seed
+        });
+        if let Some(peer) = waiting.or_else(|| self.remove_join(id)) {
+            self.exchange_failed(peer, Some(id), ExchangeError::Cancelled);
+        }
+    }
+
+    /// Ends all joins that wait for an attempt, because this node leaves.
+    pub(crate) fn end_deferred_joins(&mut self) {
+        for (id, join) in std::mem::take(&mut self.deferred_joins) {
+            self.timers.cancel(join.timer);
+            self.exchange_failed(join.retry.seed, Some(id), ExchangeError::Cancelled);
+        }
+    }
+
+    fn jittered(&mut self, time: Duration) -> Duration {
+        time.mul_f64(self.rng.random_range(1.0 - JITTER..1.0 + JITTER))
+    }
+}

@@ -1,0 +1,145 @@
+//! Reconnects to failed members, so that a long partition heals without an operator (Serf's `reconnect`).
+//!
+//! After a long partition, each side has declared the other one dead. From time to time a node pings one failed member.
+//! The ping carries the member's name and the incarnation that was declared dead. A member that is alive refutes in its
+//! ack, and the two nodes exchange their states.
+//!
+//! - A reused address cannot merge two clusters, because the ping names the member.
+//! - A node tries with probability failed / alive, so that a thousand nodes do not ping one address.
+//! - Members that left are never pinged. Nor are those that the application has abandoned.
+
+use std::time::Instant;
+
+use rand::RngExt;
+
+use crate::membership::io::exchange::Purpose as ExchangePurpose;
+use crate::membership::io::outgoing::Outgoing;
+use crate::membership::probe::relay::{Answers, Purpose};
+use crate::membership::timer::Timer;
+use crate::membership::{Membership, StreamRequestKind};
+use crate::message::PingSource;
+use crate::node::{NodeId, NodeState, Peer};
+use crate::stats::DropReason;
+
+impl Membership {
+    /// Ends the reconnects to a dead member. The member can still return by its own join. Other members are unaffected.
+    pub fn stop_reconnecting(&mut self, name: &str) {
+        self.members.abandon(name);
+    }
+
+    /// Starts the timer if there are failed members.
+    pub(crate) fn arm_reconnect(&mut self, now: Instant) {
+        let config = &self.config;
+        let off = config.reconnect_interval.is_zero() || config.reconnect_timeout.is_zero();
+        if off || self.leaving || self.reconnect_timer.is_some() {
+            return;
+        }
+        let first = now + self.random_part(self.config.reconnect_interval);
+        self.reconnect_timer = Some(self.timers.arm(first, Timer::ReconnectTick));
+    }
+
+    pub(crate) fn reconnect_tick(&mut self, now: Instant) {
+        self.reconnect_timer = None;
+        if self.leaving {
+            return;
+        }
+        let failed = self.failed_members(now);
+        if failed.is_empty() {
+            return;
+        }
+        let next = now + self.config.reconnect_interval;
+        self.reconnect_timer = Some(self.timers.arm(next, Timer::ReconnectTick));
+
+        let chance = failed.len() as f64 / self.members.live().max(1) as f64;
+        if self.rng.random::<f64>() >= chance {
+            return;
+        }
+        let chosen = self.rng.random_range(0..failed.len());
+        let (peer, incarnation) = failed[chosen].clone();
+        self.stats.reconnects += 1;
+        let Some(member) = peer.name.clone() else { return };
+        self.ask_whether_back(peer, incarnation, Purpose::Reconnect { member }, now);
+    }
+
+    fn failed_members(&self, now: Instant) -> Vec<(Peer, u32)> {
+        let timeout = self.config.reconnect_timeout;
+        let wanted = |state: NodeState, since: Instant| {
+            state == NodeState::Dead && now.saturating_duration_since(since) <= timeout
+        };
+        (self.members.gone())
+            .filter(|known| wanted(known.state, known.since) && !known.is_abandoned)
+            .map(|known| (Peer::named(known.node.addr, known.node.id.clone()), known.incarnation))
+            .collect()
+    }
+
+    /// Asks a reaped member to refute, at most once per probe interval. The reason is an outdated update about the
+    /// member, which may come from a restarted process.
+    pub(crate) fn ask_to_refute(&mut self, name: &str, now: Instant) {
+        let spacing = self.config.probe_interval.max(self.config.probe_timeout);
+        let Some(tombstone) = self.members.tombstones.get_mut(name) else {
+            return;
+        };
+        let recently = |at: Instant| now.saturating_duration_since(at) < spacing;
+        if self.leaving || tombstone.asked_at.is_some_and(recently) {
+            return;
+        }
+        tombstone.asked_at = Some(now);
+        let peer = Peer::named(tombstone.node.addr, tombstone.node.id.clone());
+        let incarnation = tombstone.incarnation;
+        self.ask_whether_back(peer, incarnation, Purpose::AskToRefute, now);
+    }
+
+    /// Sends a pinging member the update that it is dead or has left, so that it can refute.
+    ///
+    /// The member may have been cut off alone, or its leave message was forged. A member that really left does not
+    /// ping, and would repeat its leave message.
+    pub(crate) fn answer_dead_member(
+        &mut self,
+        from: &Peer,
+        source: PingSource<'_>,
+        answers: &mut Answers,
+        now: Instant,
+    ) {
+        let Some(known) = self.members.known(source.node) else { return };
+        let (node, incarnation, state) = (known.node, known.incarnation, known.state);
+        if state.is_live()
+            || self.leaving
+            || node.addr != from.addr
+            || !std::mem::take(&mut answers.may_answer_old_update)
+        {
+            return;
+        }
+        let to = Peer::named(node.addr, node.id.clone());
+        match self.refutations.count_answer(now) {
+            true => {
+                self.send_later(Outgoing::Suspicion { to, incarnation, from: self.id.clone() });
+            }
+            false => self.count_drop(DropReason::TooManyAnswers),
+        }
+    }
+
+    pub(crate) fn ask_whether_back(
+        &mut self,
+        peer: Peer,
+        incarnation: u32,
+        purpose: Purpose,
+        now: Instant,
+    ) {
+        let expiry = now + self.config.probe_timeout;
+        self.send_ping(peer, Some(incarnation), expiry, purpose);
+    }
+
+    /// Exchanges states with a failed member that has answered.
+    ///
+    /// Does nothing if the member is alive again. It also does nothing if another such exchange is running, since that
+    /// one may bring back all failed members.
+    pub(crate) fn reconnect_answered(&mut self, member: NodeId, from: &Peer) {
+        let found = self.members.get(member.as_str()).is_some_and(|r| r.state().is_live());
+        if self.leaving || found || self.is_exchanging(ExchangePurpose::Reconnect) {
+            return;
+        }
+        let peer = Peer::named(from.addr, member);
+        let kind = StreamRequestKind::PushPull { join: false };
+        self.start_exchange(peer, kind, ExchangePurpose::Reconnect);
+    }
+}

@@ -1,0 +1,87 @@
+//! Return to the cluster after a restart without a join.
+//!
+//! A process may crash and start again at its address before any member notices the failure. The other members list it
+//! as alive, but its own table is empty. They ping it by name, or suspect it. The process then requests the state of
+//! one of them. This also reunites a few members that have lost the rest of their cluster.
+//!
+//! During a join burst, a node also receives pings from new members that are not in its table yet. So a node that has
+//! other members waits before it requests a state. Only one such exchange runs at a time, and at most one starts per
+//! second.
+
+use std::time::{Duration, Instant};
+
+use crate::membership::io::exchange::Purpose;
+use crate::membership::{Membership, StreamRequestKind};
+use crate::message::PingSource;
+use crate::node::{NodeId, Peer};
+
+/// The minimum time between the starts of two such exchanges.
+const SPACING: Duration = Duration::from_secs(1);
+/// The time after which gossip has normally announced a new member.
+const UNKNOWN_FOR: Duration = Duration::from_secs(2);
+
+/// The state of these exchanges. `unknown` is a peer that pinged this node by name, and when it first did so.
+#[derive(Debug, Default)]
+pub(crate) struct Meeting {
+    unknown: Option<(Peer, Instant)>,
+    last: Option<Instant>,
+}
+
+impl Membership {
+    /// Processes a ping that names this node. If the sender is unknown, this node requests its state.
+    pub(crate) fn meet(&mut self, from: &Peer, source: PingSource<'_>, now: Instant) {
+        if self.leaving || self.members.known(source.node).is_some() {
+            return;
+        }
+        let Ok(name) = NodeId::new(source.node) else { return };
+        let pinging = Peer::named(from.addr, name);
+        let is_alone = self.members.live() <= 1;
+        let Some(peer) =
+            (if is_alone { Some(pinging) } else { self.unknown_for_long(pinging, now) })
+        else {
+            return;
+        };
+        self.ask_unknown(peer, now);
+    }
+
+    /// Requests the state of an unknown peer that reports this node as suspect or dead.
+    ///
+    /// A node without members cannot refute by gossip. The exchange shows the peer that it is alive.
+    pub(crate) fn meet_suspecting_node(&mut self, from: &Peer, now: Instant) {
+        let is_unknown = self.members.at_addr(from.addr).next().is_none();
+        if !self.leaving && is_unknown && self.members.live() <= 1 {
+            self.ask_unknown(from.clone(), now);
+        }
+    }
+
+    fn ask_unknown(&mut self, peer: Peer, now: Instant) {
+        let is_early =
+            self.meeting.last.is_some_and(|last| now.saturating_duration_since(last) < SPACING);
+        if is_early || self.is_exchanging(Purpose::Meet) || self.is_exchanging(Purpose::Join) {
+            return;
+        }
+        self.meeting.last = Some(now);
+        self.start_exchange(peer, StreamRequestKind::PushPull { join: false }, Purpose::Meet);
+    }
+
+    /// Returns the stored unknown peer after [`UNKNOWN_FOR`], unless it has become a member by then. Only one such peer
+    /// is stored at a time.
+    fn unknown_for_long(&mut self, pinging: Peer, now: Instant) -> Option<Peer> {
+        let is_unknown = |peer: &Peer| {
+            peer.name.as_ref().is_some_and(|name| self.members.known(name.as_str()).is_none())
+        };
+        match self.meeting.unknown.take().filter(|(peer, _)| is_unknown(peer)) {
+            Some((peer, since)) if now.saturating_duration_since(since) >= UNKNOWN_FOR => {
+                Some(peer)
+            }
+            Some(waiting) => {
+                self.meeting.unknown = Some(waiting);
+                None
+            }
+            None => {
+                self.meeting.unknown = Some((pinging, now));
+                None
+            }
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! Seed checks, which merge clusters that share seeds but have never met.
+//!
+//! Reconnects find failed members only. Nodes that start during a partition or behind a load balancer can form separate
+//! clusters without any failed member. So nodes check their seeds from time to time. The caller resolves host names.
+//!
+//! - The address of a live member is skipped, so a complete cluster sends nothing.
+//! - The address of a dead or left member is joined only after it has answered a ping with that member's name. So a
+//!   reused address merges no clusters.
+//! - A seed that has left rejects the join.
+
+use std::time::{Duration, Instant};
+
+use rand::RngExt;
+use rand::rngs::StdRng;
+use rand::seq::SliceRandom;
+
+use crate::membership::Membership;
+use crate::membership::io::exchange::Purpose as ExchangePurpose;
+use crate::membership::probe::relay::Purpose;
+use crate::membership::table::members::seeded_rng;
+use crate::node::{Peer, canonical};
+
+const FIRST_DELAY: Duration = Duration::from_secs(1);
+/// The number of members of a cluster that check their seeds in each interval, on average.
+const CHECKING_MEMBERS: f64 = 4.0;
+/// The maximum number of addresses that one check contacts.
+const MAX_CONTACTS: usize = 3;
+
+/// The times of seed checks: often after the start, then rarely, at a total rate that does not grow with the cluster.
+#[derive(Debug)]
+pub struct SeedSchedule {
+    delay: Duration,
+    interval: Duration,
+    rng: StdRng,
+}
+
+impl SeedSchedule {
+    /// The default of the interval. A split then heals within a minute.
+    pub const DEFAULT_INTERVAL: Duration = Duration::from_secs(15);
+
+    /// Creates a schedule whose delays double from 1 s up to `interval`, which is limited to a day.
+    pub fn new(interval: Duration, random_seed: u64) -> Self {
+        let interval = interval.min(Duration::from_secs(86_400));
+        Self { delay: FIRST_DELAY.min(interval), interval, rng: seeded_rng(random_seed) }
+    }
+
+    /// Returns the time until the next turn. It varies by a quarter, so that nodes do not act together.
+    pub fn next_delay(&mut self) -> Duration {
+        let delay = self.delay;
+        self.delay = (delay * 2).min(self.interval);
+        delay.mul_f64(self.rng.random_range(0.75..1.25))
+    }
+
+    /// Decides whether this node uses its turn, in a cluster with this number of live members.
+    pub fn takes_turn(&mut self, live_members: usize) -> bool {
+        self.rng.random::<f64>() * (live_members as f64) < CHECKING_MEMBERS
+    }
+}
+
+impl Membership {
+    /// Joins a few of the seeds that are no live members. [`SeedSchedule`] gives the times for this call.
+    ///
+    /// Each join ends with an [`Event::JoinDone`](super::Event::JoinDone). A node that has left does nothing.
+    pub fn check_seeds(&mut self, mut seeds: Vec<Peer>, now: Instant) {
+        if self.leaving {
+            return;
+        }
+        seeds.retain(|seed| {
+            let mut there = self.members.at_addr(canonical(seed.addr));
+            !self.is_live(seed) && !there.any(|record| record.state().is_live())
+        });
+        seeds.shuffle(&mut self.rng);
+        for seed in seeds.into_iter().take(MAX_CONTACTS) {
+            let addr = canonical(seed.addr);
+            let former = self.members.gone().filter(|known| known.node.addr == addr);
+            match former
+                .max_by_key(|known| (known.since, known.node.id.as_str()))
+                .filter(|_| seed.name.is_none())
+            {
+                Some(former) if former.is_abandoned => {}
+                Some(former) => {
+                    let former = Peer::named(addr, former.node.id.clone());
+                    self.send_ping(former, None, now + self.config.probe_timeout, Purpose::Seed);
+                }
+                None => self.join_seed(seed),
+            }
+        }
+    }
+
+    pub(crate) fn join_seed(&mut self, seed: Peer) {
+        let mut exchanges = self.exchanges.values();
+        let is_running = exchanges
+            .any(|other| other.purpose == ExchangePurpose::Join && other.peer.addr == seed.addr);
+        if !self.leaving && !is_running {
+            self.join(seed);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn checks_become_rare_and_their_total_rate_does_not_grow_with_the_cluster() {
+        let mut schedule = SeedSchedule::new(SeedSchedule::DEFAULT_INTERVAL, 1);
+        for expected in [1.0, 2.0, 4.0, 8.0, 15.0, 15.0] {
+            assert!((0.75..1.25).contains(&(schedule.next_delay().as_secs_f64() / expected)));
+        }
+        for members in [4, 50, 1000] {
+            let checks = (0..100 * members).filter(|_| schedule.takes_turn(members)).count();
+            assert!(
+                (330..470).contains(&checks),
+                "{checks} checks of {members} members in 100 intervals"
+            );
+        }
+    }
+}

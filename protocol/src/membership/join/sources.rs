@@ -1,0 +1,215 @@
+//! Senders whose updates are accepted.
+//!
+//! An address can be reused. A process of another cluster may start at the address of a failed member, and receive what
+//! that member's cluster still sends there. If it accepted these updates, the two clusters would merge. So updates and
+//! broadcasts are accepted only from
+//!
+//! - the address of a member, or a member whose name the transport has verified;
+//! - a peer that addresses this node by name, in this packet or in an earlier one from the same address;
+//! - a peer with which this node has exchanged states in a join.
+//!
+//! The second rule also covers members that send from another address than the advertised one.
+//!
+//! During a join burst, members receive gossip from nodes that they do not know yet. Two measures help:
+//!
+//! - For a few seconds after its join, a node starts its gossip packets with a greeting. That is a dead message with
+//!   the receiver's name at incarnation 0. It has no other effect on any node.
+//! - A packet from an unknown sender is stored for a moment. Its updates count if the sender becomes known.
+//!
+//! The stored addresses and packets are limited. The oldest are removed first.
+
+use std::collections::{HashSet, VecDeque};
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use foldhash::quality::RandomState;
+
+use crate::membership::Membership;
+use crate::membership::probe::relay::Answers;
+use crate::message::{Dead, Message, MessageKind};
+use crate::node::{NodeId, Peer};
+use crate::stats::DropReason;
+use crate::wire::PacketWriter;
+
+/// Stored addresses of peers that are no members. If there are more members than this, their number is the limit.
+const MIN_SOURCES: usize = 1024;
+
+/// The incarnation in a greeting. No node has it.
+pub(crate) const GREETING: u32 = 0;
+/// How long a node sends greetings after its join.
+const GREETS_FOR: Duration = Duration::from_secs(5);
+/// How long a packet from an unknown sender is stored.
+const WAITS_FOR: Duration = Duration::from_secs(2);
+/// The limit for stored packets in bytes.
+const MAX_WAITING_BYTES: usize = 256 * 1024;
+
+/// Addresses of peers that know this node by name, but that are not the addresses of members.
+#[derive(Debug, Default)]
+pub(crate) struct Sources {
+    addrs: HashSet<SocketAddr, RandomState>,
+    oldest_first: VecDeque<SocketAddr>,
+    /// Packets with updates from unknown senders, the oldest first.
+    waiting: VecDeque<Waiting>,
+    waiting_bytes: usize,
+    /// The number of known senders at the last check of the stored packets.
+    looked_at: usize,
+    /// Until when this node sends greetings.
+    greets_until: Option<Instant>,
+}
+
+#[derive(Debug)]
+struct Waiting {
+    from: Peer,
+    packet: Bytes,
+    since: Instant,
+}
+
+impl Sources {
+    /// Returns the size of the stored packets in bytes.
+    #[cfg(test)]
+    pub(crate) fn waiting_bytes(&self) -> usize {
+        self.waiting_bytes
+    }
+
+    fn insert(&mut self, addr: SocketAddr, limit: usize) {
+        if !self.addrs.insert(addr) {
+            return;
+        }
+        self.oldest_first.push_back(addr);
+        while self.addrs.len() > limit {
+            let Some(oldest) = self.oldest_first.pop_front() else { return };
+            self.addrs.remove(&oldest);
+        }
+    }
+}
+
+impl Membership {
+    /// Accepts updates from this address.
+    pub(crate) fn accept_source(&mut self, addr: SocketAddr) {
+        if self.members.at_addr(addr).next().is_none() {
+            self.sources.insert(addr, self.members.len().max(MIN_SOURCES));
+        }
+    }
+
+    /// Starts to send greetings, because other members may not know this node yet.
+    pub(crate) fn start_greeting(&mut self) {
+        self.sources.greets_until = Some(self.clock + GREETS_FOR);
+    }
+
+    /// Writes a greeting if this node has recently joined. Returns its length in bytes.
+    pub(crate) fn greet(&mut self, writer: &mut PacketWriter<'_>, to: &Peer) -> usize {
+        let Some(until) = self.sources.greets_until else { return 0 };
+        if self.clock > until {
+            self.sources.greets_until = None;
+            return 0;
+        }
+        let Some(node) = to.name.as_ref().map(NodeId::as_str) else { return 0 };
+        let before = writer.remaining();
+        writer.push(&Message::Dead(Dead { incarnation: GREETING, node, from: self.id.as_str() }));
+        before - writer.remaining()
+    }
+
+    /// Stores a packet until its sender is known.
+    pub(crate) fn hold_packet(&mut self, from: &Peer, packet: &[u8], now: Instant) {
+        let sources = &mut self.sources;
+        sources.waiting_bytes += packet.len();
+        let (from, packet) = (from.clone(), Bytes::copy_from_slice(packet));
+        sources.waiting.push_back(Waiting { from, packet, since: now });
+        while self.sources.waiting_bytes > MAX_WAITING_BYTES {
+            self.drop_oldest_waiting();
+        }
+    }
+
+    fn drop_oldest_waiting(&mut self) {
+        if let Some(oldest) = self.sources.waiting.pop_front() {
+            self.sources.waiting_bytes -= oldest.packet.len();
+            self.count_drop(DropReason::NotAMember);
+        }
+    }
+
+    /// Applies stored packets whose senders have become known, and drops those that are too old.
+    pub(crate) fn release_packets(&mut self, now: Instant) {
+        let is_old = |waiting: &Waiting| now.saturating_duration_since(waiting.since) > WAITS_FOR;
+        while self.sources.waiting.front().is_some_and(is_old) {
+            self.drop_oldest_waiting();
+        }
+        // The updates of a packet may make further senders known.
+        while !self.sources.waiting.is_empty() {
+            let known = self.members.len() + self.sources.addrs.len();
+            if std::mem::replace(&mut self.sources.looked_at, known) == known {
+                return;
+            }
+            let waiting = std::mem::take(&mut self.sources.waiting);
+            let (known, unknown) = waiting.into_iter().partition(|w| self.is_source(&w.from));
+            self.sources.waiting = unknown;
+            for Waiting { from, packet, .. } in known {
+                self.sources.waiting_bytes -= packet.len();
+                self.take_updates(&from, &packet, now);
+            }
+        }
+        self.sources.waiting = VecDeque::new();
+    }
+
+    /// Returns whether a message may change the member table, or reach the application as a broadcast.
+    pub(crate) fn may_update(
+        &self,
+        from: &Peer,
+        message: &Message<'_>,
+        answers: &mut Answers,
+    ) -> bool {
+        let about = match message {
+            _ if !is_update(message) => return true,
+            // Any sender may report this node as suspect or dead, because this node can refute.
+            Message::Suspect(suspect) | Message::WitnessedSuspect(suspect) => suspect.node,
+            Message::Dead(dead) | Message::ProvenDead(dead) => {
+                answers.is_accepted |= dead.incarnation == GREETING && self.is_self(dead.node);
+                dead.node
+            }
+            _ => "",
+        };
+        answers.is_accepted = answers.is_accepted || self.is_source(from);
+        answers.is_accepted || self.is_self(about)
+    }
+
+    /// Returns the member that sent a packet: by its verified name, or by its address if exactly one live member has
+    /// it.
+    pub(crate) fn sender_at(&self, from: &Peer) -> Option<NodeId> {
+        let by_addr = || {
+            let mut there = self.members.at_addr(from.addr).filter(|r| r.state().is_live());
+            let sender = there.next()?.node.id.clone();
+            there.next().is_none().then_some(sender)
+        };
+        from.name.clone().or_else(by_addr)
+    }
+
+    fn is_source(&self, from: &Peer) -> bool {
+        let verified = from.name.as_ref().and_then(|name| self.members.known(name.as_str()));
+        verified.is_some()
+            || self.members.at_addr(from.addr).next().is_some()
+            || self.sources.addrs.contains(&from.addr)
+    }
+}
+
+/// Returns whether a message is an update about a member, or a broadcast.
+pub(crate) fn is_update(message: &Message<'_>) -> bool {
+    use MessageKind::{Alive, Broadcast, Dead, Suspect};
+    matches!(message.kind(), Alive | Broadcast | Dead | Suspect)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_oldest_address_is_removed_first() {
+        let addr = |port| SocketAddr::from(([10, 0, 0, 1], port));
+        let mut sources = Sources::default();
+        for port in [1, 2, 1, 3, 4] {
+            sources.insert(addr(port), 3);
+        }
+        let known: Vec<u16> = (1..=4).filter(|port| sources.addrs.contains(&addr(*port))).collect();
+        assert_eq!(known, [2, 3, 4]);
+        assert_eq!(sources.oldest_first.len(), 3);
+    }
+}

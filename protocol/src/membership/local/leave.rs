@@ -1,0 +1,136 @@
+//! Leaving the cluster (Go `Leave`).
+//!
+//! A leave message is a death that the node declares itself. Other members then store the state *left* instead of
+//! *dead*. They neither suspect the node nor reconnect to it. After its leave message, the node does not refute, probe,
+//! suspect, or start exchanges. It still answers pings. It sends the leave message again to members that continue to
+//! ping it.
+//!
+//! Two differences from Go:
+//!
+//! - In Go, a node that has left still suspects and declares others dead, although it no longer receives refutations.
+//! - A restarted process may leave before it has received its earlier incarnation. Its leave message is then outdated,
+//!   and members would keep the process as alive, since it answers pings. So a member sends it the incarnation in its
+//!   own table, and the process repeats the leave message at that incarnation.
+
+use std::time::Instant;
+
+use crate::membership::io::outgoing::Outgoing;
+use crate::membership::probe::relay::Answers;
+use crate::membership::table::transition::check_range;
+use crate::membership::{Event, Membership, OperationId, Relation};
+use crate::message::{Dead, Message, Suspect};
+use crate::node::{NodeState, Peer};
+use crate::stats::DropReason;
+
+impl Membership {
+    /// Leaves the cluster. [`Event::BroadcastDone`] reports when the leave message has been sent.
+    ///
+    /// The event comes at once if there is no other member. Further calls send nothing. While the message is being
+    /// sent, they return the same operation. Later, they return an operation that has already ended.
+    pub fn leave(&mut self, now: Instant) -> OperationId {
+        self.returning = false;
+        self.end_deferred_joins();
+        if let Some(running) = self.leave_operation {
+            return running;
+        }
+        let done = self.next_operation();
+        if self.leaving {
+            self.events.push_back(Event::BroadcastDone(done));
+            return done;
+        }
+        let waiting = self.can_gossip().then_some(done);
+        self.leaving = true;
+        self.leave_message_repeated = false;
+        self.drop_updates_about_others();
+        self.sync.running = None;
+        self.end_suspicions(now);
+        self.stop_watching();
+        self.leave_operation = Some(done);
+        // This node's name and incarnation are valid, so the message cannot be rejected.
+        let (own, incarnation) = (self.id.clone(), self.incarnation);
+        let leave_message = Dead { incarnation, node: own.as_str(), from: own.as_str() };
+        if let Some(position) = self.members.position(own.as_str()) {
+            self.accept_dead(position, &leave_message, waiting, now);
+        }
+        if waiting.is_none() {
+            self.events.push_back(Event::BroadcastDone(done));
+        }
+        done
+    }
+
+    /// Removes all queued updates about other members.
+    fn drop_updates_about_others(&mut self) {
+        let (own, events) = (&self.id, &mut self.events);
+        self.updates.remove_if(
+            |relation, _| !matches!(relation, Relation::Named(about) if about == own),
+            |update| events.extend(update.done.map(Event::BroadcastDone)),
+        );
+    }
+
+    /// Ends all suspicions. A node that has left receives refutations only by chance, so it could declare live members
+    /// dead.
+    fn end_suspicions(&mut self, now: Instant) {
+        for position in 0..self.members.len() {
+            if self.clear_suspicion(position).is_some() {
+                self.members.set_state(position, NodeState::Alive, now);
+                self.events.push_back(Event::Cleared(self.members.at(position).to_member()));
+            }
+        }
+    }
+
+    /// Notes an outdated leave message that a live member has sent itself. The answer follows after the whole packet
+    /// was read, since a later message in it may show that the member has only moved.
+    pub(crate) fn note_old_leave_message(
+        &self,
+        from: &Peer,
+        dead: &Dead<'_>,
+        answers: &mut Answers,
+    ) {
+        let Some(record) = self.members.get(dead.node) else { return };
+        let is_outdated = dead.node == dead.from && dead.incarnation < record.incarnation();
+        let is_from_member = from.addr == record.node.addr && !self.is_self(dead.node);
+        if is_outdated && is_from_member && !self.leaving && record.state().is_live() {
+            let to = Peer::named(record.node.addr, record.node.id.clone());
+            answers.old_leave = Some((to, record.incarnation()));
+        }
+    }
+
+    /// Sends a member its incarnation in this node's table, so that it repeats its leave message at that incarnation.
+    pub(crate) fn answer_old_leave_message(&mut self, answers: &mut Answers, now: Instant) {
+        let Some((to, incarnation)) = answers.old_leave.take() else { return };
+        let is_first = std::mem::take(&mut answers.may_answer_old_update);
+        match is_first && self.refutations.count_answer(now) {
+            true => {
+                self.send_later(Outgoing::Suspicion { to, incarnation, from: self.id.clone() });
+            }
+            false => self.count_drop(DropReason::TooManyAnswers),
+        }
+    }
+
+    /// Repeats the leave message at a higher incarnation, which another member has reported.
+    pub(crate) fn repeat_leave_message(&mut self, suspect: &Suspect<'_>, now: Instant) {
+        let incarnation = suspect.incarnation;
+        if !self.leaving || !self.is_self(suspect.node) || incarnation <= self.incarnation {
+            return;
+        }
+        let in_reach =
+            check_range(incarnation).and_then(|()| self.check_own_jump(incarnation, now));
+        if let Err(reason) = in_reach {
+            return self.count_drop(reason);
+        }
+        self.incarnation = incarnation;
+        let own = self.id.clone();
+        if let Some(position) = self.members.position(own.as_str()) {
+            self.members.set_incarnation(position, incarnation);
+        }
+        let leave_message = Dead { incarnation, node: own.as_str(), from: own.as_str() };
+        // [`Event::BroadcastDone`] waits for the first repetition as well, but not for further ones. Otherwise forged
+        // suspicions could delay the event for ever.
+        let replaced = self.updates.remove_named(&own).and_then(|replaced| replaced.done);
+        let is_first = !std::mem::replace(&mut self.leave_message_repeated, true);
+        let done = replaced.filter(|_| is_first);
+        let ended = replaced.filter(|_| !is_first);
+        self.events.extend(ended.map(Event::BroadcastDone));
+        self.queue_update(own.clone(), &Message::Dead(leave_message), done, now);
+    }
+}

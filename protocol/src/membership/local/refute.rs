@@ -1,0 +1,191 @@
+//! Refutation of updates about this node (SWIM §4.2; Go `refute`).
+//!
+//! Only the node itself raises its incarnation. A refutation raises it above the reported incarnation, so that all
+//! members accept the new announcement. A node that has to refute is probably slow. So each refutation raises its
+//! health score by 1 (0 is healthy), except for the refutation of a leave message.
+//!
+//! Members reject an incarnation that is more than [`MAX_INCARNATION_JUMP`] above the last one that they received. So
+//! this node refutes an update only if the members would accept the refutation. Some members may have missed its latest
+//! refutations. Therefore the node stores an older incarnation of its own, and measures the jump from there. At most
+//! once in ten minutes, it replaces the stored incarnation by its current one.
+//!
+//! Two differences from Go:
+//!
+//! - The refutation is queued under this node's name, and replaces older updates about it. Go uses the IP address.
+//! - Incarnations that leave no room for a refutation are rejected (see [`MAX_INCARNATION`](super::MAX_INCARNATION)).
+
+use std::time::{Duration, Instant};
+
+use crate::membership::io::outgoing::Outgoing;
+use crate::membership::probe::relay::Answers;
+use crate::membership::rate::Rate;
+use crate::membership::{Event, MAX_INCARNATION, MAX_INCARNATION_JUMP, Membership, OperationId};
+use crate::message::{Message, Suspect};
+use crate::node::{NodeId, NodeState, Peer};
+use crate::observe::HealthCause;
+use crate::stats::DropReason;
+use crate::wire::stream::RemoteRecord;
+
+/// The minimum time between two renewals of the stored incarnation. In this time, every member that can be reached
+/// receives the stored incarnation or a higher one.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(600);
+
+/// The number of announcements of an earlier run that a peer may have missed.
+const MISSED_ANNOUNCEMENTS: u32 = 16;
+
+/// The maximum number of answers to outdated information per second. This covers suspicions, leave messages, and pings
+/// from members that this node lists as dead or left.
+const MAX_ANSWERS_PER_SECOND: u32 = 32;
+
+/// The limits for refutations, and for answers to outdated information.
+#[derive(Debug)]
+pub(crate) struct RefutationState {
+    /// The stored incarnation. The limit for jumps of this node's incarnation starts there.
+    pub(crate) stored_incarnation: u32,
+    /// When the stored incarnation was last renewed.
+    renewed_at: Instant,
+    /// Whether this run has used its one exception from the limit for jumps (see [`Membership::catch_up`]).
+    exception_used: bool,
+    /// The number of incarnations that the next refutation skips.
+    pub(crate) incarnations_to_skip: u32,
+    /// The rate of answers to outdated information.
+    answers: Rate,
+}
+
+impl RefutationState {
+    pub(crate) fn new(now: Instant) -> Self {
+        Self {
+            stored_incarnation: 1,
+            renewed_at: now,
+            exception_used: false,
+            incarnations_to_skip: 0,
+            answers: Rate::new(Duration::from_secs(1), now),
+        }
+    }
+
+    /// Returns whether members would accept a refutation of the incarnation `reported`.
+    fn can_refute(&self, reported: u32) -> bool {
+        let refutation = reported.saturating_add(1);
+        refutation.saturating_sub(self.stored_incarnation) <= MAX_INCARNATION_JUMP
+    }
+
+    /// Counts an answer to outdated information. Returns whether it is within the limit and may be sent.
+    ///
+    /// The rate is limited, because the answer is longer than the received message and the sender's address can be
+    /// forged.
+    pub(crate) fn count_answer(&mut self, now: Instant) -> bool {
+        self.answers.allows(MAX_ANSWERS_PER_SECOND, now)
+    }
+}
+
+impl Membership {
+    /// Raises this node's incarnation above `reported`, and announces it.
+    ///
+    /// `claimed` is the state that the refuted update claims for this node. `by` is the member that claimed it, if
+    /// known. [`NodeState::Left`] does not change the health score, since an earlier run has sent the leave message.
+    pub(crate) fn refute(
+        &mut self,
+        reported: u32,
+        claimed: NodeState,
+        by: Option<&str>,
+        now: Instant,
+    ) {
+        let skipped = std::mem::take(&mut self.refutations.incarnations_to_skip);
+        self.incarnation = (self.incarnation.max(reported) + 1 + skipped).min(MAX_INCARNATION);
+        let incarnation = self.incarnation;
+        if let Some(position) = self.members.position(self.id.as_str()) {
+            self.members.set_incarnation(position, incarnation);
+        }
+        self.stats.refutations += 1;
+        let by = by.and_then(|name| NodeId::new(name).ok());
+        if claimed != NodeState::Left {
+            self.change_health(1, HealthCause::Accused { of: claimed, by: by.clone() }, now);
+        }
+        if matches!(claimed, NodeState::Suspect | NodeState::Dead) {
+            self.history.note_refutation(now);
+        }
+        self.end_rest(now);
+        self.queue_own_alive(None, now);
+        let own = self.id.clone();
+        self.mark_refutation(&own);
+        self.events.push_back(Event::Refuted { accusation: claimed, by, incarnation });
+    }
+
+    /// Lets gossip continue at once on an overloaded host.
+    fn end_rest(&mut self, now: Instant) {
+        if self.load.is_high(now) {
+            self.load.clear();
+            self.restart_eager(now);
+            self.restart_gossip(now);
+        }
+    }
+
+    /// Checks that members would accept a refutation of the incarnation `reported`.
+    ///
+    /// First renews the stored incarnation, if the last renewal is at least [`RENEWAL_INTERVAL`] ago.
+    pub(crate) fn check_own_jump(&mut self, reported: u32, now: Instant) -> Result<(), DropReason> {
+        if now.saturating_duration_since(self.refutations.renewed_at) >= RENEWAL_INTERVAL {
+            self.refutations.stored_incarnation = self.incarnation;
+            self.refutations.renewed_at = now;
+        }
+        match self.refutations.can_refute(reported) {
+            true => Ok(()),
+            false => Err(DropReason::IncarnationJump),
+        }
+    }
+
+    /// Prepares this node to refute the incarnation of an earlier run, if `record` is about this node.
+    ///
+    /// `record` is in the state that this node has requested from a peer after a start or a join. Its incarnation may
+    /// exceed the limit for jumps. This node accepts that once per run, up to half of [`MAX_INCARNATION`].
+    ///
+    /// The peer may have missed the last announcements of the earlier run. Members that received them ignore a new
+    /// announcement unless its incarnation is higher. So the refutation skips some incarnations.
+    pub(crate) fn catch_up(&mut self, record: &RemoteRecord) {
+        if !self.is_self(record.node.id.as_str()) {
+            return;
+        }
+        self.refutations.incarnations_to_skip = MISSED_ANNOUNCEMENTS;
+        let needs_exception = !self.refutations.can_refute(record.incarnation);
+        let may_use_exception =
+            !self.refutations.exception_used && record.incarnation <= MAX_INCARNATION / 2;
+        if needs_exception && may_use_exception {
+            self.refutations.exception_used = true;
+            self.refutations.stored_incarnation = record.incarnation;
+        }
+    }
+
+    /// Answers an outdated suspicion of this node. Its sender has missed the refutation, so this node sends its current
+    /// announcement directly.
+    pub(crate) fn answer_old_suspicion(
+        &mut self,
+        from: &Peer,
+        suspect: &Suspect<'_>,
+        answers: &mut Answers,
+        now: Instant,
+    ) {
+        let is_outdated = self.is_self(suspect.node) && suspect.incarnation < self.incarnation;
+        let is_answered =
+            self.config.lifeguard.buddy_system && !self.leaving || self.verifies_deaths();
+        if !is_outdated || !is_answered {
+            return;
+        }
+        let is_first = std::mem::take(&mut answers.may_answer_old_update);
+        if is_first && self.refutations.count_answer(now) {
+            let (to, dialect) = (from.clone(), answers.dialect);
+            self.send_later(Outgoing::OwnAlive { to, dialect });
+        } else {
+            self.count_drop(DropReason::TooManyAnswers);
+        }
+    }
+
+    /// Queues this node's announcement for all members. The operation `done` ends when the announcement has been sent.
+    pub(crate) fn queue_own_alive(&mut self, done: Option<OperationId>, now: Instant) {
+        self.track_confirmation(now);
+        let record = self.own_record();
+        let node = std::sync::Arc::clone(&record.node);
+        let incarnation = record.incarnation();
+        let message = Message::announcing(&node, incarnation);
+        self.queue_update(node.id.clone(), &message, done, now);
+    }
+}

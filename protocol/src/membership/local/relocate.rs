@@ -1,0 +1,171 @@
+//! A new address of this node while it runs.
+//!
+//! The next announcement names the former addresses. A member that has one of them on record accepts the new address
+//! at once, although this node is alive: it is the same process. A second process of the same name cannot do that,
+//! since it never had the recorded address.
+//!
+//! Go nodes and nodes of older releases let a name move only after it has left. So they receive a leave message and the
+//! announcement directly, in one packet, for a few probe intervals. A member that has missed all of them still lists the
+//! former address in its state. The packets are then sent again.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Instant;
+
+use crate::extensions::{Capability, Extensions, MAX_FORMER_ADDRS};
+use crate::membership::io::outgoing::Outgoing;
+use crate::membership::join::sources::GREETING;
+use crate::membership::{Membership, Record};
+use crate::message::{Dead, Message};
+use crate::node::{Node, NodeId, Peer, canonical};
+use crate::wire::stream::RemoteRecord;
+use crate::wire::{Dialect, PacketWriter};
+
+/// How often a move is announced directly to members that do not accept moves.
+const ANNOUNCEMENTS: u32 = 3;
+
+/// The former addresses of this node.
+#[derive(Debug, Default)]
+pub(crate) struct Relocation {
+    /// Addresses, the latest first.
+    former: Vec<SocketAddr>,
+    /// Direct announcements that are left.
+    announcements: u32,
+}
+
+impl Membership {
+    /// Sets a new address of this node and announces it to the cluster.
+    ///
+    /// It has no effect if the address is the current one, or is unspecified, multicast or has port 0.
+    pub fn set_advertise_addr(&mut self, addr: SocketAddr, now: Instant) {
+        self.addresses.is_lost = false;
+        let (addr, own) = (canonical(addr), &self.own_record().node);
+        let is_usable =
+            addr.port() != 0 && !addr.ip().is_unspecified() && !addr.ip().is_multicast();
+        if addr == own.addr || !is_usable {
+            return;
+        }
+        let node = self.moved_to(addr, own.addr);
+        if self.leaving {
+            // The address applies to a later join.
+            return self.set_own_node(node);
+        }
+        // Members do not know the new source address yet.
+        self.start_greeting();
+        self.announce_self(node, None, now);
+        self.clear_address_faults();
+        self.relocation.announcements = ANNOUNCEMENTS;
+        self.announce_move();
+    }
+
+    /// Adds an address from a forged or outdated move to the former addresses.
+    ///
+    /// Members that accepted the move then accept the refutation as well.
+    pub(crate) fn take_name_back(&mut self, from: SocketAddr) {
+        let own = self.own_record().node.addr;
+        if from != own {
+            let node = self.moved_to(own, from);
+            self.set_own_node(node);
+        }
+    }
+
+    /// Returns this node's record at this address, with one more former address.
+    fn moved_to(&mut self, addr: SocketAddr, from: SocketAddr) -> Node {
+        let mut node = Node::clone(&self.own_record().node);
+        let former = &mut self.relocation.former;
+        former.retain(|former| *former != from);
+        former.insert(0, from);
+        former.retain(|former| *former != addr);
+        former.truncate(MAX_FORMER_ADDRS);
+        node.addr = addr;
+        node.wide_ipv4 = false;
+        node.extensions = self.own_extensions();
+        node
+    }
+
+    pub(crate) fn own_extensions(&self) -> Extensions {
+        Extensions::own(
+            &self.relocation.former,
+            self.shows_crashes(),
+            &self.config.zone,
+            self.own_session(),
+        )
+    }
+
+    pub(crate) fn set_own_node(&mut self, node: Node) {
+        if let Some(position) = self.members.position(self.id.as_str()) {
+            self.members.set_node(position, Arc::new(node));
+        }
+    }
+
+    /// Announces a move directly to members that do not accept moves.
+    pub(crate) fn announce_move(&mut self) {
+        if self.relocation.announcements == 0 || self.leaving {
+            return;
+        }
+        self.relocation.announcements -= 1;
+        let is_receiver = |id: &NodeId| *id != self.id && self.needs_leave_message(id);
+        let receivers: Vec<Peer> = (self.members.iter())
+            .filter(|record| record.state().is_live() && is_receiver(&record.node.id))
+            .map(|record| Peer::named(record.node.addr, record.node.id.clone()))
+            .collect();
+        for to in receivers {
+            let dialect = self.dialect_for(&to);
+            self.send_later(Outgoing::OwnAlive { to, dialect });
+        }
+    }
+
+    /// Announces a move again if a member's state still lists this node at a former address.
+    ///
+    /// The member may have moved as well. Its own record has its current address.
+    pub(crate) fn repeat_move(&mut self, member: Option<&NodeId>, state: &[RemoteRecord]) {
+        let Some(member) = member.filter(|member| self.needs_leave_message(member)) else { return };
+        let has_missed_it = state.iter().any(|record| {
+            let is_own = self.is_self(record.node.id.as_str());
+            is_own && record.state.is_live() && self.was_at(record.node.addr)
+        });
+        let own_record = state.iter().find(|record| record.node.id == *member);
+        if let Some(record) = own_record.filter(|_| has_missed_it) {
+            let to = Peer::named(record.node.addr, member.clone());
+            let dialect = self.dialect_for(&to);
+            self.send_later(Outgoing::OwnAlive { to, dialect });
+            // After a move during an outage, many members have missed it.
+            self.relocation.announcements = self.relocation.announcements.max(1);
+        }
+    }
+
+    /// Returns whether this node has moved, and the member accepts a new address only after a leave message.
+    ///
+    /// Other members accept the address because the announcement lists the former one. Go's format has no such list.
+    fn needs_leave_message(&self, member: &NodeId) -> bool {
+        let record = self.members.get(member.as_str());
+        let sees_former_addrs = |record: &Record| {
+            let peer = Peer::named(record.node.addr, record.node.id.clone());
+            record.node.supports(Capability::AcceptsMoves)
+                && self.dialect_for(&peer) == Dialect::Native
+        };
+        !self.relocation.former.is_empty()
+            && record.is_some_and(|record| !sees_former_addrs(record))
+    }
+
+    /// Writes this node's announcement for a peer that missed it.
+    pub(crate) fn write_own_alive(&mut self, writer: &mut PacketWriter<'_>, to: &Peer) -> bool {
+        let moved_for = to.name.as_ref().filter(|member| self.needs_leave_message(member));
+        if let Some(member) = moved_for {
+            let (own, incarnation) = (self.id.clone(), self.incarnation.saturating_sub(1));
+            // The member accepts no updates from an unknown address without a greeting.
+            let greeting =
+                Dead { incarnation: GREETING, node: member.as_str(), from: own.as_str() };
+            let leave = Dead { incarnation, node: own.as_str(), from: own.as_str() };
+            self.write(writer, &Message::Dead(greeting));
+            self.write(writer, &Message::Dead(leave));
+        }
+        let own = Arc::clone(&self.own_record().node);
+        self.write(writer, &Message::announcing(&own, self.incarnation))
+    }
+
+    /// Returns whether this node had that address earlier.
+    pub(crate) fn was_at(&self, addr: SocketAddr) -> bool {
+        self.relocation.former.contains(&canonical(addr))
+    }
+}

@@ -1,0 +1,269 @@
+//! Finds the records that differ between two nodes, for delta sync.
+//!
+//! Each sync has a random salt. A hash of the salt and a member's name puts the member into a bucket `p`, and gives it
+//! a *mark* of 15 bits. A second hash `s` of the salt also covers the member's incarnation. The digest of a bucket is
+//! the sum of these hashes:
+//!
+//! ```text
+//! digest of bucket i = Σ s(x) mod 2^16  over the live members x with p(x) = i
+//! ```
+//!
+//! Equal buckets have equal digests. Different buckets have equal digests only once in 2^16 cases. For the buckets with
+//! different digests, the nodes compare the marks of the members. The next sync uses a new salt, and finds the
+//! differences that a collision hid.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use crate::membership::Membership;
+use crate::membership::table::digest::hash;
+use crate::message::Alive;
+use crate::node::NodeState;
+use crate::wire::stream::{RemoteRecord, SnapshotRecord};
+use crate::wire::sync::{self, Digests, Listing, MAX_MARK, MAX_ORDER, Mark, Partitioning};
+
+/// The minimum size of a member in a listing, in bytes. A listing has the marks of all members in some buckets.
+const MARK_BYTES: usize = 2;
+/// The intended average number of members in a bucket.
+const BUCKET_MEMBERS: usize = 4;
+/// The second halves of the hash keys: for a member's bucket and mark, and for the digest of a bucket. The salt is the
+/// first half.
+const PLACE_KEY: u64 = 1;
+const STATE_KEY: u64 = 2;
+
+/// The difference between a listing and this node's members.
+#[derive(Debug, Default)]
+pub(crate) struct Difference {
+    /// Records that the peer lacks, or has at a lower incarnation.
+    pub(crate) records: Vec<SnapshotRecord>,
+    /// Listed members that this node lacks, or has at a lower incarnation. Each bucket has a flag for each listed
+    /// member.
+    pub(crate) wanted: Vec<(u16, Vec<bool>)>,
+    pub(crate) wanted_count: usize,
+}
+
+/// The members of some buckets, in the order of a listing. Each member has its mark and its position in the member
+/// table.
+type Buckets = BTreeMap<u16, Vec<(Mark, usize)>>;
+
+/// Returns the base-2 logarithm of the number of buckets. Each bucket then has about [`BUCKET_MEMBERS`] members.
+pub(crate) fn order_for(members: usize) -> u8 {
+    let buckets = (members / BUCKET_MEMBERS).max(2).next_power_of_two();
+    u8::try_from(buckets.ilog2()).unwrap_or(MAX_ORDER).min(MAX_ORDER)
+}
+
+impl Membership {
+    /// Compares a peer's listing with this node's members. `shown` has the bucket digests that this node sent to the
+    /// peer.
+    ///
+    /// Two members of one bucket may have the same mark. They are then matched by their order, which can be wrong. So
+    /// this sync may send too many or too few records, and the next one corrects that.
+    pub(crate) fn difference(&self, listing: &Listing, shown: &[u16]) -> Difference {
+        let listed: BTreeMap<u16, &[Mark]> =
+            listing.buckets.iter().map(|(bucket, marks)| (*bucket, marks.as_slice())).collect();
+        let of_listed = |bucket: u16| listed.contains_key(&bucket);
+        let own = self.bucket_members(listing.partitioning, of_listed, usize::MAX);
+        let own = own.unwrap_or_default();
+        let mut difference = Difference::default();
+        for (bucket, theirs) in listed {
+            let ours = own.get(&bucket).map_or(&[][..], Vec::as_slice);
+            let (mut i, mut places) = (0, vec![false; theirs.len()]);
+            let before = difference.records.len();
+            for (place, their) in theirs.iter().enumerate() {
+                while ours.get(i).is_some_and(|(our, _)| our.mark < their.mark) {
+                    difference.records.push(self.snapshot(ours[i].1));
+                    i += 1;
+                }
+                let Some((our, position)) = ours.get(i).filter(|(our, _)| our.mark == their.mark)
+                else {
+                    places[place] = true;
+                    continue;
+                };
+                // A listing has only the lowest 8 bits of an incarnation. Two incarnations normally differ by less than
+                // 128, so the sign of their difference shows the newer one. If it is wrong, the node that receives the
+                // older record answers with the newer one.
+                match our.incarnation.wrapping_sub(their.incarnation) as i8 {
+                    0 => {}
+                    1.. => difference.records.push(self.snapshot(*position)),
+                    _ => places[place] = true,
+                }
+                i += 1;
+            }
+            difference.records.extend(ours[i..].iter().map(|(_, at)| self.snapshot(*at)));
+            let wanted = places.iter().filter(|wanted| **wanted).count();
+            if wanted > 0 {
+                difference.wanted_count += wanted;
+                difference.wanted.push((bucket, places));
+            } else if difference.records.len() == before
+                && shown.get(usize::from(bucket))
+                    == Some(&self.digest_of(listing.partitioning, ours))
+            {
+                // The digests of the bucket differ, but the marks and the 8 bits of the incarnations are equal. So some
+                // incarnation differs by a multiple of 256.
+                difference.records.extend(ours.iter().map(|(_, at)| self.snapshot(*at)));
+            }
+        }
+        difference
+    }
+
+    /// Returns the members of the buckets whose digests differ from the peer's. Returns `None` if their listing would
+    /// exceed `most_bytes`.
+    pub(crate) fn differing(
+        &self,
+        theirs: &Digests,
+        most_bytes: usize,
+    ) -> Option<Vec<(u16, Vec<Mark>)>> {
+        let ours = self.bucket_digests(theirs.partitioning);
+        let differs =
+            |bucket: u16| ours[usize::from(bucket)] != theirs.digests[usize::from(bucket)];
+        let most = most_bytes / MARK_BYTES;
+        let mut members = self.bucket_members(theirs.partitioning, differs, most)?;
+        let buckets = (0..ours.len()).filter_map(|bucket| u16::try_from(bucket).ok());
+        let list = |bucket: u16| {
+            let members = members.remove(&bucket).unwrap_or_default();
+            (bucket, members.into_iter().map(|(mark, _)| mark).collect())
+        };
+        Some(buckets.filter(|bucket| differs(*bucket)).map(list).collect())
+    }
+
+    pub(crate) fn wanted_records(
+        &self,
+        partitioning: Partitioning,
+        wanted: &[(u16, Vec<bool>)],
+    ) -> Vec<SnapshotRecord> {
+        let wanted: BTreeMap<u16, &[bool]> =
+            wanted.iter().map(|(bucket, places)| (*bucket, places.as_slice())).collect();
+        if wanted.is_empty() {
+            return Vec::new();
+        }
+        let of_wanted = |bucket: u16| wanted.contains_key(&bucket);
+        let members = self.bucket_members(partitioning, of_wanted, usize::MAX);
+        let mut records = Vec::new();
+        for (bucket, members) in members.unwrap_or_default() {
+            let places = wanted.get(&bucket).copied().unwrap_or_default();
+            let chosen = members.iter().zip(places).filter(|(_, wanted)| **wanted);
+            records.extend(chosen.map(|((_, position), _)| self.snapshot(*position)));
+        }
+        records
+    }
+
+    /// Returns this node's records that override the received ones. The peer lists these members as live, but here they
+    /// are dead, left or reaped, or have a higher incarnation.
+    pub(crate) fn newer_records(&self, records: &[RemoteRecord]) -> Vec<SnapshotRecord> {
+        let live = || records.iter().filter(|theirs| theirs.state.is_live());
+        let newer = |theirs: &RemoteRecord| {
+            let position = self.members.position(theirs.node.id.as_str())?;
+            let ours = self.members.at(position);
+            let known_gone = ours.state().is_gone() && ours.incarnation() >= theirs.incarnation;
+            (known_gone || ours.incarnation() > theirs.incarnation).then_some(position)
+        };
+        let positions: BTreeSet<usize> = live().filter_map(newer).collect();
+        let reaped: BTreeMap<_, _> =
+            live().filter_map(|theirs| Some((&theirs.node.id, self.reaped(theirs)?))).collect();
+        let newer = positions.into_iter().map(|position| self.snapshot(position));
+        newer.chain(reaped.into_values()).collect()
+    }
+
+    /// Returns the death of a reaped member whose record this node rejects, and which has not refuted when asked.
+    ///
+    /// With a mesh, the peer may never probe this member. A leave is reported as a death too, so that the peer verifies
+    /// it: the record may belong to a restarted process.
+    fn reaped(&self, theirs: &RemoteRecord) -> Option<SnapshotRecord> {
+        let tombstones = &self.members.tombstones;
+        let tombstone = tombstones.get(theirs.node.id.as_str())?;
+        let alive = Alive::of(&theirs.node, theirs.incarnation);
+        let is_silent = tombstone.asked_at? + self.config.probe_timeout <= self.clock;
+        let is_rejected =
+            tombstones.rejects(&alive, self.config.gossip_to_the_dead_time, self.clock);
+        (is_silent && is_rejected).then(|| SnapshotRecord {
+            node: Arc::clone(&tombstone.node),
+            incarnation: tombstone.incarnation,
+            state: NodeState::Dead,
+        })
+    }
+
+    /// Writes as many records as fit `most` bytes.
+    pub(crate) fn write_fitting(
+        &self,
+        partitioning: Partitioning,
+        records: &[SnapshotRecord],
+        most: usize,
+        body: &mut Vec<u8>,
+    ) {
+        let mut count = records.len();
+        loop {
+            body.clear();
+            sync::write_records(partitioning, &[], &records[..count], body);
+            if body.len() <= most || count == 0 {
+                return;
+            }
+            count = (count * most / body.len()).min(count - 1);
+        }
+    }
+
+    pub(crate) fn snapshot(&self, position: usize) -> SnapshotRecord {
+        let record = self.members.at(position);
+        SnapshotRecord {
+            node: Arc::clone(&record.node),
+            incarnation: record.incarnation(),
+            state: record.state(),
+        }
+    }
+
+    /// Returns the digest of one bucket.
+    fn digest_of(&self, partitioning: Partitioning, members: &[(Mark, usize)]) -> u16 {
+        members.iter().fold(0, |digest, (_, position)| {
+            let record = self.members.at(*position);
+            let (id, incarnation) = (record.id.as_str(), record.incarnation());
+            digest.wrapping_add(hash((partitioning.salt, STATE_KEY), id, incarnation) as u16)
+        })
+    }
+
+    pub(crate) fn bucket_digests(&self, partitioning: Partitioning) -> Vec<u16> {
+        let mut digests = vec![0_u16; 1 << partitioning.order];
+        for record in self.members.iter().filter(|record| record.state().is_live()) {
+            let id = record.id.as_str();
+            let (bucket, _) = place(partitioning, id);
+            let state = hash((partitioning.salt, STATE_KEY), id, record.incarnation());
+            let digest = &mut digests[usize::from(bucket)];
+            *digest = digest.wrapping_add(state as u16);
+        }
+        digests
+    }
+
+    /// Returns the members of the buckets that `of` accepts. Returns `None` if there are more than `most` members.
+    fn bucket_members(
+        &self,
+        partitioning: Partitioning,
+        of: impl Fn(u16) -> bool,
+        most: usize,
+    ) -> Option<Buckets> {
+        let (mut buckets, mut count) = (Buckets::new(), 0);
+        for (position, record) in self.members.iter().enumerate() {
+            if !record.state().is_live() {
+                continue;
+            }
+            let (bucket, mark) = place(partitioning, record.id.as_str());
+            if of(bucket) {
+                count += 1;
+                if count > most {
+                    return None;
+                }
+                let mark = Mark { mark, incarnation: record.incarnation() as u8 };
+                buckets.entry(bucket).or_default().push((mark, position));
+            }
+        }
+        for members in buckets.values_mut() {
+            let name = |position: usize| self.members.at(position).id.as_str();
+            members.sort_by(|a, b| (a.0, name(a.1)).cmp(&(b.0, name(b.1))));
+        }
+        Some(buckets)
+    }
+}
+
+/// Returns the bucket and the mark of a member.
+fn place(Partitioning { salt, order }: Partitioning, id: &str) -> (u16, u16) {
+    let hash = hash((salt, PLACE_KEY), id, 0);
+    let bucket = hash.checked_shr(64 - u32::from(order)).unwrap_or(0);
+    (bucket as u16, hash as u16 & MAX_MARK)
+}

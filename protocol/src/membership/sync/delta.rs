@@ -1,0 +1,428 @@
+//! The steps of a delta sync: two nodes find the records that differ, and exchange them. [`sync`](super::sync) decides
+//! when it starts.
+//!
+//! 1. The nodes compare digests of *buckets*, which are small groups of members.
+//! 2. For the buckets that differ, one node lists the members by short marks.
+//! 3. Each node sends the records that the other one lacks, or has at a lower incarnation.
+//!
+//! Each step goes by packet if it fits, and over a stream otherwise. Afterwards, both nodes have the same live members,
+//! except for records that a node rejects. If a received member is dead or reaped at a node, the node answers with
+//! the death. The other node treats this as a suspicion, as in a push/pull.
+//!
+//! The cost depends on the difference, and hardly on the size of the cluster. Let `D` be the records that differ, `n`
+//! the number of members, and `b = 2^⌈log₂ n/4⌉ ≤ 2048` the number of buckets. Both nodes together send about
+//!
+//! ```text
+//! 2 b  +  2 |members of buckets with a record in D|  +  records of D   bytes
+//! ```
+//!
+//! The first term is at most 4 KiB.
+//!
+//! A sync always ends, since each step is accepted once, and only from the member that was asked.
+//! [`steps_per_second`] limits the work for other nodes. One step has at most
+//! [`max_members`](crate::Config::max_members) records or marks, and its memory counts towards the limit for streams.
+
+use std::time::Instant;
+
+use bytes::Bytes;
+use rand::RngExt;
+
+use super::buckets::{Difference, order_for};
+use super::merge::Origin;
+use crate::error::ExchangeError;
+use crate::membership::io::exchange::Purpose;
+use crate::membership::io::outgoing::Outgoing;
+use crate::membership::probe::relay::Answers;
+use crate::membership::scale::gossip_time;
+use crate::membership::{Event, Membership, OperationId, StreamRequestKind};
+use crate::node::{NodeId, Peer};
+use crate::stats::DropReason;
+use crate::wire::stream::RemoteState;
+use crate::wire::sync::{self, Listing, Partitioning, Records, SyncBody, SyncStep};
+
+/// The maximum number of steps that a node answers per second: for members, and for non-members over streams.
+const MAX_SERVED_PER_SECOND: (u32, u32) = (64, 16);
+/// The cluster size up to which the full rate applies. A step costs one or two hashes for each member.
+const FULL_RATE_MEMBERS: usize = 4096;
+/// A sync is soon followed by another one if more than one in this many members differed.
+const MUCH: usize = 64;
+/// The maximum number of records that a packet requests. More records would not fit the answer.
+const MAX_WANTED_BY_PACKET: usize = 16;
+
+/// A sync that this node started.
+#[derive(Debug)]
+pub(crate) struct Running {
+    pub(crate) peer: Peer,
+    /// The digests of both views at the start.
+    pub(crate) views: (u64, u64),
+    partitioning: Partitioning,
+    /// The digests that this node sent for its buckets.
+    digests: Vec<u16>,
+    by_packet: bool,
+    /// The stream that carries the current step.
+    stream: Option<OperationId>,
+    /// Whether the peer has listed its members. A second list is rejected.
+    listed: bool,
+    /// Whether many members differ. Another sync then follows soon.
+    pub(crate) found_much: bool,
+}
+
+impl Running {
+    /// Returns whether a packet from this member belongs to this sync, and has the next step.
+    fn expects(&self, salt: u64, with: &NodeId, listed: bool) -> bool {
+        self.by_packet
+            && self.listed == listed
+            && self.partitioning.salt == salt
+            && self.peer.name.as_ref() == Some(with)
+    }
+}
+
+/// Returns the maximum rate of steps in a cluster of `n` members. Small clusters have the rate `most`.
+fn steps_per_second(most: u32, n: usize) -> u32 {
+    let scaled = most as usize * FULL_RATE_MEMBERS / n.max(FULL_RATE_MEMBERS);
+    u32::try_from(scaled).unwrap_or(most).max(2)
+}
+
+impl Membership {
+    // ---- the node that starts a sync ----------------------------------------------------------
+
+    pub(crate) fn begin_sync(
+        &mut self,
+        peer: Peer,
+        views: (u64, u64),
+        by_packet: bool,
+        now: Instant,
+    ) {
+        let order = order_for(self.members.live());
+        let partitioning = Partitioning { salt: self.rng.random(), order };
+        let mut body = Vec::new();
+        let digests = self.bucket_digests(partitioning);
+        sync::write_digests(partitioning, &digests, &mut body);
+        self.stats.syncs += 1;
+        let (stream, listed, found_much) = (None, false, false);
+        let running =
+            Running { peer, views, partitioning, digests, by_packet, stream, listed, found_much };
+        self.ask_step(running, body, now);
+    }
+
+    /// Sends a step by packet if possible, and over a stream otherwise.
+    fn ask_step(&mut self, mut running: Running, body: Vec<u8>, now: Instant) {
+        running.by_packet &= body.len() <= self.largest_sync_body_bytes();
+        let (to, body) = (running.peer.clone(), Bytes::from(body));
+        let wait = match running.by_packet {
+            true => {
+                self.send_later(Outgoing::Sync { to, body });
+                gossip_time(&self.config, self.members.len())
+            }
+            false => {
+                let kind = StreamRequestKind::Sync { body };
+                running.stream = Some(self.start_exchange(to, kind, Purpose::Sync));
+                // The stream has its own timeout. This one only matters if the caller never reports the result.
+                self.config.stream_timeout * 2
+            }
+        };
+        self.sync.running = Some(running);
+        self.arm_sync_at(now + wait);
+    }
+
+    /// Repeats a sync over a stream if its packets got no answer.
+    pub(crate) fn unanswered(&mut self, running: Running, now: Instant) {
+        self.stats.syncs_failed += 1;
+        match running.by_packet && self.uses_delta_sync() && self.is_live(&running.peer) {
+            true => self.begin_sync(running.peer, running.views, false, now),
+            false => self.sync_ended(running, false, now),
+        }
+    }
+
+    /// Continues a sync with the result of a stream.
+    pub(crate) fn sync_answered(
+        &mut self,
+        id: OperationId,
+        answer: Result<SyncBody, ExchangeError>,
+        now: Instant,
+    ) {
+        let Some(running) = self.sync.running.take_if(|running| running.stream == Some(id)) else {
+            // The sync that requested this stream has already ended.
+            return;
+        };
+        let SyncBody { step, held } = match answer {
+            // After a leave message, this node sends nothing about other members.
+            Ok(body) if self.uses_delta_sync() => body,
+            Ok(_) => return self.sync_ended(running, false, now),
+            Err(error) => {
+                self.stats.syncs_failed += 1;
+                self.events.push_back(Event::ExchangeFailed(error));
+                return self.sync_ended(running, false, now);
+            }
+        };
+        let (partitioning, listed) = (running.partitioning, running.listed);
+        match step {
+            Ok(SyncStep::Listing(listing)) if !listed && listing.partitioning == partitioning => {
+                self.compare(running, &listing, now);
+            }
+            Ok(SyncStep::Records(records)) if listed && records.partitioning == partitioning => {
+                let state = RemoteState { held, ..RemoteState::default() };
+                self.take_answer_records(running, records, state, now);
+            }
+            Ok(_) => self.sync_failed(running, DropReason::UnexpectedSync, now),
+            Err(error) => self.sync_failed(running, error.reason(), now),
+        }
+    }
+
+    fn sync_failed(&mut self, running: Running, reason: DropReason, now: Instant) {
+        self.count_drop(reason);
+        self.stats.syncs_failed += 1;
+        self.sync_ended(running, false, now);
+    }
+
+    /// Compares the peer's list with this node's members, and sends the difference.
+    fn compare(&mut self, mut running: Running, listing: &Listing, now: Instant) {
+        let Difference { records, wanted, wanted_count } =
+            self.difference(listing, &running.digests);
+        let found = records.len() + wanted_count;
+        if found == 0 {
+            return self.sync_ended(running, true, now);
+        }
+        self.stats.sync_records_sent += records.len() as u64;
+        let mut body = Vec::new();
+        sync::write_records(listing.partitioning, &wanted, &records, &mut body);
+        running.listed = true;
+        running.found_much = found * MUCH >= self.members.live();
+        let fits = body.len() <= self.largest_sync_body_bytes();
+        if running.by_packet && fits && wanted_count == 0 {
+            // No answer is needed. If the packet is lost, the digests still differ and start another sync.
+            let to = running.peer.clone();
+            self.send_later(Outgoing::Sync { to, body: body.into() });
+            return self.sync_ended(running, true, now);
+        }
+        running.by_packet &= wanted_count <= MAX_WANTED_BY_PACKET;
+        self.ask_step(running, body, now);
+    }
+
+    /// Merges the requested records, and those that the peer has at a higher incarnation.
+    fn take_answer_records(
+        &mut self,
+        running: Running,
+        records: Records,
+        state: RemoteState,
+        now: Instant,
+    ) {
+        let peer = running.peer.clone();
+        let newer_records = self.newer_records(&records.records);
+        if !newer_records.is_empty() {
+            let mut body = Vec::new();
+            let most = self.largest_sync_body_bytes();
+            self.write_fitting(records.partitioning, &newer_records, most, &mut body);
+            self.send_later(Outgoing::Sync { to: peer.clone(), body: body.into() });
+        }
+        if !running.by_packet {
+            self.sync.check_after_merge = Some(peer.clone());
+        }
+        self.sync_ended(running, true, now);
+        self.merge_synced(peer, false, records, state, now);
+    }
+
+    // ---- the node that answers ----------------------------------------------------------------
+
+    /// Handles a step in a packet.
+    pub(crate) fn handle_sync(
+        &mut self,
+        from: &Peer,
+        sender: Option<NodeId>,
+        body: &[u8],
+        answers: &mut Answers,
+        now: Instant,
+    ) {
+        let Some(name) = sender.filter(|_| self.uses_delta_sync()) else {
+            return self.count_drop(DropReason::UnexpectedSync);
+        };
+        let step = match sync::read(body, &self.config.sync_limits()) {
+            Ok(step) => step,
+            Err(error) => return self.count_drop(error.reason()),
+        };
+        let expected = |salt: u64, listed: bool| {
+            move |running: &mut Running| running.expects(salt, &name, listed)
+        };
+        let running = match &step {
+            SyncStep::Listing(listing) => {
+                self.sync.running.take_if(expected(listing.partitioning.salt, false))
+            }
+            SyncStep::TooLarge { salt } => self.sync.running.take_if(expected(*salt, false)),
+            SyncStep::Records(records) => {
+                self.sync.running.take_if(expected(records.partitioning.salt, true))
+            }
+            SyncStep::Digests(_) => None,
+        };
+        match (step, running) {
+            (SyncStep::Listing(listing), Some(running)) => self.compare(running, &listing, now),
+            (SyncStep::TooLarge { .. }, Some(Running { peer, views, .. })) => {
+                self.begin_sync(peer, views, false, now);
+            }
+            (SyncStep::Records(records), Some(running)) => {
+                self.take_answer_records(running, records, RemoteState::default(), now);
+            }
+            (SyncStep::Listing(_) | SyncStep::TooLarge { .. }, _) => {
+                self.count_drop(DropReason::UnexpectedSync);
+            }
+            (step, _) => self.serve_packet(from, step, answers, now),
+        }
+    }
+
+    /// Answers a step that a member has sent by packet.
+    fn serve_packet(&mut self, from: &Peer, step: SyncStep, answers: &mut Answers, now: Instant) {
+        if !self.take_answer(answers) {
+            return;
+        }
+        let most = steps_per_second(MAX_SERVED_PER_SECOND.0, self.members.len());
+        if !self.sync.served.allows(most, now) {
+            return self.count_drop(DropReason::TooManySyncs);
+        }
+        let (most, verified) = (self.largest_sync_body_bytes(), from.name.is_some());
+        let peer = Peer { addr: from.addr, name: answers.sender.clone() };
+        let state = RemoteState::default();
+        if let Some(body) = self.serve_step(&peer, verified, step, state, most, now) {
+            self.send_later(Outgoing::Sync { to: peer, body: body.into() });
+        }
+    }
+
+    /// Answers a step of a delta sync that arrived over a stream.
+    ///
+    /// # Errors
+    /// Fails if this node has left, does not use delta sync, or has reached its limit of steps per second. Also fails
+    /// if the step is malformed or is not a request. Send the error to the peer.
+    pub fn serve_sync(
+        &mut self,
+        peer: &Peer,
+        body: SyncBody,
+        now: Instant,
+    ) -> Result<Bytes, ExchangeError> {
+        let refused = |message: &str| {
+            Err(ExchangeError::Refused { peer: peer.clone(), message: message.to_owned() })
+        };
+        if !self.uses_delta_sync() {
+            return refused("delta sync is off at this node");
+        }
+        let n = self.members.len();
+        let (members, strangers) = MAX_SERVED_PER_SECOND;
+        let allowed = match self.is_at_a_members(peer) {
+            true => self.sync.served.allows(steps_per_second(members, n), now),
+            false => self.sync.served_non_members.allows(steps_per_second(strangers, n), now),
+        };
+        if !allowed {
+            self.count_drop(DropReason::TooManySyncs);
+            return refused("too many delta syncs at this node; retry later");
+        }
+        let step = match body.step {
+            Ok(step @ (SyncStep::Digests(_) | SyncStep::Records(_))) => step,
+            Ok(_) => {
+                self.count_drop(DropReason::UnexpectedSync);
+                return refused("this step of a delta sync is not a request");
+            }
+            Err(error) => {
+                self.count_drop(error.reason());
+                let message = error.to_string();
+                return Err(ExchangeError::BadAnswer { peer: peer.clone(), message });
+            }
+        };
+        if let SyncStep::Records(records) = &step {
+            if self.is_for_another(&records.records) {
+                self.count_drop(DropReason::WrongNode);
+                return refused("the member that was here is gone");
+            }
+        }
+        let verified = peer.name.is_some();
+        let state = RemoteState { held: body.held, ..RemoteState::default() };
+        let answer = self.serve_step(peer, verified, step, state, usize::MAX, now);
+        Ok(answer.unwrap_or_default().into())
+    }
+
+    /// Returns whether a stream comes from a live member. Without a verified name, the IP address decides, since a
+    /// stream may come from any port.
+    fn is_at_a_members(&self, peer: &Peer) -> bool {
+        match &peer.name {
+            Some(_) => self.is_live(peer),
+            None => (self.members.iter())
+                .any(|record| record.state().is_live() && record.node.addr.ip() == peer.addr.ip()),
+        }
+    }
+
+    /// Returns the answer to a step, in at most `most` bytes. Returns `None` if no answer is needed.
+    fn serve_step(
+        &mut self,
+        peer: &Peer,
+        verified: bool,
+        step: SyncStep,
+        state: RemoteState,
+        most: usize,
+        now: Instant,
+    ) -> Option<Vec<u8>> {
+        self.stats.sync_steps_served += 1;
+        let mut body = Vec::new();
+        match step {
+            SyncStep::Digests(digests) => {
+                if let Some(buckets) = self.differing(&digests, most) {
+                    sync::write_listing(digests.partitioning, &buckets, &mut body);
+                }
+                if body.is_empty() || body.len() > most {
+                    body.clear();
+                    sync::write_too_large(digests.partitioning.salt, &mut body);
+                }
+            }
+            SyncStep::Records(records) => {
+                let mut answer = self.wanted_records(records.partitioning, &records.wanted);
+                answer.extend(self.newer_records(&records.records));
+                let asked = most == usize::MAX || !records.wanted.is_empty() || !answer.is_empty();
+                self.stats.sync_records_sent += answer.len() as u64;
+                self.write_fitting(records.partitioning, &answer, most, &mut body);
+                self.merge_synced(peer.clone(), verified, records, state, now);
+                if !asked {
+                    return None;
+                }
+            }
+            SyncStep::Listing(_) | SyncStep::TooLarge { .. } => return None,
+        }
+        Some(body)
+    }
+
+    fn merge_synced(
+        &mut self,
+        peer: Peer,
+        verified: bool,
+        Records { records, skipped, .. }: Records,
+        state: RemoteState,
+        now: Instant,
+    ) {
+        self.stats.sync_records_received += records.len() as u64;
+        if self.merges.len() >= self.config.max_push_pulls {
+            return self.count_drop(DropReason::TooManyPushPulls);
+        }
+        let state = RemoteState { nodes: records, skipped, ..state };
+        self.merge(peer, verified, state, Origin::Exchanged, now);
+    }
+
+    /// Requests the peer's view digest after a merge, to check that both views are equal.
+    pub(crate) fn ask_for_view(&mut self) {
+        if let Some(to) = self.sync.check_after_merge.take() {
+            self.send_later(Outgoing::View { to, ask: true });
+        }
+    }
+
+    fn largest_sync_body_bytes(&self) -> usize {
+        // The kind and length of the step. Before the step, the packet has a view digest with its kind, length, flags
+        // and name length.
+        const BESIDE: usize = 1 + 3 + 1 + 2 + 8 + 1 + 3;
+        self.largest_part_bytes().saturating_sub(BESIDE + self.id.as_str().len())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn large_clusters_have_a_lower_rate_of_steps() {
+        let served = |n| steps_per_second(64, n);
+        assert_eq!([served(1), served(4096), served(8192), served(100_000)], [64, 64, 32, 2]);
+        assert_eq!(served(usize::MAX / 64), 2);
+    }
+}

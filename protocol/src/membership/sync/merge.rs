@@ -1,0 +1,200 @@
+//! Merges received states into the member table, slice by slice. Probes are answered in between.
+
+use std::collections::VecDeque;
+use std::time::Instant;
+
+use bytes::Bytes;
+
+use crate::membership::io::outgoing::Outgoing;
+use crate::membership::{Event, Membership, OperationId};
+use crate::message::{Alive, Dead, Suspect};
+use crate::node::{Node, NodeId, NodeState, Peer, canonical};
+use crate::stats::DropReason;
+use crate::wire::stream::{Held, RemoteRecord, RemoteState};
+
+/// Records that are merged before other work continues.
+const SLICE_RECORDS: usize = 256;
+
+/// The origin of a state.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Origin {
+    /// This node joined the peer.
+    Joined(OperationId),
+    /// This node asked a peer that it did not know.
+    Met,
+    /// The peer joined this node.
+    Joining,
+    /// The peers are members of one cluster.
+    Exchanged,
+}
+
+/// A state that is being merged.
+#[derive(Debug)]
+pub(crate) struct Merge {
+    origin: Origin,
+    /// This node's incarnation at the start of the merge.
+    incarnation: u32,
+    peer: Peer,
+    /// The sender's name, as the state gives it.
+    from: Option<NodeId>,
+    /// Whether the transport has verified the peer's name. If not, it is the name that this node asked for.
+    verified: bool,
+    records: VecDeque<RemoteRecord>,
+    user_state: Bytes,
+    total: usize,
+    _held: Held,
+}
+
+impl Membership {
+    pub(crate) fn merge(
+        &mut self,
+        peer: Peer,
+        verified: bool,
+        state: RemoteState,
+        origin: Origin,
+        now: Instant,
+    ) {
+        for _ in 0..state.skipped {
+            self.count_drop(DropReason::Malformed);
+        }
+        for reason in &state.refused {
+            self.count_drop(*reason);
+        }
+        if matches!(origin, Origin::Joined(_)) {
+            // The peer may send from another address than the advertised one.
+            self.accept_source(peer.addr);
+            if self.returning {
+                self.adopt_seed_state(&state, now);
+            }
+        }
+        let total = state.nodes.len();
+        let from = (state.from.clone().or_else(|| peer.name.clone()))
+            .or_else(|| name_at(&peer, &state.nodes).cloned());
+        self.repeat_move(from.as_ref(), &state.nodes);
+        let (records, user_state, _held) = (state.nodes.into(), state.user_state, state.held);
+        let incarnation = self.incarnation;
+        self.merges.push_back(Merge {
+            origin,
+            incarnation,
+            peer,
+            from,
+            verified,
+            records,
+            user_state,
+            total,
+            _held,
+        });
+        self.merge_slice(now);
+    }
+
+    /// Merges the next slice of the oldest state. The rest follows with later calls.
+    pub(crate) fn merge_slice(&mut self, now: Instant) {
+        self.merge_due = None;
+        let Some(mut merge) = self.merges.pop_front() else {
+            return;
+        };
+        for _ in 0..SLICE_RECORDS {
+            let Some(record) = merge.records.pop_front() else {
+                break;
+            };
+            let node = &record.node;
+            if merge.verified && self.claims_other_name(&merge.peer, node.id.as_str(), node.addr) {
+                self.count_drop(DropReason::IdentityMismatch);
+                continue;
+            }
+            if matches!(merge.origin, Origin::Joined(_) | Origin::Met) {
+                self.catch_up(&record);
+            }
+            self.merge_record(&record, now);
+            self.refutations.incarnations_to_skip = 0;
+        }
+        if merge.records.is_empty() {
+            self.merged(merge);
+        } else {
+            // States take turns, so that a small one does not wait for a large one.
+            self.merges.push_back(merge);
+        }
+        self.release_packets(now);
+        self.watch_view(now);
+        match self.merges.is_empty() {
+            true => self.ask_for_view(),
+            false => self.merge_due = Some(now),
+        }
+    }
+
+    /// Reports the end of a merge. The application gets the peer's state after the peer's members.
+    fn merged(&mut self, merge: Merge) {
+        let joined = matches!(merge.origin, Origin::Joined(_));
+        if joined {
+            self.start_greeting();
+        }
+        if (joined || merge.origin == Origin::Met) && self.incarnation != merge.incarnation {
+            // The peer had another record of this node. Other members may not know its address.
+            let (to, dialect) = (merge.peer.clone(), self.dialect_for(&merge.peer));
+            self.send_later(Outgoing::OwnAlive { to, dialect });
+        }
+        let answered = merge.from.clone();
+        // A node whose own address is among its seeds joins itself, too.
+        let is_own = answered.as_ref() == Some(&self.id);
+        if !merge.user_state.is_empty() && !is_own {
+            let join = joined || merge.origin == Origin::Joining;
+            let (from, state) = (merge.from, merge.user_state);
+            self.events.push_back(Event::UserState { from, state, join });
+        }
+        if let Origin::Joined(id) = merge.origin {
+            // The seed's name, if the caller did not know it.
+            let peer = Peer { name: answered, ..merge.peer };
+            let result = Ok(merge.total);
+            self.events.push_back(Event::JoinDone { id, peer, result });
+        }
+    }
+
+    /// Applies one record of a state.
+    ///
+    /// A death counts only as a suspicion, so that the member can refute. So does a leave message if the member is
+    /// alive at another address here. The peer may have received it from an earlier run. Go accepts it.
+    pub(crate) fn merge_record(&mut self, record: &RemoteRecord, now: Instant) {
+        let (node, incarnation) = (record.node.id.as_str(), record.incarnation);
+        match record.state {
+            NodeState::Alive => {
+                let extensions = record.node.extensions.as_bytes();
+                self.alive(&Alive::of(&record.node, incarnation), extensions, now);
+            }
+            NodeState::Left if !self.lives_elsewhere(&record.node) => {
+                self.dead(&Dead { incarnation, node, from: node }, now);
+            }
+            NodeState::Dead
+                if self.verifies_deaths()
+                    && !self.is_self(node)
+                    && !self.lives_elsewhere(&record.node) =>
+            {
+                let own = self.id.clone();
+                self.dead(&Dead { incarnation, node, from: own.as_str() }, now);
+            }
+            NodeState::Left | NodeState::Dead | NodeState::Suspect => {
+                let own = self.id.clone();
+                self.suspect(&Suspect { incarnation, node, from: own.as_str() }, None, now);
+            }
+        }
+    }
+
+    /// Returns whether the name is in use at another address than that of the record.
+    fn lives_elsewhere(&self, node: &Node) -> bool {
+        (self.members.get(node.id.as_str()))
+            .is_some_and(|known| known.state().is_live() && known.node.addr != canonical(node.addr))
+    }
+}
+
+/// Returns the name of a peer that does not send it, as in Go's format.
+///
+/// It is the alive member at the peer's address, according to the peer. The result is `None` if the peer sends from
+/// another address than the advertised one.
+pub(crate) fn name_at<'s>(peer: &Peer, nodes: &'s [RemoteRecord]) -> Option<&'s NodeId> {
+    let mut there = (nodes.iter())
+        .filter(|record| record.state == NodeState::Alive && record.node.addr == peer.addr)
+        .map(|record| &record.node.id);
+    let first = there.next()?;
+    // The peer may still list a former member at this address.
+    let asked = there.find(|name| peer.name.as_ref() == Some(*name));
+    Some(asked.unwrap_or(first))
+}

@@ -1,0 +1,238 @@
+//! Exchange of whole states over a stream (Go `pushPullNode`, `mergeRemoteState`).
+//!
+//! Two nodes exchange whole states at a join and from time to time, which repairs what gossip missed. The state machine
+//! requests a stream and receives the peer's state. The stream's task writes this node's state from a
+//! [snapshot](Membership::local_state).
+//!
+//! - The answer to a push/pull has this node's state before the merge.
+//! - The state of a peer with incompatible versions is not merged.
+//! - A rejected peer gets the reason instead of the members. Go answers first and rejects afterwards.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use super::merge::{Origin, name_at};
+use crate::error::ExchangeError;
+use crate::membership::io::exchange::{Purpose, StreamRequestKind};
+use crate::membership::timer::Timer;
+use crate::membership::{Membership, scale};
+use crate::node::{Node, NodeState, Peer, Versions};
+use crate::rejection::Rejection;
+use crate::stats::DropReason;
+use crate::wire::stream::{RemoteRecord, RemoteState, SnapshotRecord};
+
+impl Membership {
+    /// Returns a snapshot of the member table for a push/pull. It is cheap, since records are shared.
+    ///
+    /// A node that has left returns its own record only.
+    pub fn local_state(&self) -> Vec<SnapshotRecord> {
+        (self.members.iter())
+            .filter(|record| !self.leaving || record.id == self.id)
+            .map(|record| SnapshotRecord {
+                node: Arc::clone(&record.node),
+                incarnation: record.incarnation(),
+                state: record.state(),
+            })
+            .collect()
+    }
+
+    pub(crate) fn push_pull_tick(&mut self, now: Instant) {
+        let interval =
+            scale::push_pull_interval(self.config.push_pull_interval, self.members.len());
+        self.push_pull_timer = Some(self.timers.arm(now + interval, Timer::PushPullTick));
+        if self.leaving {
+            return;
+        }
+        let Some(position) = self.select(now).push_pull() else {
+            return;
+        };
+        let is_push_pull = self.next_exchange_is_push_pull(position);
+        let node = &self.members.at(position).node;
+        let peer = Peer::named(node.addr, node.id.clone());
+        let (kind, purpose) = match is_push_pull {
+            true => (StreamRequestKind::PushPull { join: false }, Purpose::Periodic),
+            false => (StreamRequestKind::UserState, Purpose::UserState),
+        };
+        self.start_exchange(peer, kind, purpose);
+    }
+
+    /// Checks the state of a peer that requests a push/pull, and returns this node's state as the answer.
+    ///
+    /// Call [`finish_push_pull`](Self::finish_push_pull) afterwards, even if the answer could not be sent.
+    ///
+    /// # Errors
+    /// Send the error to the peer. No further call is needed.
+    ///
+    /// - [`ExchangeError::Busy`] if too many push/pulls are being served. The caller may repeat the call later. To
+    ///   reject the peer instead, send it the answer of [`tell_busy`](Self::tell_busy).
+    /// - Other errors if the state must not be merged, or if the peer wants to join but this node has left.
+    pub fn serve_push_pull(
+        &mut self,
+        peer: &Peer,
+        state: &RemoteState,
+    ) -> Result<Vec<SnapshotRecord>, ExchangeError> {
+        // States that are being merged also count.
+        let busy = self.serving + self.merges.len();
+        if busy >= self.config.max_push_pulls {
+            let (peer, retry_after) = (peer.clone(), self.config.stream_timeout);
+            return Err(ExchangeError::Busy { peer, attempts: 1, retry_after });
+        }
+        if let Err(error) = self.check_question(peer, state) {
+            self.exchange_failed(peer.clone(), None, error.clone());
+            return Err(match state.join {
+                true => error.for_the_joining_node(),
+                false => error,
+            });
+        }
+        self.serving += 1;
+        Ok(self.local_state())
+    }
+
+    /// Checks whether the state of a requesting peer may be answered and merged.
+    fn check_question(&mut self, peer: &Peer, state: &RemoteState) -> Result<(), ExchangeError> {
+        if state.join {
+            if self.leaving {
+                let message = format!("{} has left the cluster", self.id);
+                let reason = Rejection::Left;
+                return Err(ExchangeError::Rejected { peer: peer.clone(), reason, message });
+            }
+            self.check_merge(peer, state, true)?;
+            return self.check_newcomer(peer, state);
+        }
+        // In the native format, the request names its receiver.
+        if state.to.is_none() && self.is_for_another(&state.nodes) {
+            self.count_drop(DropReason::WrongNode);
+            let message = format!("the member that was here is gone; this is {}", self.id);
+            return Err(ExchangeError::Refused { peer: peer.clone(), message });
+        }
+        self.check_merge(peer, state, false)
+    }
+
+    /// Returns whether a peer expects another node at this node's address.
+    ///
+    /// The records list another live member at this address, and do not list this node. So the peer may belong to
+    /// another cluster.
+    pub(crate) fn is_for_another(&self, records: &[RemoteRecord]) -> bool {
+        let own = &self.own_record().node;
+        let another = |record: &RemoteRecord| {
+            record.state.is_live() && record.node.addr == own.addr && record.node.id != own.id
+        };
+        records.iter().any(another) && !records.iter().any(|record| record.node.id == own.id)
+    }
+
+    /// Checks whether the answer of a peer may be merged.
+    pub(crate) fn check_answer(
+        &mut self,
+        peer: &Peer,
+        state: &RemoteState,
+        origin: Origin,
+    ) -> Result<(), ExchangeError> {
+        let is_join = matches!(origin, Origin::Joined(_));
+        self.check_merge(peer, state, is_join)?;
+        let own = &self.own_record().node;
+        let elsewhere = (state.nodes.iter())
+            .find(|record| record.node.id == own.id && record.state.is_live())
+            .filter(|record| is_join && record.node.addr != own.addr)
+            .filter(|record| !self.was_at(record.node.addr));
+        match elsewhere {
+            None => Ok(()),
+            // Members of older releases answer anyway, and then drop the announcement of this node.
+            Some(record) => {
+                let message = format!("the name is in use at {}", record.node.addr);
+                let (peer, reason) = (peer.clone(), Rejection::NameNotFree);
+                Err(ExchangeError::Rejected { peer, reason, message })
+            }
+        }
+    }
+
+    /// Ends a push/pull that [`serve_push_pull`](Self::serve_push_pull) has admitted.
+    ///
+    /// `state` is the peer's state if the answer was sent, and `None` if not.
+    pub fn finish_push_pull(&mut self, peer: Peer, state: Option<RemoteState>, now: Instant) {
+        self.serving = self.serving.saturating_sub(1);
+        match state {
+            Some(state) => {
+                self.stats.push_pulls_served += 1;
+                let origin = if state.join { Origin::Joining } else { Origin::Exchanged };
+                let verified = peer.name.is_some();
+                if let Some(name) = peer.name.as_ref().or(state.from.as_ref()) {
+                    self.note_inbound_stream(name, now);
+                }
+                self.merge(peer, verified, state, origin, now);
+            }
+            None => self.stats.push_pulls_failed += 1,
+        }
+    }
+
+    /// Checks whether the peer's state may be merged at all.
+    fn check_merge(
+        &mut self,
+        peer: &Peer,
+        state: &RemoteState,
+        joining: bool,
+    ) -> Result<(), ExchangeError> {
+        // A reused address must not merge two clusters.
+        let answered = state.from.as_ref().or_else(|| name_at(peer, &state.nodes));
+        if let (Some(asked), Some(answered)) = (&peer.name, answered) {
+            if asked != answered {
+                self.count_drop(DropReason::WrongNode);
+                let message = format!("expected {asked}, but {answered} answered");
+                return Err(ExchangeError::BadAnswer { peer: peer.clone(), message });
+            }
+        }
+        if let Err(message) = self.check_compatible(&state.nodes) {
+            self.count_drop(DropReason::Incompatible);
+            return Err(ExchangeError::Incompatible { peer: peer.clone(), message });
+        }
+        if joining {
+            if let Err(refusal) = self.app.admit_merge(peer, &state.nodes) {
+                self.count_drop(DropReason::NotAdmitted);
+                let message = refusal.to_string();
+                return Err(ExchangeError::MergeRefused { peer: peer.clone(), message });
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that all live nodes of both sides support each other's current versions (Go `verifyProtocol`).
+    ///
+    /// Go also checks dead members and those that announce no versions. One such record then makes every exchange fail.
+    fn check_compatible(&self, remote: &[RemoteRecord]) -> Result<(), String> {
+        // A node that announced no versions is stored with zeros.
+        let announced = |node: &Node| node.versions.is_complete() && node.versions.protocol().1 > 0;
+        let remote = (remote.iter())
+            .filter(|record| record.state == NodeState::Alive)
+            .map(|record| &record.node);
+        let local = (self.members.iter())
+            .filter(|record| record.state() == NodeState::Alive)
+            .map(|record| &*record.node);
+        let live = remote.chain(local).filter(|node| announced(node));
+        let (protocol, application) = common_ranges(live.clone().map(|node| node.versions));
+        for node in live {
+            let ((_, _, protocol_now), (_, _, application_now)) =
+                (node.versions.protocol(), node.versions.application());
+            let checks = [
+                ("protocol", protocol_now, protocol),
+                ("application", application_now, application),
+            ];
+            for (what, version, (low, high)) in checks {
+                if !(low..=high).contains(&version) {
+                    return Err(format!(
+                        "node {} has {what} version {version}, but all nodes together support {low} to {high}",
+                        node.id
+                    ));
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the ranges of protocol and application versions that all nodes support.
+fn common_ranges(all: impl Iterator<Item = Versions>) -> ((u8, u8), (u8, u8)) {
+    all.fold(((0, 255), (0, 255)), |(protocol, application), versions| {
+        let narrow =
+            |(low, high): (u8, u8), (min, max, _): (u8, u8, u8)| (low.max(min), high.min(max));
+        (narrow(protocol, versions.protocol()), narrow(application, versions.application()))
+    })
+}

@@ -1,0 +1,69 @@
+//! Leave messages about members that this node has never listed.
+//!
+//! A node that joins after a leave can still receive the leave message, which names no address. If the member restarts and
+//! joins this node, the message would apply to the new process. So the new process must first refute it.
+
+use std::collections::VecDeque;
+use std::time::Instant;
+
+use crate::membership::probe::relay::Purpose;
+use crate::membership::{MAX_INCARNATION_JUMP, Membership};
+use crate::message::{Alive, Dead};
+use crate::node::{NodeId, Peer, canonical};
+
+/// The maximum number of stored leave messages. The oldest is dropped first.
+const MAX_LEAVES: usize = 256;
+
+#[derive(Debug)]
+struct EarlyLeave {
+    name: NodeId,
+    incarnation: u32,
+    expires_at: Instant,
+}
+
+/// The stored leave messages, the oldest first.
+#[derive(Debug, Default)]
+pub(crate) struct EarlyLeaves(VecDeque<EarlyLeave>);
+
+impl Membership {
+    /// Stores a leave message if its member is unknown, for as long as gossip may repeat it.
+    pub(crate) fn note_early_leave(&mut self, leave: &Dead<'_>, now: Instant) {
+        // A new process could not refute a higher incarnation.
+        let is_refutable = leave.incarnation < MAX_INCARNATION_JUMP;
+        if !is_refutable || self.members.known(leave.node).is_some() {
+            return;
+        }
+        let Ok(name) = NodeId::new(leave.node) else { return };
+        let leaves = &mut self.members.early_leaves.0;
+        leaves.retain(|early| now < early.expires_at);
+        if leaves.iter().any(|early| early.name == name && early.incarnation >= leave.incarnation) {
+            return;
+        }
+        if leaves.len() == MAX_LEAVES {
+            leaves.pop_front();
+        }
+        let expires_at = now + self.config.gossip_to_the_dead_time;
+        leaves.push_back(EarlyLeave { name, incarnation: leave.incarnation, expires_at });
+    }
+
+    /// Returns whether a stored leave message beats an announcement. The announced process is then asked to refute it.
+    pub(crate) fn has_left_early(&mut self, alive: &Alive<'_>, now: Instant) -> bool {
+        let beats = |early: &&EarlyLeave| {
+            early.name.as_str() == alive.node
+                && early.incarnation >= alive.incarnation
+                && now < early.expires_at
+        };
+        let Some(early) = self.members.early_leaves.0.iter().rfind(beats) else { return false };
+        self.ask_to_refute_leave(alive, early.incarnation, now);
+        true
+    }
+
+    /// Sends the process at an announced address the incarnation at which its name has left.
+    pub(crate) fn ask_to_refute_leave(&mut self, alive: &Alive<'_>, left_at: u32, now: Instant) {
+        let Ok(name) = NodeId::new(alive.node) else { return };
+        if !self.leaving && self.refutations.count_answer(now) {
+            let peer = Peer::named(canonical(alive.addr), name);
+            self.ask_whether_back(peer, left_at, Purpose::AskToRefute, now);
+        }
+    }
+}

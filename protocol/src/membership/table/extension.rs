@@ -1,0 +1,69 @@
+//! Extensions of members' records, including those that were lost on the way.
+//!
+//! Go nodes and nodes of release 0.1.0 forward an announcement without its extensions, at the same incarnation. The
+//! complete announcement may arrive later. Within one incarnation, a record gets its extensions at most once, and never
+//! loses them. So the two forms of an announcement do not replace each other for ever.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use super::members::Record;
+use crate::extensions::Extensions;
+use crate::membership::Membership;
+use crate::membership::application::share;
+use crate::message::Alive;
+use crate::node::{Node, NodeState};
+use crate::stats::DropReason;
+
+/// Returns whether the announcement equals the record, but has extensions that the record lacks.
+pub(crate) fn completes(record: &Record, alive: &Alive<'_>, extensions: &[u8]) -> bool {
+    !extensions.is_empty()
+        && record.node.extensions.is_empty()
+        && record.state() == NodeState::Alive
+        && Alive::of(&record.node, record.incarnation()) == *alive
+}
+
+/// Returns whether the announcement comes from the same process at a new address. Such an announcement lists the former
+/// addresses, and the recorded one is among them.
+pub(crate) fn has_moved(record: &Record, incarnation: u32, extensions: &[u8]) -> bool {
+    let former = |extensions: Extensions| extensions.lists_former_addr(record.node.addr);
+    incarnation > record.incarnation() && Extensions::from_bytes(extensions).is_ok_and(former)
+}
+
+/// Returns whether this node's own announcement has come back with these extensions. They may be missing, because older
+/// nodes drop them.
+///
+/// Other extensions come from an earlier run of this node, and are refuted.
+pub(crate) fn are_own(own: &Node, extensions: &[u8]) -> bool {
+    extensions.is_empty() || own.extensions.as_bytes() == extensions
+}
+
+impl Membership {
+    /// Reads the extensions of an announcement. Malformed ones are dropped and counted, and the rest of the
+    /// announcement is accepted.
+    pub(crate) fn read_extensions(&mut self, extensions: &[u8]) -> Extensions {
+        Extensions::from_bytes(extensions).unwrap_or_else(|error| {
+            self.count_drop(error.reason());
+            Extensions::default()
+        })
+    }
+
+    /// Adds the extensions to the member's record, and forwards the complete announcement.
+    pub(crate) fn complete(&mut self, alive: &Alive<'_>, extensions: &[u8], now: Instant) {
+        let extensions = self.read_extensions(extensions);
+        let Some(position) = self.members.position(alive.node) else { return };
+        if extensions.is_empty() {
+            return;
+        }
+        let node = Node { extensions, ..Node::clone(&self.members.at(position).node) };
+        if self.app.admit_alive(&node).is_err() {
+            return self.count_drop(DropReason::NotAdmitted);
+        }
+        let node = share(&mut *self.app, node);
+        self.members.set_node(position, Arc::clone(&node));
+        self.stats.alives_accepted += 1;
+        self.queue_announcement(node, alive.incarnation, now);
+        self.members_changed(now);
+        self.topology.extensions_changed();
+    }
+}

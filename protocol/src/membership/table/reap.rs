@@ -1,0 +1,35 @@
+//! Reaping: removal of dead and left members (Go `resetNodes`).
+//!
+//! Members that have been dead or left for longer than `gossip_to_the_dead_time` are removed from the table. This happens
+//! in each round of ring probes, or when the round robin wraps. `tombstones` keeps a few facts about them.
+
+use std::time::Instant;
+
+use super::members::Record;
+use crate::membership::{Event, Membership, Tombstone};
+use crate::node::NodeId;
+
+impl Membership {
+    /// Returns the condition that a member has been dead or left long enough.
+    pub(crate) fn is_expired(&self, now: Instant) -> impl Fn(&Record) -> bool + use<> {
+        let age = self.config.gossip_to_the_dead_time;
+        let own = self.id.clone();
+        move |record: &Record| {
+            record.state().is_gone()
+                && record.id != own
+                && now.saturating_duration_since(record.since) > age
+        }
+    }
+
+    pub(crate) fn report_reaped(&mut self, names: Vec<NodeId>) {
+        for name in names {
+            self.stats.reaped += 1;
+            self.events.push_back(Event::Reaped(name));
+        }
+    }
+
+    /// Returns the stored facts about a reaped member.
+    pub fn tombstone(&self, name: &str) -> Option<&Tombstone> {
+        self.members.tombstones.get(name)
+    }
+}

@@ -1,0 +1,104 @@
+//! Records of reaped members.
+//!
+//! Go `memberlist` stores nothing about reaped members. Here a limited list serves three purposes: reconnects,
+//! explanations, and the rejection of outdated updates.
+//!
+//! An alive message is outdated if it has the member's last address, and an incarnation that is not above the last one.
+//! The message may be a late copy, which has no effect. It may also come from a restarted process. So this node asks
+//! the process to refute, and a running process returns at once.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use foldhash::quality::SeedableRandomState;
+
+use crate::membership::event::Death;
+use crate::message::Alive;
+use crate::node::{Node, NodeId, NodeState, canonical};
+
+/// The record of a reaped member.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Tombstone {
+    /// The member's last announcement.
+    pub node: Arc<Node>,
+    /// The member's last known incarnation.
+    pub incarnation: u32,
+    /// The member's last state: dead or left.
+    pub state: NodeState,
+    /// When the member entered that state.
+    pub since: Instant,
+    /// Why the member was declared dead or left.
+    pub death: Option<Arc<Death>>,
+    /// When the record was removed from the table.
+    pub reaped_at: Instant,
+    /// When the member was last asked to refute.
+    pub(crate) asked_at: Option<Instant>,
+    /// Whether the application has ended the reconnects to the member.
+    pub(crate) is_abandoned: bool,
+}
+
+/// How long outdated updates about a reaped member are rejected, in multiples of `gossip_to_the_dead_time`.
+///
+/// Late copies arrive much sooner. The limit is for a restarted member whose last incarnation was raised by another
+/// node. If the member cannot raise its own incarnation that far, it is accepted again after this time.
+const REJECTION_WINDOWS: u32 = 10;
+
+/// The tombstones, oldest first.
+#[derive(Debug)]
+pub(crate) struct Tombstones {
+    by_age: BTreeMap<u64, Tombstone>,
+    by_name: HashMap<NodeId, u64, SeedableRandomState>,
+    next: u64,
+    max: usize,
+}
+
+impl Tombstones {
+    pub(crate) fn new(max: usize, seed: u64) -> Self {
+        let hasher = SeedableRandomState::with_seed(seed, foldhash::SharedSeed::global_fixed());
+        Self { by_age: BTreeMap::new(), by_name: HashMap::with_hasher(hasher), next: 0, max }
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Tombstone> {
+        self.by_age.values()
+    }
+
+    pub(crate) fn get(&self, name: &str) -> Option<&Tombstone> {
+        self.by_age.get(self.by_name.get(name)?)
+    }
+
+    pub(crate) fn get_mut(&mut self, name: &str) -> Option<&mut Tombstone> {
+        self.by_age.get_mut(self.by_name.get(name)?)
+    }
+
+    pub(crate) fn remove(&mut self, name: &str) {
+        if let Some(age) = self.by_name.remove(name) {
+            self.by_age.remove(&age);
+        }
+    }
+
+    /// Returns whether an alive message about a reaped member is outdated.
+    pub(crate) fn rejects(&self, alive: &Alive<'_>, dead_window: Duration, now: Instant) -> bool {
+        self.get(alive.node).is_some_and(|tombstone| {
+            tombstone.node.addr == canonical(alive.addr)
+                && alive.incarnation <= tombstone.incarnation
+                && now.saturating_duration_since(tombstone.reaped_at)
+                    <= dead_window * REJECTION_WINDOWS
+        })
+    }
+
+    pub(crate) fn add(&mut self, tombstone: Tombstone) {
+        if self.max == 0 {
+            return;
+        }
+        if self.by_age.len() == self.max {
+            if let Some((_, oldest)) = self.by_age.pop_first() {
+                self.by_name.remove(oldest.node.id.as_str());
+            }
+        }
+        self.by_name.insert(tombstone.node.id.clone(), self.next);
+        self.by_age.insert(self.next, tombstone);
+        self.next += 1;
+    }
+}

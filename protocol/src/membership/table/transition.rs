@@ -1,0 +1,423 @@
+//! The rules for alive and dead messages (SWIM §4.2; Go `aliveNode`, `deadNode`). `suspicion` has the rules for suspect
+//! messages.
+//!
+//! Of two updates about one name and address, the one with the higher incarnation wins. At the same incarnation, dead
+//! beats suspect, and suspect beats alive. An accepted update is forwarded. An update that changes nothing is not
+//! forwarded. A rejected update has no effect at all.
+//!
+//! Three rules are stricter than in Go. Each one limits the harm of a single packet:
+//!
+//! - The name of a left member moves to a new address only at a higher incarnation, since an older announcement may be
+//!   a late copy. This node asks the process at the new address to refute the leave, which a running one does at once.
+//! - Incarnations of 0, of 2^31 and above, and jumps of more than 2^20 are rejected.
+//! - An update about a reaped member is rejected if it is not newer than the member's tombstone. This node then asks
+//!   the member to refute. The same holds for an unknown member whose leave message has arrived (see `early_leaves`).
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use super::extension;
+use super::members::Record;
+use super::verify::is_replaced_run;
+use crate::membership::application::share;
+use crate::membership::event::{CrashEvidence, Death, SuspicionSummary};
+use crate::membership::{Event, MAX_INCARNATION, MAX_INCARNATION_JUMP, Membership, OperationId};
+use crate::message::{Alive, Dead, Message};
+use crate::node::{Node, NodeId, NodeState, Versions, canonical};
+use crate::stats::DropReason;
+
+/// The decision about an alive message.
+enum Verdict {
+    /// The message changes nothing.
+    Ignore,
+    /// The name belongs to a live member at another address.
+    Conflict,
+    /// The message is about this node and must be refuted.
+    Refute,
+    /// The message changes the member table.
+    Accept,
+    /// The message equals the member's record, but has extensions that the record lacks.
+    Complete,
+}
+
+impl Membership {
+    // ---- alive --------------------------------------------------------------------------------
+
+    /// Applies a received alive message, with the received bytes of its extensions.
+    pub(crate) fn alive(&mut self, alive: &Alive<'_>, extensions: &[u8], now: Instant) {
+        let verdict = match self.judge_alive(alive, extensions, now) {
+            Ok(verdict) => verdict,
+            Err(reason) => return self.count_drop(reason),
+        };
+        match verdict {
+            Verdict::Ignore => {}
+            Verdict::Complete => self.complete(alive, extensions, now),
+            Verdict::Refute => {
+                self.stats.alives_accepted += 1;
+                self.take_name_back(canonical(alive.addr));
+                self.refute(alive.incarnation, NodeState::Alive, None, now);
+            }
+            Verdict::Conflict => {
+                self.count_drop(DropReason::AddressConflict);
+                if let Some(claim) = alive.to_node() {
+                    self.dispute(claim, now);
+                }
+            }
+            Verdict::Accept => {
+                let Some(mut node) = alive.to_node() else {
+                    return self.count_drop(DropReason::BadName);
+                };
+                node.extensions = self.read_extensions(extensions);
+                if !self.take_admission(&node) && self.app.admit_alive(&node).is_err() {
+                    return self.count_drop(DropReason::NotAdmitted);
+                }
+                self.end_replaced_run(alive, extensions, now);
+                self.accept_alive(node, alive, now);
+            }
+        }
+    }
+
+    fn judge_alive(
+        &mut self,
+        alive: &Alive<'_>,
+        extensions: &[u8],
+        now: Instant,
+    ) -> Result<Verdict, DropReason> {
+        let own = self.is_self(alive.node);
+        if own && self.leaving {
+            return Ok(Verdict::Ignore);
+        }
+        check_versions(alive.versions)?;
+        if !own {
+            check_compatible(self.own_record().node.versions, alive.versions)?;
+        }
+        check_range(alive.incarnation)?;
+        if alive.meta.len() > self.config.max_meta_bytes {
+            return Err(DropReason::MetaTooLarge);
+        }
+        let Some(record) = self.members.get(alive.node) else {
+            return self.judge_unknown(alive, now);
+        };
+        let known = record.incarnation();
+        let moved = record.node.addr != canonical(alive.addr);
+        // This update is about an earlier run of this node at another address.
+        if own && moved && alive.incarnation < known {
+            return Ok(Verdict::Ignore);
+        }
+        // An earlier run at a former address may have had the current incarnation.
+        let is_former = own && self.was_at(alive.addr);
+        if moved && !own && record.state() == NodeState::Left && alive.incarnation <= known {
+            // Go nodes accept the move. They would apply this node's old record to the new process.
+            self.ask_to_refute_leave(alive, known, now);
+            return Err(DropReason::NameTaken);
+        }
+        if moved && !is_former && !self.may_move(record, alive, extensions, now)? {
+            return Ok(Verdict::Conflict);
+        }
+        match own {
+            true => self.check_own_jump(alive.incarnation, now)?,
+            false => check_jump(known, alive.incarnation)?,
+        }
+        let Some(record) = self.members.get(alive.node) else {
+            return Ok(Verdict::Ignore);
+        };
+        if own {
+            let identical = alive.incarnation == known
+                && !moved
+                && record.node.meta == alive.meta
+                && record.node.versions == alive.versions
+                && extension::are_own(&record.node, extensions);
+            return Ok(match alive.incarnation < known || identical {
+                true => Verdict::Ignore,
+                false => Verdict::Refute,
+            });
+        }
+        // A permitted takeover needs no higher incarnation, since a new process starts at 1.
+        Ok(match moved || alive.incarnation > known {
+            true => Verdict::Accept,
+            false if extension::completes(record, alive, extensions) => Verdict::Complete,
+            false => Verdict::Ignore,
+        })
+    }
+
+    fn judge_unknown(&mut self, alive: &Alive<'_>, now: Instant) -> Result<Verdict, DropReason> {
+        if self.members.len() >= self.config.max_members {
+            return Err(DropReason::TooManyMembers);
+        }
+        if self.members.tombstones.rejects(alive, self.config.gossip_to_the_dead_time, now) {
+            self.ask_to_refute(alive.node, now);
+            return Err(DropReason::StaleNews);
+        }
+        if self.has_left_early(alive, now) {
+            return Err(DropReason::StaleNews);
+        }
+        Ok(Verdict::Accept)
+    }
+
+    /// Returns whether a member's name may move to the address in the announcement.
+    fn may_move(
+        &self,
+        record: &Record,
+        alive: &Alive<'_>,
+        extensions: &[u8],
+        now: Instant,
+    ) -> Result<bool, DropReason> {
+        match record.state() {
+            NodeState::Suspect if is_replaced_run(record, alive) => Ok(true),
+            NodeState::Alive | NodeState::Suspect => {
+                Ok(extension::has_moved(record, alive.incarnation, extensions))
+            }
+            // A higher incarnation shows that a member has admitted the new process, after it found the old address
+            // vacant (see `claim`). At the same incarnation, a forged death must not free the name.
+            _ if alive.incarnation > record.incarnation() => Ok(true),
+            NodeState::Dead if self.is_reclaimable(record, now) => Ok(true),
+            NodeState::Dead | NodeState::Left => Err(DropReason::NameTaken),
+        }
+    }
+
+    /// Returns whether a new process may take over a dead member's name at any incarnation.
+    pub(crate) fn is_reclaimable(&self, record: &Record, now: Instant) -> bool {
+        let reclaim = self.config.dead_node_reclaim_time;
+        let is_dead = record.state() == NodeState::Dead;
+        is_dead && !reclaim.is_zero() && now.saturating_duration_since(record.since) > reclaim
+    }
+
+    fn accept_alive(&mut self, mut node: Node, alive: &Alive<'_>, now: Instant) {
+        let id = node.id.clone();
+        let known = self.members.position(alive.node);
+        // Go peers may send fewer than six version numbers. The record then keeps the known ones.
+        if !alive.versions.is_complete() {
+            node.versions = known.map_or(Versions::new((0, 0, 0), (0, 0, 0)), |position| {
+                self.members.at(position).node.versions
+            });
+        }
+        let (position, announced) = match known {
+            Some(position) => (position, Some(node)),
+            None => {
+                let record = Record::new(share(&mut *self.app, node), 0, NodeState::Dead, now);
+                (self.members.insert(record, &mut self.rng), None)
+            }
+        };
+        self.stats.alives_accepted += 1;
+        self.clear_suspicion(position);
+        self.members.set_incarnation(position, alive.incarnation);
+        let record = self.members.at_mut(position);
+        let was = record.state();
+        let differs = |node: &Node| {
+            let known = &record.node;
+            known.meta != node.meta || known.versions != node.versions || known.addr != node.addr
+        };
+        let changed = announced.as_ref().is_some_and(differs);
+        // Another process may run at the address now, and it may not read the native format.
+        record.native &= was.is_live() && canonical(alive.addr) == record.node.addr;
+        record.death = None;
+        if let Some(node) = announced.filter(|node| *node != *record.node) {
+            self.members.set_node(position, share(&mut *self.app, node));
+        }
+        let node = Arc::clone(&self.members.at(position).node);
+        if let Some(sessions) = &mut self.sessions {
+            sessions.note_announcement(node.addr);
+        }
+        self.check_announced(&node.id, node.addr, known.is_some() && was.is_gone());
+        if was != NodeState::Alive {
+            self.members.set_state(position, NodeState::Alive, now);
+        }
+        match Alive::of(&node, alive.incarnation) == *alive {
+            true => self.queue_announcement(node, alive.incarnation, now),
+            // The message differs from the record, for instance in the number of versions. It is forwarded as received.
+            false => {
+                let message = Message::announcement(*alive, node.extensions.as_bytes());
+                self.queue_update(id, &message, None, now);
+            }
+        }
+        let member = self.members.at(position).to_member();
+        let refutes = match was {
+            NodeState::Suspect => true,
+            NodeState::Dead => known.is_some(),
+            // A renewed announcement may refute a suspicion that has not arrived here.
+            NodeState::Alive => !changed,
+            NodeState::Left => false,
+        };
+        if refutes {
+            self.mark_refutation(member.id());
+        }
+        if was.is_gone() {
+            self.probe_former_owner(member.id(), member.addr());
+            self.events.push_back(Event::Joined(member));
+            return;
+        }
+        if was == NodeState::Suspect {
+            self.stats.suspicions_refuted += 1;
+            self.events.push_back(Event::Cleared(member.clone()));
+        }
+        if changed {
+            self.events.push_back(Event::Updated(member));
+        } else if was == NodeState::Alive {
+            self.events.push_back(Event::Renewed(member));
+        }
+    }
+
+    // ---- dead ---------------------------------------------------------------------------------
+
+    /// Applies a leave message, or a death by timeout that another member reports.
+    pub(crate) fn dead(&mut self, dead: &Dead<'_>, now: Instant) {
+        if dead.node == dead.from {
+            self.note_early_leave(dead, now);
+        }
+        let Some(position) = self.dying_member(dead, now) else { return };
+        if dead.node == dead.from || !self.defer_death(position, dead, now) {
+            self.accept_dead(position, dead, None, now);
+        }
+    }
+
+    /// Applies the death of a member whose process has exited. It needs no verification, and waits for no gossip tick.
+    pub(crate) fn proven_dead(
+        &mut self,
+        dead: &Dead<'_>,
+        evidence: Option<CrashEvidence>,
+        now: Instant,
+    ) {
+        let Some(position) = self.dying_member(dead, now) else { return };
+        let id = self.members.at(position).id.clone();
+        let is_own_proof = evidence.is_some();
+        if self.record_death(position, dead, evidence, now) {
+            // At the last member, the update waits for a join. A new process may have the name by then.
+            let must_wait = is_own_proof && self.members.live() == 1;
+            let update = if must_wait { Message::Dead(*dead) } else { Message::ProvenDead(*dead) };
+            self.queue_update(id, &update, None, now);
+        }
+    }
+
+    /// Returns the position of the live member to which a death applies. Refutes a death of this node.
+    fn dying_member(&mut self, dead: &Dead<'_>, now: Instant) -> Option<usize> {
+        let position = self.reported_member(dead.node, dead.incarnation, now)?;
+        if self.members.at(position).state().is_gone() {
+            return None;
+        }
+        if self.is_self(dead.node) && !self.leaving {
+            let state = match self.is_self(dead.from) {
+                true => NodeState::Left,
+                false => NodeState::Dead,
+            };
+            self.refute(dead.incarnation, state, Some(dead.from), now);
+            return None;
+        }
+        Some(position)
+    }
+
+    /// Marks a member as dead or left, and forwards the update.
+    pub(crate) fn accept_dead(
+        &mut self,
+        position: usize,
+        dead: &Dead<'_>,
+        done: Option<OperationId>,
+        now: Instant,
+    ) {
+        let id = self.members.at(position).node.id.clone();
+        if self.record_death(position, dead, None, now) {
+            self.queue_update(id, &Message::Dead(*dead), done, now);
+        }
+    }
+
+    /// Returns `false` if the message names no valid sender.
+    fn record_death(
+        &mut self,
+        position: usize,
+        dead: &Dead<'_>,
+        evidence: Option<CrashEvidence>,
+        now: Instant,
+    ) -> bool {
+        let Ok(declared_by) = NodeId::new(dead.from) else {
+            self.count_drop(DropReason::BadName);
+            return false;
+        };
+        let suspicion = self.clear_suspicion(position);
+        self.stats.deads_accepted += 1;
+
+        let left = dead.node == dead.from;
+        self.stats.members_lost += u64::from(!left);
+        let death = Death {
+            declared_by,
+            at: now,
+            left,
+            probe: suspicion.as_ref().and_then(|s| s.probe.clone()),
+            suspicion: suspicion.map(|s| SuspicionSummary {
+                began: s.began,
+                suspected_by: s.suspecting,
+                confirmations_wanted: s.wanted,
+            }),
+            evidence,
+        };
+        self.members.set_incarnation(position, dead.incarnation);
+        let record = self.members.at_mut(position);
+        record.death = Some(Arc::new(death));
+        let state = if left { NodeState::Left } else { NodeState::Dead };
+        self.members.set_state(position, state, now);
+        self.events.push_back(Event::Gone(self.members.at(position).to_member()));
+        self.arm_reconnect(now);
+        true
+    }
+
+    /// Returns the position of the reported member, unless the incarnation is outdated or out of range.
+    pub(crate) fn reported_member(
+        &mut self,
+        name: &str,
+        incarnation: u32,
+        now: Instant,
+    ) -> Option<usize> {
+        let position = self.members.position(name)?;
+        let known = self.members.at(position).incarnation();
+        if incarnation < known {
+            return None;
+        }
+        let in_reach = check_range(incarnation).and_then(|()| match self.is_self(name) {
+            // A node that has left does not refute.
+            true if !self.leaving => self.check_own_jump(incarnation, now),
+            _ => check_jump(known, incarnation),
+        });
+        match in_reach {
+            Ok(()) => Some(position),
+            Err(reason) => {
+                self.count_drop(reason);
+                None
+            }
+        }
+    }
+}
+
+/// Checks that the minimum protocol version is not above the maximum, and that neither is 0.
+pub(crate) fn check_versions(versions: Versions) -> Result<(), DropReason> {
+    let (min, max, _) = versions.protocol();
+    let complete = versions.as_bytes().len() >= 3;
+    if complete && (min == 0 || max == 0 || min > max) {
+        return Err(DropReason::BadVersions);
+    }
+    Ok(())
+}
+
+/// Checks that each of two nodes uses a version that the other supports.
+///
+/// An incompatible node must not enter the member table. It would make every exchange of states fail.
+pub(crate) fn check_compatible(own: Versions, other: Versions) -> Result<(), DropReason> {
+    let understood =
+        |(min, max, _): (u8, u8, u8), (_, _, current): (u8, u8, u8)| (min..=max).contains(&current);
+    let both = |a: (u8, u8, u8), b: (u8, u8, u8)| understood(a, b) && understood(b, a);
+    let compatible = !other.is_complete()
+        || (both(own.protocol(), other.protocol()) && both(own.application(), other.application()));
+    if compatible { Ok(()) } else { Err(DropReason::Incompatible) }
+}
+
+/// Checks the range of an incarnation. Live nodes start at 1. A node could not refute an incarnation above the maximum.
+pub(crate) fn check_range(incarnation: u32) -> Result<(), DropReason> {
+    match incarnation {
+        1..=MAX_INCARNATION => Ok(()),
+        _ => Err(DropReason::IncarnationOutOfRange),
+    }
+}
+
+fn check_jump(known: u32, incarnation: u32) -> Result<(), DropReason> {
+    match incarnation.saturating_sub(known) > MAX_INCARNATION_JUMP {
+        true => Err(DropReason::IncarnationJump),
+        false => Ok(()),
+    }
+}

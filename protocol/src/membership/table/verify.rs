@@ -1,0 +1,171 @@
+//! Verification: a node lists a member as dead only after the member has failed to answer this node itself.
+//!
+//! A timeout at another member proves nothing here, since that member may have been behind a partition. So each
+//! suspicion ends with [`PINGS`] direct pings that carry it. A member that this node can reach then refutes.
+//!
+//! - The pings run within the suspicion timeout. Neither a late confirmation nor a late timer shortens them.
+//! - A reported death starts a suspicion, or shortens the running one to half of the minimum timeout.
+//! - The pings are repeated if this node was isolated while they ran (see `isolation`).
+//!
+//! Leave messages and proven crashes need no verification. Go accepts each reported death at once.
+
+use std::time::{Duration, Instant};
+
+use super::extension;
+use super::members::Record;
+use crate::membership::Membership;
+use crate::membership::probe::relay::Purpose;
+use crate::membership::timer::Timer;
+use crate::message::{Alive, Dead, Suspect};
+use crate::node::{NodeId, Peer, canonical};
+
+/// The number of pings in a verification.
+const PINGS: u32 = 2;
+/// The number of acks after which a member dies although it answers. The application may reject its refutations.
+const MAX_ACKS: u32 = 60;
+
+/// The verification at the end of one suspicion.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Verification {
+    /// When the first one of the unanswered pings was sent.
+    began: Option<Instant>,
+    unanswered: u32,
+    /// The sequence number of the last ping.
+    ping: Option<u32>,
+    acks: u32,
+    /// The first member that has reported the death, and the incarnation in its report.
+    reported: Option<(NodeId, u32)>,
+}
+
+/// Returns whether a new process announces the name of a member whose reported death is being verified.
+pub(crate) fn is_replaced_run(record: &Record, alive: &Alive<'_>) -> bool {
+    let reported = record.suspicion.as_ref().and_then(|s| s.verification.reported.as_ref());
+    reported.is_some_and(|(_, incarnation)| alive.incarnation > *incarnation)
+        && record.node.addr != canonical(alive.addr)
+}
+
+impl Membership {
+    pub(crate) fn verifies_deaths(&self) -> bool {
+        self.config.verify_deaths && !self.leaving
+    }
+
+    /// Returns how long each ping waits, in a suspicion with this minimum timeout.
+    fn verification_step(&self, min: Duration) -> Duration {
+        self.config.probe_timeout.min(min / 2 / PINGS).max(Duration::from_millis(1))
+    }
+
+    /// Returns the duration of the verification, in a suspicion with this minimum timeout.
+    pub(crate) fn verification_time(&self, min: Duration) -> Duration {
+        if self.verifies_deaths() { self.verification_step(min) * PINGS } else { Duration::ZERO }
+    }
+
+    /// Moves the end of a suspicion to an earlier time, but leaves the time for its verification.
+    pub(crate) fn shorten_suspicion(&mut self, position: usize, timeout: Duration, now: Instant) {
+        let Some(suspicion) = &self.members.at(position).suspicion else { return };
+        let verification = self.verification_time(suspicion.min);
+        let starts_at = (suspicion.began + timeout.saturating_sub(verification)).max(now);
+        if starts_at + verification < suspicion.ends_at {
+            self.rearm_suspicion(position, starts_at, starts_at + verification);
+        }
+    }
+
+    fn rearm_suspicion(&mut self, position: usize, at: Instant, ends_at: Instant) {
+        let record = self.members.at_mut(position);
+        let Some(suspicion) = &mut record.suspicion else { return };
+        self.timers.cancel(suspicion.timer);
+        suspicion.timer = self.timers.arm(at, Timer::Suspicion(record.id.clone()));
+        suspicion.ends_at = ends_at;
+    }
+
+    /// Returns whether a reported death has to wait for a verification, and schedules the verification.
+    pub(crate) fn defer_death(&mut self, position: usize, dead: &Dead<'_>, now: Instant) -> bool {
+        let Some(reporter) = NodeId::new(dead.from).ok().filter(|_| self.verifies_deaths()) else {
+            return false;
+        };
+        if self.is_verified(position, now) {
+            return false;
+        }
+        let Dead { incarnation, node, from } = *dead;
+        if self.members.at(position).suspicion.is_none() {
+            self.suspect(&Suspect { incarnation, node, from }, None, now);
+            self.send_suspicion_to_member(position);
+        }
+        if let Some(suspicion) = &mut self.members.at_mut(position).suspicion {
+            suspicion.verification.reported.get_or_insert((reporter, incarnation));
+            let timeout = suspicion.min / 2;
+            self.shorten_suspicion(position, timeout, now);
+        }
+        true
+    }
+
+    /// Returns whether all pings were sent while other members answered, and the member has answered none.
+    fn is_verified(&self, position: usize, now: Instant) -> bool {
+        self.members.at(position).suspicion.as_ref().is_some_and(|suspicion| {
+            let Verification { began, unanswered, .. } = suspicion.verification;
+            unanswered == PINGS && began.is_some_and(|began| self.trusts_silence_since(began, now))
+        })
+    }
+
+    /// Sends the next ping of a verification. Returns `false` if none is needed, so that the member is dead.
+    pub(crate) fn continue_verification(&mut self, position: usize, now: Instant) -> bool {
+        if !self.verifies_deaths() || self.is_verified(position, now) {
+            return false;
+        }
+        let record = self.members.at_mut(position);
+        let incarnation = record.incarnation();
+        let Some(suspicion) = &mut record.suspicion else { return false };
+        let verification = &mut suspicion.verification;
+        verification.unanswered = verification.unanswered % PINGS + 1;
+        if verification.unanswered == 1 {
+            verification.began = Some(now);
+        }
+        let Verification { began, unanswered, ping, .. } = *verification;
+        let min = suspicion.min;
+        let step = self.verification_step(min);
+        self.rearm_suspicion(position, now + step, now + step * (PINGS + 1 - unanswered));
+        if let Some(expired) = ping.and_then(|sequence| self.pending_pings.remove(&sequence)) {
+            self.timers.cancel(expired.expiry);
+        }
+        let ping =
+            self.send_ping(self.peer_at(position), Some(incarnation), now + step, Purpose::Verify);
+        if let Some(suspicion) = &mut self.members.at_mut(position).suspicion {
+            suspicion.verification.ping = Some(ping);
+        }
+        if unanswered == PINGS && began.is_some_and(|began| !self.trusts_silence_since(began, now))
+        {
+            self.check_contact(now);
+        }
+        true
+    }
+
+    /// Starts the verification again, because the member has answered. Its refutation may still be missing.
+    pub(crate) fn verification_answered(&mut self, member: &Peer) {
+        let record = member.name.as_ref().and_then(|name| self.members.get_mut(name.as_str()));
+        let Some(suspicion) = record.and_then(|record| record.suspicion.as_mut()) else { return };
+        if suspicion.verification.acks < MAX_ACKS {
+            suspicion.verification.acks += 1;
+            suspicion.verification.unanswered = 0;
+        }
+    }
+
+    /// Marks a suspected member as dead, in the name of the member that has reported the death first.
+    pub(crate) fn declare_dead(&mut self, position: usize, now: Instant) {
+        let record = self.members.at(position);
+        let reported = record.suspicion.as_ref().and_then(|s| s.verification.reported.clone());
+        let (from, incarnation) = reported.unwrap_or((self.id.clone(), record.incarnation()));
+        let node = record.id.clone();
+        let dead = Dead { incarnation, node: node.as_str(), from: from.as_str() };
+        self.accept_dead(position, &dead, None, now);
+    }
+
+    /// Applies a reported death at once if a member has already admitted a new process with this name (see `claim`).
+    pub(crate) fn end_replaced_run(&mut self, alive: &Alive<'_>, extensions: &[u8], now: Instant) {
+        let Some(position) = self.members.position(alive.node) else { return };
+        let record = self.members.at(position);
+        if is_replaced_run(record, alive)
+            && !extension::has_moved(record, alive.incarnation, extensions)
+        {
+            self.declare_dead(position, now);
+        }
+    }
+}

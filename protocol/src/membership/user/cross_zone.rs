@@ -1,0 +1,45 @@
+//! Broadcasts that the application supplies itself, as in Go.
+//!
+//! The application decides how often it supplies a broadcast, and whether it forwards those of others. A node that
+//! supplies bytes which it has not received before is their author.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+
+use crate::membership::io::outgoing::Outgoing;
+use crate::membership::{Membership, scale};
+
+/// The maximum number of received messages that are stored.
+const MAX_RECEIVED: usize = 1024;
+
+/// The hashes of user messages that this node has received, the latest last.
+#[derive(Debug, Default)]
+pub(crate) struct ReceivedMessages(VecDeque<u64>);
+
+impl Membership {
+    /// Records a user message. The application may supply it again as its own broadcast.
+    pub(crate) fn note_user_message(&mut self, payload: &[u8]) {
+        if self.config.zone.is_empty() {
+            return;
+        }
+        let received = &mut self.zones.received.0;
+        if received.len() == MAX_RECEIVED {
+            received.pop_front();
+        }
+        received.push_back(self.members.hash(payload));
+    }
+
+    /// Sends a broadcast that the application has supplied for a member of the own zone to other zones, too.
+    pub(crate) fn send_supplied_across_zones(&mut self, payload: &Bytes) {
+        if self.config.zone.is_empty() {
+            return;
+        }
+        let is_author = !self.zones.received.0.contains(&self.members.hash(payload));
+        let limit = scale::update_limit(self.config.retransmit_mult, self.members.len());
+        for position in self.select(self.clock).broadcast_across_zones(is_author, limit) {
+            let to = self.peer_at(position);
+            self.send_later(Outgoing::User { to, payload: payload.clone() });
+        }
+    }
+}

@@ -1,0 +1,376 @@
+//! Queued user broadcasts, by priority, and their share of a packet.
+//!
+//! Membership updates and user broadcasts share each packet (deficit round robin). While user broadcasts are queued,
+//! each packet adds `user_broadcast_share_percent` of its free space to their credit. Updates then leave as much space
+//! as the credit covers. Each side may also use the space that the other side does not need.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Instant;
+
+use bytes::Bytes;
+
+use super::rounds::{REPEATED_INTERVALS, UserRounds};
+use crate::error::BroadcastError;
+use crate::membership::gossip::queue::{BroadcastQueue, Encoded, Relation};
+use crate::membership::io::outgoing::Outgoing;
+use crate::membership::{Membership, scale};
+use crate::message::{Broadcast, Message};
+use crate::node::Peer;
+use crate::stats::DropReason;
+use crate::wire::{Dialect, PacketWriter, WireFormat};
+
+/// The number of broadcasts in each queue that are checked when a packet is shared. The limit keeps the work per packet
+/// small.
+const MAX_CHECKED: usize = 32;
+
+/// The priority of a user broadcast. The queues are emptied in this order.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Priority {
+    /// Sent before all other broadcasts.
+    High,
+    /// The default.
+    #[default]
+    Normal,
+    /// Sent when no other broadcast waits.
+    Low,
+}
+
+/// The data that is stored with a queued user broadcast.
+#[derive(Clone, Debug)]
+pub(crate) struct Queued {
+    at: Instant,
+    /// When the round of the broadcast started, or `None` before that. See `user_rounds`.
+    pub(crate) sent_at: Option<Instant>,
+    /// The sender of the received copy. `None` for this node's own broadcasts.
+    pub(crate) from: Option<SocketAddr>,
+    /// The sequence number, if it is this node's own broadcast.
+    sequence: u64,
+    /// Whether no other member was alive when the broadcast was made.
+    pub(crate) alone: bool,
+}
+
+/// A queue of user broadcasts for each priority, and their credit.
+#[derive(Debug)]
+pub(crate) struct UserQueues {
+    pub(crate) queues: [BroadcastQueue<Arc<str>, Queued>; 3],
+    pub(crate) credit_bytes: usize,
+    pub(crate) rounds: UserRounds,
+}
+
+impl UserQueues {
+    pub(crate) fn new(seed: u64) -> Self {
+        let queues = [0, 1, 2].map(|i| BroadcastQueue::new(seed ^ i));
+        Self { queues, credit_bytes: 0, rounds: UserRounds::default() }
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.queues.iter().map(BroadcastQueue::len).sum()
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.queues.iter().map(BroadcastQueue::bytes).sum()
+    }
+
+    /// Returns the number of broadcasts that were never sent.
+    pub(crate) fn fresh(&self) -> usize {
+        self.queues.iter().map(|queue| queue.fresh().0).sum()
+    }
+
+    /// Returns the encoded bytes of broadcasts that were never sent.
+    pub(crate) fn fresh_bytes(&self) -> usize {
+        self.queues.iter().map(|queue| queue.fresh().1).sum()
+    }
+
+    /// Returns when the oldest waiting broadcast was queued.
+    pub(crate) fn oldest(&self) -> Option<Instant> {
+        self.queues.iter().flat_map(BroadcastQueue::iter).map(|(_, queued)| queued.at).min()
+    }
+
+    /// Drops broadcasts until `max` remain. Returns how many of them were never sent.
+    ///
+    /// Sent broadcasts are dropped first, and lower priorities before higher ones.
+    pub(crate) fn prune(&mut self, max: usize) -> usize {
+        let mut over = self.len().saturating_sub(max);
+        for queue in self.queues.iter_mut().rev() {
+            let drop = over.min(queue.len() - queue.fresh().0);
+            queue.prune(queue.len() - drop, |_| {});
+            over -= drop;
+        }
+        let never_sent = over;
+        for queue in self.queues.iter_mut().rev() {
+            let drop = over.min(queue.len());
+            queue.prune(queue.len() - drop, |_| {});
+            over -= drop;
+        }
+        never_sent
+    }
+
+    /// Frees memory that the queues do not need.
+    pub(crate) fn release_memory(&mut self) {
+        self.queues.iter_mut().for_each(BroadcastQueue::release_memory);
+        self.rounds.release_memory();
+    }
+
+    /// Returns whether a broadcast with fewer than `below` transmissions is queued.
+    pub(crate) fn has_fresh(&self, below: u32) -> bool {
+        self.queues.iter().any(|queue| queue.has_fresh(below, |_| true))
+    }
+
+    /// Drops broadcasts that are sent in no other format than this one.
+    fn drop_all_only_in(&mut self, dialect: Dialect) {
+        for queue in &mut self.queues {
+            queue.remove_if(|_, encoded| encoded.is_only_in(dialect), |_| {});
+        }
+    }
+
+    /// Adds the share of one packet to the credit. Returns how many of the packet's `free` bytes are reserved for user
+    /// broadcasts.
+    pub(crate) fn earn(
+        &mut self,
+        (dialect, overhead): (Dialect, usize),
+        free: usize,
+        share_percent: u8,
+        most: usize,
+    ) -> usize {
+        if self.len() == 0 {
+            self.credit_bytes = 0;
+            return 0;
+        }
+        let earned = free * usize::from(share_percent) / 100;
+        // The credit may reach two packets. So a large item can wait for an empty packet without blocking smaller items
+        // in other packets.
+        self.credit_bytes = (self.credit_bytes + earned).min(2 * most);
+        let (mut reserve, mut credit) = (0, self.credit_bytes);
+        let lens = |queue| BroadcastQueue::iter(queue).map(move |(item, _)| item.len_in(dialect));
+        let sent = |queue| lens(queue).filter(|len| *len > 0).take(MAX_CHECKED);
+        for len in self.queues.iter().flat_map(sent) {
+            let cost = len + overhead;
+            if cost > most {
+                continue;
+            }
+            // Save the credit for this item. Smaller items behind it must not use the credit up.
+            if cost > credit {
+                break;
+            }
+            credit -= cost;
+            if cost <= free - reserve {
+                reserve += cost;
+            }
+        }
+        reserve
+    }
+}
+
+impl Membership {
+    /// Queues bytes for the applications of all other members.
+    ///
+    /// Members forward the broadcast. Each application receives it at most once, and broadcasts may arrive in any
+    /// order. Delivery is best effort, but members rarely miss a broadcast. In Go's format, this node sends a user
+    /// message to each member instead.
+    ///
+    /// [`Config::user_broadcast_bytes_per_second`](crate::Config::user_broadcast_bytes_per_second) limits the rate.
+    ///
+    /// If no other member is alive, the broadcast waits until one joins. All members that join within the next 10 s
+    /// also receive it. This node stores the newest 64 KiB of such broadcasts.
+    ///
+    /// # Errors
+    /// Fails if the payload does not fit a packet, if user broadcasts are disabled, or if this node has left.
+    /// [`BroadcastError::Busy`] means that the queue is full, or that its broadcasts need more than 500 ms to send.
+    pub fn broadcast(
+        &mut self,
+        payload: &[u8],
+        relation: Relation<Arc<str>>,
+        priority: Priority,
+        now: Instant,
+    ) -> Result<(), BroadcastError> {
+        if self.leaving {
+            return Err(BroadcastError::Left);
+        }
+        if self.config.max_user_broadcasts == 0 {
+            return Err(BroadcastError::Disabled);
+        }
+        let limit = self.max_broadcast_bytes();
+        if payload.len() > limit {
+            return Err(BroadcastError::TooLarge { len: payload.len(), limit });
+        }
+        if let Some(retry_after) = self.broadcast_delay(now) {
+            return Err(BroadcastError::Busy { retry_after });
+        }
+        let sequence = self.broadcast_number(&relation, priority);
+        let origin = self.id.clone();
+        let encoded = self.encode(&Message::Broadcast(Broadcast {
+            origin: origin.as_str(),
+            epoch: self.broadcast_epoch,
+            sequence,
+            hops: 0,
+            priority: priority as u8,
+            payload,
+        }));
+        let relation = on_payload(relation, self.config.wire_format);
+        let alone = self.waits_for_joiners();
+        self.queue_user(
+            encoded,
+            relation,
+            priority,
+            Queued { at: now, sent_at: None, from: None, sequence, alone },
+        );
+        Ok(())
+    }
+
+    /// Returns the sequence number of the next broadcast.
+    ///
+    /// A broadcast that replaces an unsent one takes over its number. This avoids missing numbers, which cost receivers
+    /// memory.
+    fn broadcast_number(&mut self, relation: &Relation<Arc<str>>, priority: Priority) -> u64 {
+        if let Relation::Named(name) = relation {
+            if let Some(replaced) = self.user.queues[priority as usize].fresh_named(name) {
+                return replaced.sequence;
+            }
+        }
+        self.broadcasts_made += 1;
+        self.broadcasts_made
+    }
+
+    /// Queues another member's broadcast, to forward it.
+    pub(crate) fn forward_broadcast(
+        &mut self,
+        encoded: Encoded,
+        priority: Priority,
+        from: SocketAddr,
+        now: Instant,
+    ) {
+        let queued = Queued { at: now, sent_at: None, from: Some(from), sequence: 0, alone: false };
+        self.queue_user(encoded, Relation::Unique, priority, queued);
+    }
+
+    fn queue_user(
+        &mut self,
+        encoded: Encoded,
+        relation: Relation<Arc<str>>,
+        priority: Priority,
+        queued: Queued,
+    ) {
+        let now = queued.at;
+        if encoded.len() > self.largest_part_bytes() {
+            return self.count_drop(DropReason::TooLargeToSend);
+        }
+        self.user.queues[priority as usize].push(encoded, relation, queued, |_| {});
+        for _ in 0..self.user.prune(self.config.max_user_broadcasts) {
+            self.count_drop(DropReason::BroadcastQueueFull);
+        }
+        self.arm_gossip(now);
+        match self.has_user_rounds() {
+            true => self.arm_user_round(now),
+            false => self.arm_eager(now),
+        }
+    }
+
+    /// Removes broadcasts whose round is [`REPEATED_INTERVALS`] gossip intervals ago. Gossip ticks and pings have
+    /// repeated them since, as far as packets had space.
+    pub(crate) fn drop_repeated_broadcasts(&mut self, now: Instant) {
+        let kept = self.config.gossip_interval * REPEATED_INTERVALS;
+        let is_over = |sent: Instant| now.saturating_duration_since(sent) >= kept;
+        for queue in &mut self.user.queues {
+            queue.remove_sent(|queued| queued.sent_at.is_some_and(is_over));
+        }
+    }
+
+    /// Returns the transmission limits for user broadcasts: first the general limit, then the limit for broadcasts that
+    /// are sent in the native format only.
+    ///
+    /// Members that receive Go's format do not forward broadcasts. So this node sends its own broadcasts to each of
+    /// these members. It does not forward other members' broadcasts to them, since the original sender does the same.
+    pub(crate) fn user_broadcast_limits(&self, update_limit: u32, n: usize) -> (u32, u32) {
+        let limit = scale::user_broadcast_limit(update_limit, n);
+        match self.config.wire_format {
+            WireFormat::Native => (limit, limit),
+            WireFormat::Hashicorp | WireFormat::Mixed => (limit.max(scale::others(n)), limit),
+        }
+    }
+
+    /// Drops forwarded broadcasts if no member reads the native format. They would never be sent, and the gossip timer
+    /// would run for ever.
+    pub(crate) fn drop_unsendable_broadcasts(&mut self) {
+        if self.config.wire_format != WireFormat::Mixed || self.user.len() == 0 {
+            return;
+        }
+        let mut others = self.members.iter().filter(|record| record.id != self.id);
+        if !others.any(|record| record.native && record.state().is_live()) {
+            self.user.drop_all_only_in(Dialect::Native);
+        }
+    }
+
+    pub(crate) fn fill_from_application(&mut self, writer: &mut PacketWriter<'_>, to: &Peer) {
+        // Besides its payload, a user message has at most 4 bytes for its kind and length.
+        const MESSAGE_OVERHEAD: usize = 4;
+        let overhead = writer.part_overhead() + MESSAGE_OVERHEAD;
+        if writer.remaining() <= overhead || !self.app.has_user_broadcasts() {
+            return;
+        }
+        if self.active_zone().is_some() && self.is_in_other_zone(to) {
+            // Other zones get the broadcasts that are supplied for this zone.
+            return;
+        }
+        for payload in self.app.user_broadcasts(overhead, writer.remaining()) {
+            self.send_supplied_across_zones(&payload);
+            if writer.is_full() {
+                // The packet cannot take another message. The application counts the broadcast as sent, so it gets its
+                // own packet.
+                self.send_later(Outgoing::User { to: to.clone(), payload });
+            } else {
+                self.write(writer, &Message::User(&payload));
+            }
+        }
+    }
+
+    /// Sends bytes to one node in one packet. Delivery is best effort.
+    ///
+    /// # Errors
+    /// Fails if the bytes do not fit a packet.
+    pub fn send(&mut self, to: Peer, payload: Bytes) -> Result<(), BroadcastError> {
+        self.check_user_bytes(payload.len())?;
+        self.send_later(Outgoing::User { to, payload });
+        Ok(())
+    }
+
+    /// Reports that [`Application::has_user_broadcasts`](super::Application::has_user_broadcasts) now returns `true`.
+    pub fn user_broadcasts_available(&mut self, now: Instant) {
+        self.arm_gossip(now);
+    }
+
+    /// Returns the maximum length in bytes of a user message.
+    pub fn max_user_message_bytes(&self) -> usize {
+        // In the native format, a user message has one byte for its kind and up to three bytes for its length.
+        self.largest_part_bytes().saturating_sub(4)
+    }
+
+    /// Returns the maximum length in bytes of a user broadcast.
+    pub fn max_broadcast_bytes(&self) -> usize {
+        // Epoch, sequence number, hops, priority, the length of the name, and the length of the payload.
+        const HEAD_BYTES: usize = 5 + 9 + 1 + 1 + 3 + 3;
+        self.max_user_message_bytes().saturating_sub(HEAD_BYTES + self.id.as_str().len())
+    }
+
+    fn check_user_bytes(&self, len: usize) -> Result<(), BroadcastError> {
+        let limit = self.max_user_message_bytes();
+        if len > limit { Err(BroadcastError::TooLarge { len, limit }) } else { Ok(()) }
+    }
+}
+
+/// Adapts [`Relation::Invalidating`] to the queue. The application's function gets a payload, and the queue's function
+/// gets an encoded broadcast.
+fn on_payload(relation: Relation<Arc<str>>, format: WireFormat) -> Relation<Arc<str>> {
+    // The queue passes the native encoding if an item has both encodings.
+    let dialect = if format.reads(Dialect::Native) { Dialect::Native } else { Dialect::Hashicorp };
+    match relation {
+        Relation::Invalidating(judge) => Relation::Invalidating(Box::new(move |encoded| {
+            dialect.decode(encoded, |message| match message {
+                Ok(Message::Broadcast(broadcast)) => judge(broadcast.payload),
+                Ok(Message::User(payload)) => judge(payload),
+                _ => false,
+            })
+        })),
+        other => other,
+    }
+}

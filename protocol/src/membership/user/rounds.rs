@@ -1,0 +1,373 @@
+//! Rounds of user broadcasts. A round sends new broadcasts to their first receivers, within a budget for user
+//! broadcasts.
+//!
+//! A round takes the queued broadcasts, the oldest first. It sends them to `gossip_nodes` random members, and to the
+//! next two live members in the order of names:
+//!
+//! - Random members alone are not enough. On average, one in `e^gossip_nodes` members would miss a broadcast.
+//! - All nodes sort the names in the same way. So each member also receives each broadcast from the two members before
+//!   it.
+//! - Gossip to random members alone would need about three times as many transmissions.
+//!
+//! After the round, gossip ticks and pings repeat a broadcast in the space that membership updates leave. This ends at
+//! the transmission limit, or after [`REPEATED_INTERVALS`].
+//!
+//! In Go's format, members do not forward broadcasts, so a round sends them to every member.
+//!
+//! Invariants:
+//!
+//! - In any period, rounds send at most what `user_broadcast_bytes_per_second` allows for this period and [`BURST`],
+//!   plus the bytes of one round for one member.
+//! - A round that has started reaches all its receivers, however long the budget delays it.
+//!
+//! A broadcast may be made while no other member is alive. It then waits until a member joins, and is sent to each
+//! member that joins within [`JOINERS_WITHIN`].
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use crate::membership::gossip::queue::{BroadcastQueue, Encoded, Part};
+use crate::membership::io::outgoing::{Outgoing, Sendable};
+use crate::membership::peers::SUCCESSORS;
+use crate::membership::table::members::Record;
+use crate::membership::timer::{Timer, TimerKey};
+use crate::membership::{Membership, scale};
+use crate::message::MessageKind;
+use crate::node::{NodeState, Peer};
+use crate::stats::DropReason;
+use crate::wire::{Dialect, PacketWriter, WireFormat};
+
+/// The part of the budget that may be spent at once, as the time in which it is earned.
+const BURST: Duration = Duration::from_millis(50);
+/// The maximum size of a round in bytes, for each receiver.
+const ROUND_BYTES: usize = 16 * 1024;
+/// The bytes of packet headers that are counted for each broadcast.
+const OVERHEAD_BYTES: usize = 32;
+/// The maximum time that queued broadcasts may need. While they need longer, no further broadcast is accepted.
+const MAX_DELAY: Duration = Duration::from_millis(500);
+/// The number of gossip intervals after a round in which gossip ticks and pings repeat its broadcasts.
+pub(crate) const REPEATED_INTERVALS: u32 = 10;
+
+/// The time after the first broadcast to a joined member. Members that join in this time also receive the earlier
+/// broadcasts.
+const JOINERS_WITHIN: Duration = Duration::from_secs(10);
+/// The maximum size in bytes of the broadcasts that are stored for joining members.
+const FOR_JOINERS_BYTES: usize = 64 * 1024;
+/// The maximum number of joined members to which this node sends the stored broadcasts in a gossip interval. Further
+/// members receive them from other members.
+const JOINERS: usize = 32;
+
+/// Broadcasts, and the members to which they are still to be sent.
+#[derive(Debug)]
+struct Round {
+    broadcasts: Arc<[Sendable]>,
+    bytes: usize,
+    to: VecDeque<Peer>,
+}
+
+/// Broadcasts that were made while no other member was alive. They are stored for members that join soon.
+#[derive(Debug)]
+struct ForJoiners {
+    broadcasts: Arc<[Sendable]>,
+    until: Instant,
+    /// The time of the last transmission. Members that joined before it were included.
+    sent_at: Instant,
+}
+
+/// The running rounds, and the state of the budget.
+#[derive(Debug, Default)]
+pub(crate) struct UserRounds {
+    timer: Option<TimerKey>,
+    last: Option<Instant>,
+    /// The budget is spent up to this time.
+    spent_until: Option<Instant>,
+    running: VecDeque<Round>,
+    for_joiners: Option<ForJoiners>,
+}
+
+/// The receivers of a round.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Audience {
+    /// Every member. Some members get Go's format, and do not forward broadcasts.
+    All,
+    /// A few members, which forward the broadcasts.
+    Few,
+}
+
+impl UserRounds {
+    /// Returns the number of broadcasts in running rounds.
+    pub(crate) fn broadcasts(&self) -> usize {
+        self.running.iter().map(|round| round.broadcasts.len()).sum()
+    }
+
+    /// Returns the number of bytes that the running rounds still have to send, for all receivers together.
+    fn bytes(&self) -> usize {
+        self.running.iter().map(|round| round.bytes * round.to.len()).sum()
+    }
+
+    pub(crate) fn release_memory(&mut self) {
+        self.running.shrink_to_fit();
+    }
+}
+
+impl Round {
+    fn new(broadcasts: Arc<[Sendable]>, to: VecDeque<Peer>) -> Self {
+        let bytes =
+            broadcasts.iter().map(|broadcast| broadcast.encoded.len() + OVERHEAD_BYTES).sum();
+        Self { broadcasts, bytes, to }
+    }
+}
+
+impl Membership {
+    /// Returns whether user broadcasts are sent in rounds. Otherwise they use the space that updates leave in other
+    /// packets.
+    pub(crate) fn has_user_rounds(&self) -> bool {
+        let gossips = !self.config.gossip_interval.is_zero() && self.config.gossip_nodes > 0;
+        gossips && self.config.user_broadcast_bytes_per_second > 0
+    }
+
+    /// Returns the time in which the budget earns that many bytes.
+    fn time_to_send(&self, bytes: usize) -> Duration {
+        let rate = self.config.user_broadcast_bytes_per_second as u128;
+        let nanos = (bytes as u128 * 1_000_000_000).checked_div(rate).unwrap_or(0);
+        Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
+    }
+
+    fn has_alive_peers(&self) -> bool {
+        let is_other = |record: &Record| record.id != self.id;
+        self.members.iter().any(|record| record.state() == NodeState::Alive && is_other(record))
+    }
+
+    /// Returns whether a new broadcast has to wait for a member to join.
+    pub(crate) fn waits_for_joiners(&self) -> bool {
+        self.has_user_rounds() && !self.has_alive_peers()
+    }
+
+    /// Returns how long the caller should wait before the next broadcast, or `None` if the queue has room now.
+    ///
+    /// Until then, [`broadcast`](Self::broadcast) fails with [`BroadcastError::Busy`](crate::BroadcastError::Busy).
+    pub fn broadcast_delay(&self, now: Instant) -> Option<Duration> {
+        let is_idle = self.user.fresh() == 0 && self.user.rounds.running.is_empty();
+        if self.leaving || is_idle || !self.has_user_rounds() || !self.has_alive_peers() {
+            return None;
+        }
+        let others = scale::others(self.members.len()) as usize;
+        let members = match self.config.wire_format {
+            WireFormat::Native => others.min(SUCCESSORS + self.config.gossip_nodes),
+            WireFormat::Hashicorp | WireFormat::Mixed => others,
+        };
+        let waiting = self.user.fresh_bytes() + self.user.fresh() * OVERHEAD_BYTES;
+        let unsent = waiting.saturating_mul(members).saturating_add(self.user.rounds.bytes());
+        let spent = self.user.rounds.spent_until;
+        let delay = spent.map_or(Duration::ZERO, |until| until.saturating_duration_since(now))
+            + self.time_to_send(unsent);
+        let is_full = self.user.fresh() >= self.config.max_user_broadcasts;
+        let over = delay.saturating_sub(MAX_DELAY);
+        (is_full || !over.is_zero()).then(|| over.max(self.round_spacing()).min(MAX_DELAY))
+    }
+
+    /// Returns the number of accepted broadcasts that this node still has to send.
+    ///
+    /// They are sent even after [`leave`](Self::leave). The result is 0 if no other member is alive, or if gossip is
+    /// disabled.
+    pub fn unsent_broadcasts(&self) -> usize {
+        match self.can_gossip() && self.has_alive_peers() {
+            true => self.user.fresh() + self.user.rounds.broadcasts(),
+            false => 0,
+        }
+    }
+
+    fn round_spacing(&self) -> Duration {
+        match self.config.eager_gossip_spacing {
+            Duration::ZERO => self.config.gossip_interval,
+            spacing => spacing,
+        }
+    }
+
+    /// Starts the timer of the next round, if one is needed.
+    pub(crate) fn arm_user_round(&mut self, now: Instant) {
+        let rounds = &self.user.rounds;
+        let next = if !rounds.running.is_empty() {
+            rounds.spent_until.map_or(now, |until| until.checked_sub(BURST).unwrap_or(now))
+        } else if self.user.fresh() > 0 && self.has_alive_peers() {
+            rounds.last.map_or(now, |last| last + self.round_spacing())
+        } else if rounds.for_joiners.is_some() {
+            now + self.config.gossip_interval
+        } else {
+            return;
+        };
+        if rounds.timer.is_none() && self.has_user_rounds() {
+            self.user.rounds.timer = Some(self.timers.arm(next.max(now), Timer::UserRound));
+        }
+    }
+
+    /// Restarts the timer after a change of settings.
+    pub(crate) fn restart_user_rounds(&mut self, now: Instant) {
+        self.user.rounds.timer.take().into_iter().for_each(|key| self.timers.cancel(key));
+        if !self.has_user_rounds() {
+            // There is no budget any more, so send the running rounds at once.
+            self.send_user_rounds(now);
+        }
+        // Some broadcasts were sent while there were no rounds. From now on, they are repeated like all others.
+        for queued in self.user.queues.iter_mut().flat_map(BroadcastQueue::sent_tags_mut) {
+            queued.sent_at.get_or_insert(now);
+        }
+        self.arm_user_round(now);
+    }
+
+    /// Starts a round if none is running, and sends as much as the budget allows.
+    pub(crate) fn user_round(&mut self, now: Instant) {
+        self.user.rounds.timer = None;
+        self.send_to_joiners(now);
+        if self.user.rounds.running.is_empty() {
+            self.user.rounds.last = Some(now);
+            match self.config.wire_format {
+                WireFormat::Native => self.begin_user_round(Audience::Few, now),
+                WireFormat::Hashicorp => self.begin_user_round(Audience::All, now),
+                WireFormat::Mixed => {
+                    self.begin_user_round(Audience::All, now);
+                    self.begin_user_round(Audience::Few, now);
+                }
+            }
+        }
+        self.send_user_rounds(now);
+        self.arm_user_round(now);
+    }
+
+    fn begin_user_round(&mut self, audience: Audience, now: Instant) {
+        let chosen = match audience {
+            Audience::All => self.select(now).everyone(),
+            Audience::Few => self.select(now).broadcast(),
+        };
+        let is_alive = |at: &&usize| self.members.at(**at).state() == NodeState::Alive;
+        let alive = chosen.iter().filter(is_alive).count() as u32;
+        if alive == 0 || self.user.fresh() == 0 {
+            return;
+        }
+        let n = self.members.len();
+        let update_limit = scale::update_limit(self.config.retransmit_mult, n);
+        let (own_limit, forward_limit) = self.user_broadcast_limits(update_limit, n);
+        let (times, limit) = match audience {
+            Audience::All => (chosen.len() as u32, own_limit),
+            // The wider round of a join burst leaves the repeats for members that it has missed.
+            Audience::Few if !self.select(now).is_settled() => (1, forward_limit),
+            Audience::Few => (alive, forward_limit),
+        };
+        let is_mixed = self.config.wire_format == WireFormat::Mixed;
+        let belongs = |encoded: &Encoded| {
+            let is_forwarded = encoded.is_only_in(Dialect::Native);
+            !is_mixed || is_forwarded == (audience == Audience::Few)
+        };
+        // A round must have space for the largest possible broadcast.
+        let most = ROUND_BYTES.max(self.config.max_packet_bytes);
+        let mut taken = Vec::new();
+        let mut for_joiners = Vec::new();
+        let mut bytes = 0;
+        for queue in &mut self.user.queues {
+            queue.take_fresh(
+                most.saturating_sub(bytes),
+                belongs,
+                (times, limit),
+                |encoded, queued| {
+                    bytes += encoded.len();
+                    queued.sent_at = Some(now);
+                    let sendable = Sendable { encoded: encoded.clone(), from: queued.from };
+                    if queued.alone {
+                        for_joiners.push(sendable.clone());
+                    }
+                    taken.push(sendable);
+                },
+            );
+        }
+        if taken.is_empty() {
+            return;
+        }
+        self.keep_for_joiners(for_joiners, now);
+        let mut to: VecDeque<Peer> = chosen.into_iter().map(|at| self.peer_at(at)).collect();
+        if audience == Audience::Few {
+            let is_author = taken.iter().any(|broadcast| broadcast.from.is_none());
+            let far = self.select(now).broadcast_across_zones(is_author, 1);
+            to.extend(far.into_iter().map(|at| self.peer_at(at)));
+        }
+        self.user.rounds.running.push_back(Round::new(taken.into(), to));
+    }
+
+    /// Sends as much of the running rounds as the budget allows.
+    fn send_user_rounds(&mut self, now: Instant) {
+        while self.user.rounds.spent_until.is_none_or(|until| until <= now + BURST) {
+            let Some(round) = self.user.rounds.running.front_mut() else { return };
+            let broadcasts = Arc::clone(&round.broadcasts);
+            let bytes = round.bytes;
+            let to = round.to.pop_front();
+            if round.to.is_empty() {
+                self.user.rounds.running.pop_front();
+            }
+            let Some(to) = to else { continue };
+            let spent = self.user.rounds.spent_until.map_or(now, |until| until.max(now));
+            self.user.rounds.spent_until = Some(spent + self.time_to_send(bytes));
+            self.send_later(Outgoing::Broadcasts { to, broadcasts, next: 0 });
+        }
+    }
+
+    /// Writes the broadcasts of a round into a packet, starting with `next`. Broadcasts that do not fit go into another
+    /// packet.
+    pub(crate) fn write_broadcasts(
+        &mut self,
+        writer: &mut PacketWriter<'_>,
+        to: &Peer,
+        broadcasts: &Arc<[Sendable]>,
+        next: usize,
+    ) -> bool {
+        for (at, Sendable { encoded, from }) in broadcasts.iter().enumerate().skip(next) {
+            let part = encoded.get(writer.dialect()).filter(|_| *from != Some(to.addr));
+            let Some(Part::Encoded(bytes)) = part else { continue };
+            if writer.push_encoded(bytes) {
+                self.stats.count_sent(MessageKind::Broadcast);
+            } else if writer.parts() == 0 {
+                self.count_drop(DropReason::TooLargeToSend);
+            } else {
+                let (to, broadcasts) = (to.clone(), Arc::clone(broadcasts));
+                self.outbox.push_front(Outgoing::Broadcasts { to, broadcasts, next: at });
+                break;
+            }
+        }
+        writer.parts() > 0
+    }
+
+    // ---- joining members ----------------------------------------------------------------------
+
+    /// Stores broadcasts that were made while no other member was alive. The newest [`FOR_JOINERS_BYTES`] are kept.
+    fn keep_for_joiners(&mut self, mut broadcasts: Vec<Sendable>, now: Instant) {
+        if broadcasts.is_empty() {
+            return;
+        }
+        let known = self.user.rounds.for_joiners.take();
+        let until = known.as_ref().map_or(now + JOINERS_WITHIN, |known| known.until);
+        if let Some(known) = known {
+            broadcasts.splice(0..0, known.broadcasts.iter().cloned());
+        }
+        let mut bytes = 0;
+        let newest = broadcasts.iter().rev().take_while(|broadcast| {
+            bytes += broadcast.encoded.len();
+            bytes <= FOR_JOINERS_BYTES
+        });
+        let broadcasts = broadcasts.split_off(broadcasts.len() - newest.count()).into();
+        self.user.rounds.for_joiners = Some(ForJoiners { broadcasts, until, sent_at: now });
+    }
+
+    /// Sends the stored broadcasts to members that have joined since the last transmission.
+    fn send_to_joiners(&mut self, now: Instant) {
+        let Some(kept) = &mut self.user.rounds.for_joiners else { return };
+        let since = std::mem::replace(&mut kept.sent_at, now);
+        let broadcasts = Arc::clone(&kept.broadcasts);
+        if now > kept.until || self.leaving {
+            self.user.rounds.for_joiners = None;
+        }
+        let joined = self.select(now).any_alive(JOINERS, |record| record.since > since);
+        if !joined.is_empty() {
+            let to = joined.into_iter().map(|at| self.peer_at(at)).collect();
+            self.user.rounds.running.push_back(Round::new(broadcasts, to));
+        }
+    }
+}
