@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::table::members::Record;
-use super::{Member, Membership, Tombstone};
+use super::{Member, Membership};
 use crate::config::Config;
 use crate::node::NodeId;
 use crate::stats::Stats;
@@ -41,7 +41,7 @@ impl Membership {
 
     /// Returns this node's name.
     pub fn id(&self) -> &NodeId {
-        &self.id
+        self.local.id()
     }
 
     /// Returns this node's own record, as other members receive it.
@@ -77,12 +77,12 @@ impl Membership {
 
     /// Returns the health score. 0 is healthy. The score is always below [`Config::awareness_max_multiplier`].
     pub fn health_score(&self) -> u32 {
-        self.awareness.score()
+        self.prober.health_score()
     }
 
     /// Returns whether this node has left and not joined again.
     pub fn has_left(&self) -> bool {
-        self.leaving
+        self.local.has_left()
     }
 
     /// Returns the counters.
@@ -90,31 +90,26 @@ impl Membership {
         &self.stats
     }
 
-    /// Returns the tombstones of reaped members, oldest first.
-    pub fn tombstones(&self) -> impl Iterator<Item = &Tombstone> {
-        self.members.tombstones.iter()
-    }
-
     /// Returns the bytes of queued updates and user broadcasts.
     pub fn queued_bytes(&self) -> usize {
-        self.updates.bytes() + self.user.bytes()
+        self.gossip.updates().bytes() + self.user.bytes()
     }
 
     /// Returns the numbers of queued updates and of queued user broadcasts.
     pub fn queued_broadcasts(&self) -> (usize, usize) {
-        (self.updates.len(), self.user.len())
+        (self.gossip.updates().len(), self.user.len())
     }
 
     /// Returns the numbers of running operations and waiting items.
     pub fn pending(&self) -> Pending {
         Pending {
             timers: self.timers.len(),
-            pings: self.pending_pings.len(),
-            relays: self.relays,
-            exchanges: self.exchanges.len(),
-            deferred_joins: self.deferred_joins.len(),
-            merges: self.serving + self.merges.len(),
-            packets: self.outbox.len(),
+            pings: self.prober.ping_purposes().len(),
+            relays: self.prober.relays(),
+            exchanges: self.io.running_exchanges(),
+            deferred_joins: self.joins.deferred(),
+            merges: self.sync.running_push_pulls(),
+            packets: self.io.waiting_packets(),
         }
     }
 }

@@ -1,51 +1,25 @@
 //! The state machine: one node's part in the protocol.
 //!
-//! | module | mechanism |
-//! |---|---|
-//! | `peers` | the selection of peers, with the mesh and the zones |
-//! | `zones` | the rules that keep most traffic in the own zone |
-//! | `members`, `tombstones` | the member table, the probe ring, and what remains of reaped members |
-//! | `transition` | the rules for alive and dead messages |
-//! | `suspicion` | the rules and timeouts of suspicions |
-//! | `verify` | this node's own pings before a death |
-//! | `sessions` | replay protection for packets |
-//! | `isolation` | no verdicts while no member answers |
-//! | `probe` | failure detection: direct pings, relays, streams |
-//! | `relay` | pings for other nodes, and answers to pings |
-//! | `awareness` | the health score |
-//! | `load` | signs that this host is overloaded |
-//! | `refute` | refutation of updates about this node |
-//! | `extension` | extensions of records that were lost on the way |
-//! | `incoming` | received packets |
-//! | `outgoing` | packets to send |
-//! | `packet_size` | packet sizes on paths that may lose large packets |
-//! | `gossip` | which updates a packet carries, and which members get it |
-//! | `eager` | eager rounds of new updates |
-//! | `broadcast` | the transmit-limited queue |
-//! | `dialect` | the wire format for each peer |
-//! | `user_broadcast` | receipt and forwarding of user broadcasts |
-//! | `user_rounds` | rounds of user broadcasts, and their budget |
-//! | `user_queue` | waiting user broadcasts, and their share of a packet |
-//! | `digest`, `view` | view digests, and the confirmation of this node's updates |
-//! | `crash` | crash detection through closed streams |
-//! | `sync` | when a delta sync starts |
-//! | `compare`, `buckets` | the steps of a delta sync |
-//! | `exchange` | streams that this node requests |
-//! | `push_pull`, `merge` | exchange and merging of whole states |
-//! | `join`, `leave` | joining and leaving |
-//! | `busy` | retry delays during join bursts |
-//! | `claim` | admission of joining nodes, and names that move to another address |
-//! | `relocate` | a new address of this node |
-//! | `sources` | senders whose updates are accepted |
-//! | `meet` | return to the cluster after a restart |
-//! | `early_leaves` | leave messages about members that this node has never listed |
-//! | `reap` | removal of dead and left members |
-//! | `reconnect` | return of failed members |
-//! | `seeds` | periodic checks of seeds, which heal splits |
-//! | `reconfigure` | changes of settings at run time |
-//! | `application` | decisions of the application |
-//! | `getters` | the state that callers can read |
-//! | `timer`, `scale`, `rate`, `event` | wake-ups, formulas, rate limits, events |
+//! [`Membership`] divides its state among *owners*. Each owner has a directory, and its fields are private to it. A
+//! method that changes one owner belongs to that owner. A flow across owners is a method of `Membership`, in the
+//! directory of the owner that it changes most. No owner takes a `Membership`.
+//!
+//! | directory | owner | mechanism |
+//! |---|---|---|
+//! | `table` | `Members` | the member table, and the rules for updates |
+//! | `local` | `LocalNode` | this node's announcements, refutations and leave |
+//! | `peers` | `Topology` | the selection of peers, with the mesh and the zones |
+//! | `probe` | `Prober` | probes, pings, and the health score |
+//! | `crash` | `CrashDetection` | crash detection through closed streams |
+//! | `gossip` | `Gossip` | dissemination of updates |
+//! | `user` | `UserBroadcasts` | broadcasts of the application |
+//! | `sync` | `StateSync` | delta sync and push/pull |
+//! | `join` | `Joins` | joins, admission and reconnects |
+//! | `io` | `Io` | packets, streams and events |
+//! | `../observe` | `Diagnostics` | explanations and gauges |
+//!
+//! A seed gives the same run only if the order of random draws, of armed timers and of outputs stays the same. So all
+//! owners share one random generator and one set of timers.
 
 mod application;
 mod crash;
@@ -69,11 +43,9 @@ mod user;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::num::NonZeroU64;
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
 use rand::RngExt;
@@ -100,22 +72,22 @@ pub use crate::observe::{
 };
 pub use crate::printable::Shown;
 
-use self::io::exchange::Exchange;
-use self::io::outgoing::Outgoing;
+use self::crash::CrashDetection;
+use self::gossip::Gossip;
+use self::io::Io;
+use self::join::Joins;
+use self::local::LocalNode;
+use self::peers::Topology;
 use self::probe::Prober;
-use self::probe::awareness::Awareness;
-use self::probe::relay::PendingPing;
-use self::sync::merge::Merge;
+use self::sync::StateSync;
 use self::table::members::{Members, Record};
-use self::timer::{Timer, TimerKey, Timers};
-use self::user::queue::UserQueues;
+use self::timer::{Timer, Timers, random_part};
+use self::user::UserBroadcasts;
 use crate::config::Config;
 use crate::error::{MetaError, Refusal, StartError};
-use crate::node::{Node, NodeId, NodeState, Peer, canonical};
-use crate::observe::{AddressNotes, History};
-use crate::replay::Stamp;
+use crate::node::{Node, NodeId, Peer, canonical};
+use crate::observe::Diagnostics;
 use crate::stats::{DropReason, Stats};
-use crate::wire::PacketReader;
 use crate::wire::WireFormat;
 
 /// The highest incarnation that a peer may report. A member could not refute an update with a higher one.
@@ -123,12 +95,6 @@ pub const MAX_INCARNATION: u32 = (1 << 31) - 1;
 
 /// The maximum by which one update may raise a member's incarnation.
 pub const MAX_INCARNATION_JUMP: u32 = 1 << 20;
-
-/// The maximum number of user messages that wait for [`Membership::poll_event`]. No normal burst of packets reaches it.
-/// Further messages are dropped and counted.
-const MAX_WAITING_MESSAGES: usize = 4096;
-/// The number of events for which an empty event queue keeps memory.
-const KEPT_EVENTS: usize = 8;
 
 /// The protocol state of one node: SWIM with the Lifeguard extensions, without I/O.
 ///
@@ -178,81 +144,20 @@ pub struct Membership {
     pub(crate) stats: Stats,
     /// The time of the last input.
     pub(crate) clock: Instant,
-    /// This node's name. Its record is in the member table.
-    pub(crate) id: NodeId,
-    /// This node's incarnation. The record has the same one.
-    incarnation: u32,
-    refutations: local::refute::RefutationState,
-    leaving: bool,
-    /// Whether this node has left and tries to join again. It is alive again when a join succeeds.
-    returning: bool,
-    /// The operation of the leave message, while the message is still being sent.
-    leave_operation: Option<OperationId>,
-    /// Whether the leave message was repeated at a higher incarnation.
-    leave_message_repeated: bool,
     pub(crate) members: Members,
-    pub(crate) awareness: Awareness,
     timers: Timers,
-
-    probe_timer: Option<TimerKey>,
-    push_pull_timer: Option<TimerKey>,
-    prober: Prober,
-    isolation: probe::isolation::Isolation,
-    /// `None` without replay protection.
-    sessions: Option<Box<io::sessions::Sessions>>,
-    pending_pings: BTreeMap<u32, PendingPing>,
-    relays: usize,
-    next_sequence: u32,
-
-    pub(crate) updates: gossip::queue::BroadcastQueue<NodeId, gossip::QueuedUpdate>,
-    pub(crate) user: UserQueues,
-    /// A random number that identifies this run. Together with its sequence number, it identifies a broadcast.
-    broadcast_epoch: u32,
-    broadcasts_made: u64,
-    seen_broadcasts: user::receive::SeenBroadcasts,
-    gossip_timer: Option<TimerKey>,
-    gossip_phase: Instant,
-    eager: gossip::eager::Eager,
-    load: probe::load::Load,
-    reconnect_timer: Option<TimerKey>,
-    /// Bytes that the outer layers add to a packet.
-    outer_overhead: usize,
-    /// The packet size that every peer accepts at any time.
-    assured_packet_bytes: usize,
-    /// Packets up to this size are not lost on any path. See `packet_size`.
-    safe_packet_bytes: usize,
-    /// Whether packets carry a checksum.
-    checksum: bool,
-
-    sources: join::sources::Sources,
-    meeting: join::rediscover::Meeting,
-    relocation: local::relocate::Relocation,
-    pub(crate) addresses: AddressNotes,
-    /// Joining nodes that the application has admitted, until their announcements are merged.
-    admitted: VecDeque<Node>,
-
-    exchanges: BTreeMap<OperationId, Exchange>,
-    deferred_joins: BTreeMap<OperationId, join::backoff::DeferredJoin>,
-    join_burst: Option<join::backoff::JoinBurst>,
-    serving: usize,
-    merges: VecDeque<Merge>,
-    /// When the next slice of a merge is due.
-    merge_due: Option<Instant>,
     next_operation: NonZeroU64,
-    pub(crate) sync: sync::schedule::DeltaSync,
-    own_update: Option<local::confirm::OwnUpdate>,
-    pub(crate) history: History,
-    crash: crash::CrashDetection,
-    topology: peers::Topology,
-    zones: peers::own_zone::ZoneState,
 
-    outbox: VecDeque<Outgoing>,
-    requests: VecDeque<StreamRequest>,
-    pub(crate) events: VecDeque<Event>,
-    /// The number of user messages among the events.
-    waiting_messages: usize,
-    scratch: Vec<u8>,
-    reader: PacketReader,
+    pub(crate) local: LocalNode,
+    topology: Topology,
+    pub(crate) prober: Prober,
+    crash: CrashDetection,
+    pub(crate) gossip: Gossip,
+    pub(crate) user: UserBroadcasts,
+    pub(crate) sync: StateSync,
+    joins: Joins,
+    pub(crate) io: Io,
+    pub(crate) diagnostics: Diagnostics,
 }
 
 /// Checks the arguments of a new node. Returns the address in its canonical form.
@@ -288,87 +193,43 @@ impl Membership {
         let addr = check_start(&config, addr, &meta)?;
         let mut rng = table::members::seeded_rng(seed);
         let members = Members::new(config.max_tombstones, &mut rng);
+        let gossip = Gossip::new(&config, rng.random(), now);
+        let user_seed = rng.random();
         let has_stamps = app.has_keys() && config.wire_format == WireFormat::Native;
-        let mut machine = Self {
-            updates: gossip::queue::BroadcastQueue::new(rng.random()),
-            user: UserQueues::new(rng.random()),
-            awareness: Awareness::new(config.awareness_max_multiplier),
-            assured_packet_bytes: config.max_packet_bytes,
-            safe_packet_bytes: usize::MAX,
-            checksum: config.checksum,
-            eager: gossip::eager::Eager::new(&config, now),
-            load: probe::load::Load::default(),
-            crash: crash::CrashDetection::new(app.supports_idle_streams()),
-            topology: peers::Topology::new(app.needs_connections()),
-            zones: peers::own_zone::ZoneState::default(),
-            sessions: has_stamps.then(|| io::sessions::Sessions::new(rng.random())),
+        let io = Io::new(&config, has_stamps.then(|| rng.random()));
+        let prober = Prober::new(config.awareness_max_multiplier, rng.random());
+        let user = UserBroadcasts::new(user_seed, rng.random(), rng.random());
+        let mut membership = Self {
+            local: LocalNode::new(id.clone(), now),
+            crash: CrashDetection::new(app.supports_idle_streams()),
+            topology: Topology::new(app.needs_connections()),
+            prober,
+            gossip,
+            user,
+            sync: StateSync::new(now),
+            joins: Joins::default(),
+            io,
+            diagnostics: Diagnostics::default(),
             config,
             app,
-            next_sequence: rng.random(),
-            broadcast_epoch: rng.random(),
-            seen_broadcasts: user::receive::SeenBroadcasts::new(rng.random()),
             rng,
             stats: Stats::default(),
             clock: now,
-            id: id.clone(),
-            incarnation: 0,
-            refutations: local::refute::RefutationState::new(now),
-            leaving: false,
-            returning: false,
-            leave_operation: None,
-            leave_message_repeated: false,
             members,
             timers: Timers::default(),
-            probe_timer: None,
-            push_pull_timer: None,
-            prober: Prober::default(),
-            isolation: probe::isolation::Isolation::default(),
-            pending_pings: BTreeMap::new(),
-            relays: 0,
-            broadcasts_made: 0,
-            gossip_timer: None,
-            gossip_phase: now,
-            reconnect_timer: None,
-            outer_overhead: 0,
-            sources: join::sources::Sources::default(),
-            meeting: join::rediscover::Meeting::default(),
-            relocation: local::relocate::Relocation::default(),
-            addresses: AddressNotes::default(),
-            admitted: VecDeque::new(),
-            exchanges: BTreeMap::new(),
-            deferred_joins: BTreeMap::new(),
-            join_burst: None,
-            serving: 0,
-            merges: VecDeque::new(),
-            merge_due: None,
             next_operation: NonZeroU64::MIN,
-            sync: sync::schedule::DeltaSync::new(now),
-            own_update: None,
-            history: History::default(),
-            outbox: VecDeque::new(),
-            requests: VecDeque::new(),
-            events: VecDeque::new(),
-            waiting_messages: 0,
-            scratch: Vec::new(),
-            reader: PacketReader::default(),
         };
-        machine.start(Node::new(id, addr, meta, machine.config.versions()), now);
-        Ok(machine)
+        membership.start(Node::new(id, addr, meta, membership.config.versions()), now);
+        Ok(membership)
     }
 
     /// Announces this node, and starts periodic work at random offsets.
-    ///
-    /// Without the offsets, nodes that start together would send their packets at the same times.
     fn start(&mut self, mut node: Node, now: Instant) {
         node.extensions = self.own_extensions();
-        self.gossip_phase = now + self.random_part(self.config.gossip_interval);
-        self.restart_probing(now);
-        self.restart_push_pull(now);
+        self.gossip.set_phase(now + random_part(self.config.gossip_interval, &mut self.rng));
+        self.prober.restart(self.config.probe_interval, &mut self.timers, &mut self.rng, now);
+        self.sync.restart(self.config.push_pull_interval, &mut self.timers, &mut self.rng, now);
         self.announce_self(node, None, now);
-    }
-
-    fn random_part(&mut self, of: Duration) -> Duration {
-        of.mul_f64(self.rng.random::<f64>())
     }
 
     // ---- inputs -------------------------------------------------------------------------------
@@ -380,7 +241,7 @@ impl Membership {
     pub fn handle_timeout(&mut self, now: Instant) {
         self.clock = now;
         if let Some(due) = self.timers.next().filter(|due| *due <= now) {
-            self.load.note(due, now);
+            self.prober.note_timer(due, now);
         }
         while let Some(timer) = self.timers.pop_due(now) {
             match timer {
@@ -417,32 +278,6 @@ impl Membership {
         self.probe_send_failed(to, now);
     }
 
-    /// Sets how many bytes the outer layers (label and encryption) add to a packet, and whether they authenticate it.
-    ///
-    /// Authenticated packets carry no checksum. Both values may change at any time, and also apply to queued updates.
-    ///
-    /// The caller must make sure that an announcement always fits a packet. It needs space for the longest meta, this
-    /// node's name, [`ALIVE_FIXED_BYTES`](crate::ALIVE_FIXED_BYTES) and the outer layers. Otherwise this node cannot
-    /// refute its own death.
-    pub fn set_outer_layers(&mut self, overhead_bytes: usize, authenticate: bool) {
-        self.outer_overhead = overhead_bytes + self.stamp_bytes();
-        self.checksum = self.config.checksum && !authenticate;
-        self.drop_what_fits_no_packet();
-    }
-
-    fn stamp_bytes(&self) -> usize {
-        self.own_session().map_or(0, |_| Stamp::BYTES)
-    }
-
-    /// Sets the packet size that every peer accepts at any time. Call this if the limit differs between peers.
-    ///
-    /// Queued updates must fit this size, since they may be sent to any member. The default and upper limit is
-    /// [`Config::max_packet_bytes`].
-    pub fn set_assured_packet_bytes(&mut self, bytes: usize) {
-        self.assured_packet_bytes = bytes.min(self.config.max_packet_bytes);
-        self.drop_what_fits_no_packet();
-    }
-
     /// Counts a packet or message that the caller has dropped.
     pub fn count_drop(&mut self, reason: DropReason) {
         self.stats.count_drop(reason);
@@ -452,14 +287,9 @@ impl Membership {
 
     /// Returns the next event for the application.
     pub fn poll_event(&mut self) -> Option<Event> {
-        let event = self.events.pop_front()?;
-        if matches!(&event, Event::BroadcastDone(id) if self.leave_operation == Some(*id)) {
-            self.leave_operation = None;
-        }
-        self.waiting_messages -= usize::from(matches!(event, Event::UserMessage { .. }));
-        if self.events.is_empty() {
-            // Frees the memory of a burst.
-            self.events.shrink_to(KEPT_EVENTS);
+        let event = self.io.poll_event()?;
+        if let Event::BroadcastDone(operation) = event {
+            self.local.note_sent(operation);
         }
         Some(event)
     }
@@ -468,33 +298,37 @@ impl Membership {
     ///
     /// The [`Event::UserState`] of a seed is directly followed by the [`Event::JoinDone`] of that join.
     pub fn peek_event(&self) -> Option<&Event> {
-        self.events.front()
+        self.io.peek_event()
     }
 
     /// Returns the next stream to open. Answer each request once with
     /// [`handle_stream_response`](Self::handle_stream_response).
     pub fn poll_stream_request(&mut self) -> Option<StreamRequest> {
-        self.requests.pop_front()
+        self.io.poll_stream_request()
     }
 
     /// Returns when to call [`handle_timeout`](Self::handle_timeout) next. If the time has passed, call it at once, but
     /// after packets that have already arrived.
     pub fn poll_timeout(&self) -> Option<Instant> {
-        [self.timers.next(), self.merge_due].into_iter().flatten().min()
+        [self.timers.next(), self.sync.merge_due()].into_iter().flatten().min()
     }
 
     // ---- shared by several modules ------------------------------------------------------------
 
     pub(crate) fn own_record(&self) -> &Record {
         // `new` inserts this node's record, and it is never reaped.
-        match self.members.get(self.id.as_str()) {
+        match self.members.get(self.local.id().as_str()) {
             Some(record) => record,
             None => unreachable!("the own record is never removed"),
         }
     }
 
     pub(crate) fn is_self(&self, name: &str) -> bool {
-        self.id.as_str() == name
+        self.local.id().as_str() == name
+    }
+
+    fn count_drops(&mut self, reason: DropReason, count: usize) {
+        (0..count).for_each(|_| self.count_drop(reason));
     }
 
     /// Makes a random choice, so that about `wanted` of all live members get `true`.
@@ -504,54 +338,10 @@ impl Membership {
         chance >= 1.0 || self.rng.random::<f64>() < chance
     }
 
-    fn next_sequence(&mut self) -> u32 {
-        let sequence = self.next_sequence;
-        self.next_sequence = sequence.wrapping_add(1);
-        sequence
-    }
-
     fn next_operation(&mut self) -> OperationId {
         let id = self.next_operation;
         self.next_operation = id.saturating_add(1);
         OperationId(id)
-    }
-
-    fn change_health(&mut self, delta: i32, cause: HealthCause, now: Instant) {
-        // Without health-aware probes, nothing would lower the score again.
-        if self.config.lifeguard.health_aware_probe && self.awareness.apply(delta) {
-            let score = self.awareness.score();
-            self.history.note_health(HealthChange { at: now, score, cause });
-            self.events.push_back(Event::HealthChanged(score));
-        }
-    }
-
-    /// Makes this node alive at its next incarnation, and announces it.
-    fn announce_self(&mut self, node: Node, done: Option<OperationId>, now: Instant) {
-        self.incarnation += 1;
-        let node = Arc::new(node);
-        let position = match self.members.position(self.id.as_str()) {
-            Some(position) => position,
-            None => {
-                let record = Record::new(Arc::clone(&node), 0, NodeState::Dead, now);
-                self.members.insert(record, &mut self.rng)
-            }
-        };
-        self.members.set_incarnation(position, self.incarnation);
-        let record = self.members.at(position);
-        let was = record.state();
-        let changed = record.node != node;
-        self.members.set_node(position, node);
-        if was != NodeState::Alive {
-            self.members.at_mut(position).death = None;
-            self.members.set_state(position, NodeState::Alive, now);
-        }
-        self.queue_own_alive(done, now);
-        let member = self.members.at(position).to_member();
-        if was.is_gone() {
-            self.events.push_back(Event::Joined(member));
-        } else if changed {
-            self.events.push_back(Event::Updated(member));
-        }
     }
 }
 

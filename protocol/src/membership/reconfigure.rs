@@ -6,11 +6,9 @@
 
 use std::time::Instant;
 
-use super::timer::Timer;
 use super::{Event, Membership};
 use crate::config::Config;
 use crate::error::ReconfigureError;
-use crate::stats::DropReason;
 
 /// Returns whether a setting is equal in two configurations.
 type Same = fn(&Config, &Config) -> bool;
@@ -50,10 +48,10 @@ impl Membership {
         }
         let old = std::mem::replace(&mut self.config, config);
         if old.probe_interval != self.config.probe_interval {
-            self.restart_probing(now);
+            self.prober.restart(self.config.probe_interval, &mut self.timers, &mut self.rng, now);
         }
         if old.push_pull_interval != self.config.push_pull_interval {
-            self.restart_push_pull(now);
+            self.sync.restart(self.config.push_pull_interval, &mut self.timers, &mut self.rng, now);
         }
         if old.gossip_interval != self.config.gossip_interval
             || old.gossip_nodes != self.config.gossip_nodes
@@ -62,46 +60,20 @@ impl Membership {
         }
         self.restart_eager(now);
         self.restart_user_rounds(now);
-        for _ in 0..self.user.prune(self.config.max_user_broadcasts) {
-            self.count_drop(DropReason::BroadcastQueueFull);
-        }
+        self.limit_user_broadcasts();
         if !self.uses_delta_sync() {
             // Without delta sync, other members show no digests that could confirm the update.
-            self.own_update = None;
+            self.local.stop_tracking_update();
         }
-        if !self.config.lifeguard.health_aware_probe && self.awareness.apply(i32::MIN) {
+        if !self.config.lifeguard.health_aware_probe && self.prober.reset_health() {
             // Nothing else would lower the score again.
-            self.events.push_back(Event::HealthChanged(self.awareness.score()));
+            self.io.push_event(Event::HealthChanged(self.prober.health_score()));
         }
         if old.reconnect_interval != self.config.reconnect_interval
             || old.reconnect_timeout != self.config.reconnect_timeout
         {
-            self.reconnect_timer.take().into_iter().for_each(|key| self.timers.cancel(key));
-            self.arm_reconnect(now);
+            self.restart_reconnect(now);
         }
         Ok(())
-    }
-
-    pub(crate) fn restart_probing(&mut self, now: Instant) {
-        self.probe_timer.take().into_iter().for_each(|key| self.timers.cancel(key));
-        if !self.config.probe_interval.is_zero() {
-            let first = now + self.random_part(self.config.probe_interval);
-            self.probe_timer = Some(self.timers.arm(first, Timer::ProbeTick));
-        }
-    }
-
-    pub(crate) fn restart_push_pull(&mut self, now: Instant) {
-        self.push_pull_timer.take().into_iter().for_each(|key| self.timers.cancel(key));
-        if !self.config.push_pull_interval.is_zero() {
-            let first = now + self.random_part(self.config.push_pull_interval);
-            self.push_pull_timer = Some(self.timers.arm(first, Timer::PushPullTick));
-        }
-    }
-
-    pub(crate) fn restart_gossip(&mut self, now: Instant) {
-        self.gossip_timer.take().into_iter().for_each(|key| self.timers.cancel(key));
-        self.gossip_phase = now + self.random_part(self.config.gossip_interval);
-        // The timer stops by itself if there is nothing to send.
-        self.arm_gossip(now);
     }
 }

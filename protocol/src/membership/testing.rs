@@ -74,7 +74,7 @@ impl Membership {
         nodes: impl Iterator<Item = (&'a Arc<Node>, u32)>,
         now: Instant,
     ) {
-        let own = self.id.clone();
+        let own = self.local.id().clone();
         let others = nodes.filter(|(node, _)| node.id != own);
         let record = |(node, at)| Record::new(Arc::clone(node), at, NodeState::Alive, now);
         self.members.extend(count, others.map(record), &mut self.rng);
@@ -97,7 +97,7 @@ impl Membership {
     /// Merges all received states.
     #[doc(hidden)]
     pub fn testing_merge_all(&mut self, now: Instant) {
-        while !self.merges.is_empty() {
+        while self.sync.merge_due().is_some() {
             self.merge_slice(now);
         }
     }
@@ -143,23 +143,21 @@ impl Membership {
     /// Returns this node's incarnation.
     #[doc(hidden)]
     pub fn testing_incarnation(&self) -> u32 {
-        self.incarnation
+        self.local.incarnation()
     }
 
     /// Sets this node's incarnation.
     #[doc(hidden)]
     pub fn testing_set_incarnation(&mut self, incarnation: u32) {
-        self.incarnation = incarnation;
-        self.refutations.stored_incarnation = incarnation;
-        if let Some(position) = self.members.position(self.id.as_str()) {
-            self.members.set_incarnation(position, incarnation);
-        }
+        self.local.testing_set_incarnation(incarnation);
+        self.store_own_incarnation();
     }
 
     /// Returns the queued updates in that format, in the order of their transmission.
     #[doc(hidden)]
     pub fn testing_queued(&self, dialect: Dialect) -> Vec<Bytes> {
-        self.updates
+        self.gossip
+            .updates()
             .iter()
             .filter_map(|(encoded, _)| encoded.get(dialect))
             .map(|part| match part {
@@ -176,11 +174,10 @@ impl Membership {
     /// Removes queued updates and events, and resets the health score.
     #[doc(hidden)]
     pub fn testing_clear(&mut self) {
-        self.updates.prune(0, |_| {});
-        self.events.clear();
-        self.awareness.apply(i32::MIN);
-        self.own_update = None;
-        self.zones = Default::default();
+        self.gossip.testing_prune(0);
+        while self.io.poll_event().is_some() {}
+        self.prober.reset_health();
+        self.local.stop_tracking_update();
     }
 }
 

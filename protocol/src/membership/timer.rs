@@ -4,7 +4,10 @@
 //! the order in which they were armed. A cancelled timer is removed, so no timer has to be recognized as outdated.
 
 use std::collections::BTreeMap;
-use std::time::Instant;
+use std::time::{Duration, Instant};
+
+use rand::RngExt;
+use rand::rngs::StdRng;
 
 use super::OperationId;
 use crate::node::NodeId;
@@ -67,6 +70,11 @@ pub(crate) struct Timers {
     serial: u64,
 }
 
+/// Returns a random duration below `of`.
+pub(crate) fn random_part(of: Duration, rng: &mut StdRng) -> Duration {
+    of.mul_f64(rng.random::<f64>())
+}
+
 impl Timers {
     pub(crate) fn arm(&mut self, at: Instant, timer: Timer) -> TimerKey {
         let key = TimerKey(at, self.serial);
@@ -77,6 +85,36 @@ impl Timers {
 
     pub(crate) fn cancel(&mut self, key: TimerKey) {
         self.armed.remove(&key);
+    }
+
+    /// Cancels the timer in `slot`, if there is one.
+    pub(crate) fn clear(&mut self, slot: &mut Option<TimerKey>) {
+        if let Some(key) = slot.take() {
+            self.cancel(key);
+        }
+    }
+
+    /// Replaces the timer in `slot`.
+    pub(crate) fn replace(&mut self, slot: &mut Option<TimerKey>, at: Instant, timer: Timer) {
+        self.clear(slot);
+        *slot = Some(self.arm(at, timer));
+    }
+
+    /// Starts periodic work at a random offset within its interval. An interval of zero disables the work.
+    ///
+    /// Without the offsets, nodes that start together would send their packets at the same times.
+    pub(crate) fn restart(
+        &mut self,
+        slot: &mut Option<TimerKey>,
+        timer: Timer,
+        interval: Duration,
+        rng: &mut StdRng,
+        now: Instant,
+    ) {
+        self.clear(slot);
+        if !interval.is_zero() {
+            *slot = Some(self.arm(now + random_part(interval, rng), timer));
+        }
     }
 
     /// Removes and returns the earliest timer if it is due.

@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use super::Diagnostics;
 use super::address_fault::AddressFault;
 use super::explain::Explanation;
 use super::finding::Finding;
@@ -32,24 +33,12 @@ pub(crate) struct AddressNotes {
     /// Members whose packets come from another address than the advertised one, the latest last.
     senders: VecDeque<(NodeId, SocketAddr)>,
     /// Whether the machine has lost the address of this node.
-    pub(crate) is_lost: bool,
+    is_lost: bool,
     /// Whether an event has reported that this node advertises a loopback address.
     own_is_reported: bool,
 }
 
-impl Membership {
-    /// Stores and reports a running node that advertises the address of this node.
-    pub(crate) fn note_same_address(&mut self, peer: &NodeId, addr: SocketAddr) {
-        let same = &mut self.addresses.same;
-        same.retain(|(id, ..)| id != peer);
-        same.push_back((peer.clone(), addr, self.clock));
-        if same.len() > MAX_SAME {
-            same.pop_front();
-        }
-        let fault = AddressFault::Own { peer: peer.clone(), addr };
-        self.events.push_back(Event::AddressFault(fault));
-    }
-
+impl Diagnostics {
     /// Stores that a member's packet came from another address than the advertised one.
     pub(crate) fn note_sender(&mut self, member: &NodeId, from: SocketAddr) {
         let senders = &mut self.addresses.senders;
@@ -63,6 +52,30 @@ impl Membership {
         }
     }
 
+    /// Drops the evidence about the former address, after this node's address has changed.
+    pub(crate) fn clear_address_faults(&mut self) {
+        self.addresses = AddressNotes::default();
+    }
+
+    /// Records that the host has an address for this node.
+    pub(crate) fn note_address_found(&mut self) {
+        self.addresses.is_lost = false;
+    }
+}
+
+impl Membership {
+    /// Stores and reports a running node that advertises the address of this node.
+    pub(crate) fn note_same_address(&mut self, peer: &NodeId, addr: SocketAddr) {
+        let same = &mut self.diagnostics.addresses.same;
+        same.retain(|(id, ..)| id != peer);
+        same.push_back((peer.clone(), addr, self.clock));
+        if same.len() > MAX_SAME {
+            same.pop_front();
+        }
+        let fault = AddressFault::Own { peer: peer.clone(), addr };
+        self.io.push_event(Event::AddressFault(fault));
+    }
+
     /// Reports an announced address that cannot work together with that of this node.
     ///
     /// A new member with this node's own address may be outdated: its process is gone, and this node has taken over its
@@ -73,30 +86,26 @@ impl Membership {
             return self.note_same_address(member, addr);
         }
         let is_elsewhere = own.ip().is_loopback() && !addr.ip().is_loopback();
-        if is_elsewhere && !std::mem::replace(&mut self.addresses.own_is_reported, true) {
+        if is_elsewhere && !std::mem::replace(&mut self.diagnostics.addresses.own_is_reported, true)
+        {
             let fault = AddressFault::OwnLoopback { addr: own, member: member.clone() };
-            self.events.push_back(Event::AddressFault(fault));
+            self.io.push_event(Event::AddressFault(fault));
         }
     }
 
     /// Records that this node's machine no longer has its address, and that no other address replaces it.
     pub fn lose_advertise_addr(&mut self) {
-        if !std::mem::replace(&mut self.addresses.is_lost, true) {
+        if !std::mem::replace(&mut self.diagnostics.addresses.is_lost, true) {
             let addr = self.own_record().node.addr;
-            self.events.push_back(Event::AddressFault(AddressFault::Lost { addr }));
+            self.io.push_event(Event::AddressFault(AddressFault::Lost { addr }));
         }
-    }
-
-    /// Drops the evidence about the former address, after this node's address has changed.
-    pub(crate) fn clear_address_faults(&mut self) {
-        self.addresses = AddressNotes::default();
     }
 
     /// Reports a loopback address at which a probe has failed.
     pub(crate) fn check_probed(&mut self, node: &Node, outcome: &ProbeOutcome) {
         if !outcome.is_answered() && self.is_foreign_loopback(node.addr) {
             let fault = AddressFault::Loopback { peer: node.id.clone(), addr: node.addr };
-            self.events.push_back(Event::AddressFault(fault));
+            self.io.push_event(Event::AddressFault(fault));
         }
     }
 
@@ -106,7 +115,7 @@ impl Membership {
     }
 
     /// Returns the fault of a member's address, or of a node whose join was rejected.
-    pub(crate) fn address_faults(&self, of: &Explanation) -> Vec<Finding> {
+    pub(super) fn address_faults(&self, of: &Explanation) -> Vec<Finding> {
         let newest = of.probes.first().filter(|probe| !probe.outcome.is_direct());
         let fault = match &of.member {
             Some(member) => {
@@ -142,24 +151,24 @@ impl Membership {
             let by = others.map(|record| record.node.id.clone()).next();
             return Some(AddressFault::Taken { addr, by });
         }
-        let sender = self.addresses.senders.iter().find(|(sender, _)| sender == id);
+        let sender = self.diagnostics.addresses.senders.iter().find(|(sender, _)| sender == id);
         let from = sender.map(|(_, from)| *from)?;
         let is_silent = !unanswered.outcome.is_answered() && from != addr;
         is_silent.then_some(AddressFault::Translated { addr, from })
     }
 
     /// Returns the fault if a running node of that name has recently advertised the address of this node.
-    pub(crate) fn same_address(&self, name: &NodeId, now: Instant) -> Option<AddressFault> {
-        let mut same = self.addresses.same.iter();
+    pub(super) fn same_address(&self, name: &NodeId, now: Instant) -> Option<AddressFault> {
+        let mut same = self.diagnostics.addresses.same.iter();
         let (peer, addr, at) = same.find(|(id, ..)| id == name)?;
         let is_recent = now.saturating_duration_since(*at) <= REPORTED_FOR;
         is_recent.then(|| AddressFault::Own { peer: peer.clone(), addr: *addr })
     }
 
     /// Returns the fault of this node's address.
-    pub(crate) fn own_address_fault(&self) -> Option<Finding> {
+    pub(super) fn own_address_fault(&self) -> Option<Finding> {
         let addr = self.own_record().node.addr;
-        if self.addresses.is_lost {
+        if self.diagnostics.addresses.is_lost {
             return Some(Finding::Address(AddressFault::Lost { addr }));
         }
         let mut members = self.members.iter().filter(|_| addr.ip().is_loopback());
@@ -169,14 +178,19 @@ impl Membership {
     }
 
     /// Returns the faults of other nodes' addresses, three at most.
-    pub(crate) fn other_address_faults(&self, now: Instant) -> Vec<Finding> {
+    pub(super) fn other_address_faults(&self, now: Instant) -> Vec<Finding> {
         let members = (self.members.iter())
             .filter(|record| self.is_foreign_loopback(record.node.addr))
             .filter_map(|record| {
                 let (id, addr) = (&record.node.id, record.node.addr);
-                self.fault_of(id, addr, self.history.last_probe(id))
+                self.fault_of(id, addr, self.diagnostics.history.last_probe(id))
             });
-        let same = self.addresses.same.iter().filter_map(|(id, ..)| self.same_address(id, now));
+        let same = self
+            .diagnostics
+            .addresses
+            .same
+            .iter()
+            .filter_map(|(id, ..)| self.same_address(id, now));
         members.chain(same).take(MAX_NAMED).map(Finding::Address).collect()
     }
 }

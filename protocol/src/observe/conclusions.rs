@@ -5,6 +5,13 @@
 //! - A packet from a member that answers none of this node's packets means a route that is cut in one direction.
 //! - An answer through a relay, or over a stream only, shows which part of the route is cut.
 //! - One lost packet is no evidence. Neither is anything that happened before the failure began.
+//!
+//! | observation | conclusion |
+//! |---|---|
+//! | The member's packets arrive, but the member answers none of this node's pings. | The route is cut in one direction. |
+//! | The member answers only through a relay. | The direct route is cut. |
+//! | The member answers only over a stream. | Packets are lost on the way. |
+//! | Probes fail, and no packet arrives from any member. | This node is cut off. |
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -28,9 +35,9 @@ const REFUTATIONS_MATTER: Duration = Duration::from_secs(300);
 
 impl Membership {
     /// Returns the reasons why this node is no working member, whatever its health score is.
-    pub(crate) fn membership_findings(&self, now: Instant) -> impl Iterator<Item = Finding> {
+    pub(super) fn membership_findings(&self, now: Instant) -> impl Iterator<Item = Finding> {
         let isolated = self.isolated_for_at_most(now).map(|left| Finding::Isolated { left });
-        let times = self.history.refutations_within(REFUTATIONS_MATTER, now);
+        let times = self.diagnostics.history.refutations_within(REFUTATIONS_MATTER, now);
         let suspected = Finding::OftenSuspected { times, within: REFUTATIONS_MATTER };
         [isolated, self.lost_all_members(), (times >= MANY_REFUTATIONS).then_some(suspected)]
             .into_iter()
@@ -47,14 +54,14 @@ impl Membership {
     }
 
     /// Returns the faults of this node during the probe `at`, or its recent faults if `at` is `None`.
-    pub(crate) fn own_findings(&self, at: Option<&ProbeRecord>, now: Instant) -> Vec<Finding> {
+    pub(super) fn own_findings(&self, at: Option<&ProbeRecord>, now: Instant) -> Vec<Finding> {
         let ago = |at: Instant| now.saturating_duration_since(at);
         let mut findings: Vec<Finding> = self.cut_off(now).into_iter().collect();
         let matters = |stall: &Stall| match at {
             Some(probe) => overlaps(stall, probe),
             None => ago(stall.ended) <= STALL_MATTERS,
         };
-        if let Some(stall) = self.history.stalls().into_iter().find(matters) {
+        if let Some(stall) = self.diagnostics.history.stalls().into_iter().find(matters) {
             findings.push(Finding::StoodStill { late: stall.late, ago: ago(stall.ended) });
         }
         findings
@@ -63,16 +70,19 @@ impl Membership {
     /// Returns a finding if this node seems to be cut off. At least two members must be silent, since one alone may be
     /// down.
     fn cut_off(&self, now: Instant) -> Option<Finding> {
-        let last = self.history.last_packet;
+        let last = self.diagnostics.history.last_packet;
         let unanswered = |probe: &ProbeRecord| {
             !probe.outcome.is_by_packet() && last.is_none_or(|last| last < probe.sent_at)
         };
-        let (node, newest) = self.history.probes().next().filter(|(_, probe)| unanswered(probe))?;
+        let (node, newest) =
+            self.diagnostics.history.probes().next().filter(|(_, probe)| unanswered(probe))?;
         if self.is_refused(node, newest) {
             return None;
         }
         let mut silent = BTreeSet::from([node.as_str()]);
-        for (other, probe) in self.history.probes().take_while(|(_, probe)| unanswered(probe)) {
+        for (other, probe) in
+            self.diagnostics.history.probes().take_while(|(_, probe)| unanswered(probe))
+        {
             if !self.is_refused(other, probe) {
                 silent.insert(other.as_str());
             }
@@ -101,7 +111,7 @@ impl Membership {
 
     /// Returns whether the member's host refused a stream after that probe was sent. If so, both directions work.
     fn is_refused(&self, node: &NodeId, probe: &ProbeRecord) -> bool {
-        let stream = self.history.stream_with(node.as_str());
+        let stream = self.diagnostics.history.stream_with(node.as_str());
         stream.is_some_and(|stream| stream.refused && stream.at >= probe.sent_at)
     }
 
@@ -120,10 +130,10 @@ impl Membership {
         }
         findings.extend(addresses);
         findings.extend(packets_only(of));
-        findings.extend(answers_here(of, &self.id));
+        findings.extend(answers_here(of, self.local.id()));
         let gone_or_suspect = of.member.as_ref().is_none_or(|m| m.state != NodeState::Alive);
-        if self.awareness.score() > 0 && (unanswered.is_some() || gone_or_suspect) {
-            findings.push(Finding::DoubtsItself(self.awareness.score()));
+        if self.prober.health_score() > 0 && (unanswered.is_some() || gone_or_suspect) {
+            findings.push(Finding::DoubtsItself(self.prober.health_score()));
         }
         findings
     }

@@ -255,7 +255,7 @@ impl Membership {
     /// if the name is unknown.
     pub fn explain(&self, name: &str, now: Instant) -> Option<Explanation> {
         let record = self.members.get(name);
-        let tombstone = self.members.tombstones.get(name);
+        let tombstone = self.tombstone(name);
         let known = record.map(|r| &r.node).or(tombstone.map(|t| &t.node));
         let id = match known {
             Some(node) => node.id.clone(),
@@ -271,8 +271,8 @@ impl Membership {
             tombstone: tombstone.cloned(),
             heard: record.and_then(|record| record.received_at).map(Instant::from),
             rtt: record.and_then(Record::rtt),
-            probes: self.history.probes_of(name),
-            stream: self.history.stream_with(name).cloned(),
+            probes: self.diagnostics.history.probes_of(name),
+            stream: self.diagnostics.history.stream_with(name).cloned(),
             suspicion: record.and_then(|record| self.suspicion_status(record)),
             forgotten_at: gone_since.and_then(|since| since.checked_add(window)),
             findings: Vec::new(),
@@ -297,12 +297,12 @@ impl Membership {
         findings.extend(self.zone_finding());
         Health {
             asked_at: now,
-            score: self.awareness.score(),
+            score: self.prober.health_score(),
             max_score: self.config.awareness_max_multiplier.saturating_sub(1),
-            probe_interval: self.awareness.scale(interval),
-            changes: self.history.health_changes(),
-            stalls: self.history.stalls(),
-            last_packet: self.history.last_packet,
+            probe_interval: self.prober.scaled_interval(interval),
+            changes: self.diagnostics.history.health_changes(),
+            stalls: self.diagnostics.history.stalls(),
+            last_packet: self.diagnostics.history.last_packet,
             findings,
         }
     }

@@ -48,13 +48,13 @@ impl Membership {
         let age = |oldest: Option<Instant>| {
             oldest.map_or(Duration::ZERO, |at| now.saturating_duration_since(at))
         };
-        let oldest = self.updates.iter().map(|(_, update)| Instant::from(update.queued_at)).min();
+        let oldest = self.gossip.oldest();
         Gauges {
             members,
             health_score: self.health_score(),
             news: QueueGauge {
-                items: self.updates.len(),
-                bytes: self.updates.bytes(),
+                items: self.gossip.updates().len(),
+                bytes: self.gossip.updates().bytes(),
                 oldest: age(oldest),
             },
             user_broadcasts: QueueGauge {

@@ -1,8 +1,9 @@
 //! The recent history of one node: probes, streams, health changes and stalls.
 //!
 //! The methods `explain` and `health` read the history. No protocol decision depends on it. Each list has a fixed size,
-//! and drops its oldest entry first. The member table stores two more facts for each member: the time of its last
-//! packet, and its last round trip. Go `memberlist` has no such history, so its users read logs.
+//! and drops its oldest entry first. Explanations also show two facts of the member table: a member's last round trip,
+//! and the time of its last packet, which the selection of peers uses too. Go `memberlist` has no such history, so its
+//! users read logs.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -10,6 +11,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use super::Diagnostics;
 use crate::error::ExchangeError;
 use crate::membership::{FailedProbe, Membership};
 use crate::node::{Node, NodeId, NodeState, Peer};
@@ -201,7 +203,7 @@ pub(crate) struct History {
     /// When this node last refuted suspicions or deaths.
     refutations: VecDeque<Instant>,
     /// When the last readable packet arrived, from any sender.
-    pub(crate) last_packet: Option<Instant>,
+    pub(super) last_packet: Option<Instant>,
 }
 
 fn push<T>(to: &mut VecDeque<T>, item: T, max: usize) {
@@ -212,22 +214,10 @@ fn push<T>(to: &mut VecDeque<T>, item: T, max: usize) {
 }
 
 impl History {
-    pub(crate) fn note_probe(&mut self, note: ProbeNote) {
-        push(&mut self.probes, note, PROBES);
-    }
-
     /// Stores the last stream with a member, instead of an earlier one.
     pub(crate) fn note_stream(&mut self, node: &NodeId, record: StreamRecord) {
         self.streams.retain(|(other, _)| other != node);
         push(&mut self.streams, (node.clone(), record), STREAMS);
-    }
-
-    pub(crate) fn note_health(&mut self, change: HealthChange) {
-        push(&mut self.health, change, HEALTH_CHANGES);
-    }
-
-    pub(crate) fn note_refutation(&mut self, now: Instant) {
-        push(&mut self.refutations, now, HEALTH_CHANGES);
     }
 
     /// Returns the number of stored refutations within this time.
@@ -265,13 +255,22 @@ impl History {
     }
 }
 
-impl Membership {
-    /// Records that this process did its last work too late, by the time `late`. It was stopped, or had no CPU time.
-    ///
-    /// This only affects [`explain`](Self::explain), [`health`](Self::health) and the counter.
-    pub fn handle_stall(&mut self, late: Duration, now: Instant) {
-        self.stats.stalls += 1;
-        push(&mut self.history.stalls, Stall { ended: now, late }, STALLS);
+impl Diagnostics {
+    pub(crate) fn note_probe(&mut self, note: ProbeNote) {
+        push(&mut self.history.probes, note, PROBES);
+    }
+
+    pub(crate) fn note_health(&mut self, change: HealthChange) {
+        push(&mut self.history.health, change, HEALTH_CHANGES);
+    }
+
+    pub(crate) fn note_refutation(&mut self, now: Instant) {
+        push(&mut self.history.refutations, now, HEALTH_CHANGES);
+    }
+
+    /// Stores that a readable packet has arrived.
+    pub(crate) fn note_packet(&mut self, now: Instant) {
+        self.history.last_packet = Some(now);
     }
 
     /// Stores the time of an ack that no running probe waits for, if it answers a probe that has ended.
@@ -287,19 +286,22 @@ impl Membership {
             note.record.late_ack.get_or_insert(after);
         }
     }
+}
 
-    /// Stores that a packet arrived from the member itself.
-    pub(crate) fn note_received(&mut self, name: &str, now: Instant) {
-        if let Some(record) = self.members.get_mut(name) {
-            record.received_at = Some(now.into());
-        }
+impl Membership {
+    /// Records that this process did its last work too late, by the time `late`. It was stopped, or had no CPU time.
+    ///
+    /// This only affects [`explain`](Self::explain), [`health`](Self::health) and the counter.
+    pub fn handle_stall(&mut self, late: Duration, now: Instant) {
+        self.stats.stalls += 1;
+        push(&mut self.diagnostics.history.stalls, Stall { ended: now, late }, STALLS);
     }
 
     /// Stores that a stream which the member opened has succeeded.
     pub(crate) fn note_inbound_stream(&mut self, name: &NodeId, now: Instant) {
         if self.members.get(name.as_str()).is_some() {
             let record = StreamRecord { at: now, inbound: true, error: None, refused: false };
-            self.history.note_stream(name, record);
+            self.diagnostics.history.note_stream(name, record);
         }
     }
 
@@ -318,7 +320,7 @@ impl Membership {
             text.into_boxed_str()
         });
         let record = StreamRecord { at: now, inbound: false, error, refused };
-        self.history.note_stream(name, record);
+        self.diagnostics.history.note_stream(name, record);
     }
 }
 

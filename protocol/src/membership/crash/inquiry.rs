@@ -17,11 +17,11 @@ const WANTED: usize = 2;
 /// The time after which further witnesses are asked, if too few have answered.
 const ASK_AGAIN: Duration = Duration::from_millis(150);
 /// How long an inquiry waits for witnesses after its window. Then ordinary probes decide.
-const PATIENCE: Duration = Duration::from_secs(2);
+const WITNESS_TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of repeated connection attempts at the start. A process closes its sockets one after the other, so its
 /// port may be open for a moment longer than the idle stream.
 const REPEATED_DIALS: u32 = 5;
-const DIAL_PAUSE: Duration = Duration::from_millis(10);
+const DIAL_SPACING: Duration = Duration::from_millis(10);
 
 /// The check of one member.
 #[derive(Debug)]
@@ -107,7 +107,7 @@ impl Membership {
             }
             (Stage::First(repeated), _) if repeated < REPEATED_DIALS => {
                 inquiry.stage = Stage::First(repeated + 1);
-                let next = now + DIAL_PAUSE * (repeated + 1);
+                let next = now + DIAL_SPACING * (repeated + 1);
                 self.timers.arm(next, Timer::Inquiry(name.clone()));
             }
             (Stage::Last(_), DialResult::Refused) => self.declare_crashed(name, now),
@@ -125,7 +125,7 @@ impl Membership {
     fn count_witnesses(&mut self, name: &NodeId, end: Instant, now: Instant) {
         let wanted = self.wanted_witnesses(name);
         let Some(inquiry) = self.crash.inquiries.get_mut(name) else { return };
-        if now >= end + PATIENCE {
+        if now >= end + WITNESS_TIMEOUT {
             return self.end_inquiry(name.as_str());
         }
         let is_over = now >= end;
@@ -151,7 +151,10 @@ impl Membership {
     fn wanted_witnesses(&self, name: &NodeId) -> usize {
         let others = self.members.iter().filter(|record| {
             let id = &record.node.id;
-            record.state().is_live() && *id != self.id && id != name && shows_crashes(&record.node)
+            record.state().is_live()
+                && *id != *self.local.id()
+                && id != name
+                && shows_crashes(&record.node)
         });
         let mut others = others.peekable();
         let least = usize::from(others.peek().is_some());
@@ -194,7 +197,7 @@ impl Membership {
             return self.stats.crash_inquiries_ended += 1;
         }
         self.stats.crashes_declared += 1;
-        let own = self.id.clone();
+        let own = self.local.id().clone();
         let dead =
             Dead { incarnation: inquiry.incarnation, node: name.as_str(), from: own.as_str() };
         let evidence = CrashEvidence { refused: inquiry.refused, window: self.config.crash_window };

@@ -14,6 +14,9 @@
 //! alive. This report passes firewalls that let nothing in.
 //!
 //! Only members with [`Capability::ShowsCrashes`] take part. The others receive an ordinary death.
+//!
+//! [`CrashDetection`] owns the idle streams, the inquiries and their connection attempts. Invariant: a member has at most
+//! one inquiry, and only a closed stream starts one.
 
 mod inquiry;
 mod returned;
@@ -27,7 +30,7 @@ use self::inquiry::Inquiry;
 use self::watch::{Changes, Watch};
 use super::io::exchange::{StreamEnd, StreamResponse};
 use super::io::outgoing::Outgoing;
-use super::probe::relay::Purpose;
+use super::probe::pings::Purpose;
 use super::table::digest::ViewDigest;
 use super::timer::{Timer, TimerKey};
 use super::{Membership, OperationId, StreamRequest, StreamRequestKind};
@@ -42,7 +45,7 @@ const DIAL_TIMEOUT: Duration = Duration::from_millis(500);
 /// How often a life sign is sent or requested. Packets can be lost.
 const LIFE_SIGNS: u32 = 3;
 /// The time between two life signs.
-const LIFE_SIGN_PAUSE: Duration = Duration::from_millis(50);
+const LIFE_SIGN_SPACING: Duration = Duration::from_millis(50);
 
 /// The state of crash detection.
 #[derive(Debug, Default)]
@@ -107,7 +110,7 @@ impl Membership {
 
     /// Returns whether this node takes part in crash detection now.
     fn detects_crashes(&self) -> bool {
-        self.shows_crashes() && !self.leaving
+        self.shows_crashes() && !self.local.has_left()
     }
 
     /// Handles the result of a stream that crash detection has requested. Returns whether it was such a stream.
@@ -153,19 +156,21 @@ impl Membership {
     }
 
     /// Reports to a member that this node is alive, and repeats the report `times - 1` times.
-    pub(crate) fn send_life_sign(&mut self, to: &Node, times: u32, now: Instant) {
+    fn send_life_sign(&mut self, to: &Node, times: u32, now: Instant) {
         let peer = Peer::named(to.addr, to.id.clone());
-        let (own, incarnation) = (self.id.clone(), self.incarnation);
+        let (own, incarnation) = (self.local.id().clone(), self.local.incarnation());
         self.send_crash_check(peer, CrashStep::Alive, own, incarnation);
         if times > 1 {
             let timer = Timer::LifeSign(to.id.clone(), times - 1);
-            self.timers.arm(now + LIFE_SIGN_PAUSE, timer);
+            self.timers.arm(now + LIFE_SIGN_SPACING, timer);
         }
     }
 
     pub(crate) fn repeat_life_sign(&mut self, to: &NodeId, times: u32, now: Instant) {
         let live = self.members.get(to.as_str()).filter(|record| record.state().is_live());
-        if let Some(node) = live.map(|record| record.node.clone()).filter(|_| !self.leaving) {
+        if let Some(node) =
+            live.map(|record| record.node.clone()).filter(|_| !self.local.has_left())
+        {
             self.send_life_sign(&node, times, now);
         }
     }
@@ -178,23 +183,17 @@ impl Membership {
     /// `asker`.
     fn request_life_sign(&mut self, member: Peer, asker: Option<(Peer, u32)>, now: Instant) {
         let purpose = Purpose::LifeSign { asker, left: LIFE_SIGNS - 1 };
-        let expiry = now + LIFE_SIGN_PAUSE * (LIFE_SIGNS - 1) + DIAL_TIMEOUT;
+        let expiry = now + LIFE_SIGN_SPACING * (LIFE_SIGNS - 1) + DIAL_TIMEOUT;
         let sequence = self.send_ping(member, None, expiry, purpose);
-        self.timers.arm(now + LIFE_SIGN_PAUSE, Timer::RepeatPing(sequence));
+        self.timers.arm(now + LIFE_SIGN_SPACING, Timer::RepeatPing(sequence));
     }
 
     pub(crate) fn repeat_ping(&mut self, sequence: u32, now: Instant) {
-        let Some(pending) = self.pending_pings.get_mut(&sequence) else { return };
-        let Purpose::LifeSign { left, .. } = &mut pending.purpose else { return };
-        if *left == 0 {
-            return;
-        }
-        *left -= 1;
-        let to = pending.target.clone();
+        let Some(to) = self.prober.repeat_ping(sequence) else { return };
         let (dialect, suspected_at) = (Some(Dialect::Native), None);
         let ping = Outgoing::Ping { to, dialect, sequence, suspected_at, piggyback: false };
         self.send_later(ping);
-        self.timers.arm(now + LIFE_SIGN_PAUSE, Timer::RepeatPing(sequence));
+        self.timers.arm(now + LIFE_SIGN_SPACING, Timer::RepeatPing(sequence));
     }
 
     /// Opens a connection to a member, to see whether its process still exists.
@@ -212,7 +211,7 @@ impl Membership {
         timeout: Duration,
     ) -> OperationId {
         let id = self.next_operation();
-        self.requests.push_back(StreamRequest { id, to, dialect: Dialect::Native, kind, timeout });
+        self.io.request_stream(StreamRequest { id, to, dialect: Dialect::Native, kind, timeout });
         id
     }
 }

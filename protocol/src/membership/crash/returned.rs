@@ -1,13 +1,13 @@
 //! The return of a crashed process that starts again at its address and joins nobody.
 //!
-//! Before its death is known, other members ping such a process, and it then requests their state (see `meet`). A crash
-//! is known so soon that these pings would not come. So the member that has declared the death continues to ping the
-//! process for a while.
+//! Before its death is known, other members ping such a process, and it then requests their state (see `rediscover`). A
+//! crash is known so soon that these pings would not come. So the member that has declared the death continues to ping
+//! the process for a while.
 
 use std::time::{Duration, Instant};
 
 use crate::membership::Membership;
-use crate::membership::probe::relay::Purpose;
+use crate::membership::probe::pings::Purpose;
 use crate::membership::timer::Timer;
 use crate::node::{NodeId, NodeState, Peer};
 
@@ -25,7 +25,7 @@ impl Membership {
         let dead = self.members.known(name.as_str()).filter(|known| {
             known.state == NodeState::Dead && !known.is_reaped && !known.is_abandoned
         });
-        let Some(record) = dead.filter(|_| !self.leaving) else { return };
+        let Some(record) = dead.filter(|_| !self.local.has_left()) else { return };
         if now.saturating_duration_since(record.since) > self.config.gossip_to_the_dead_time {
             return;
         }

@@ -6,9 +6,11 @@
 
 use std::time::{Duration, Instant};
 
+use super::CrashDetection;
+use crate::membership::io::Io;
 use crate::membership::io::exchange::StreamEnd;
 use crate::membership::table::digest::ViewDigest;
-use crate::membership::timer::Timer;
+use crate::membership::timer::{Timer, Timers};
 use crate::membership::{Event, Membership, OperationId, StreamRequestKind};
 use crate::node::{NodeId, Peer};
 
@@ -16,18 +18,18 @@ use crate::node::{NodeId, Peer};
 const SETTLING: Duration = Duration::from_secs(1);
 /// The longest delay of the ring, if the members change all the time.
 const MAX_SETTLING: Duration = Duration::from_secs(30);
-/// The pause after a stream has ended. It doubles with each further stream that ends early.
-const FIRST_PAUSE: Duration = Duration::from_secs(1);
+/// The backoff after a stream has ended. It doubles with each further stream that ends early.
+const FIRST_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_DOUBLINGS: u32 = 8;
-/// A stream that ends sooner has ended early. Proxies close idle streams later, and the pause must not grow for these.
+/// A stream that ends sooner has ended early. Proxies close idle streams later, and the backoff must not grow for these.
 const STABLE: Duration = Duration::from_secs(5);
 
 /// The idle stream to one member.
 #[derive(Debug)]
 pub(super) struct Watch {
-    /// The request of the stream. `None` during a pause.
+    /// The request of the stream. `None` during a backoff.
     stream: Option<OperationId>,
-    /// When the stream was requested, or when the pause ends.
+    /// When the stream was requested, or when the backoff ends.
     since: Instant,
     /// The number of streams in a row that have ended early.
     failures: u32,
@@ -47,42 +49,80 @@ impl Changes {
     }
 }
 
+impl CrashDetection {
+    /// Schedules a new ring.
+    pub(crate) fn members_changed(&mut self, timers: &mut Timers, now: Instant) {
+        let changes = self.changes.get_or_insert(Changes { first: now, last: now });
+        changes.last = now;
+        self.arm_watch_timer(timers, now);
+    }
+
+    /// Sets the timer to the next time at which a stream or the ring is due.
+    fn arm_watch_timer(&mut self, timers: &mut Timers, now: Instant) {
+        let ring = self.changes.as_ref().map(Changes::settled_at);
+        let backoffs = self.watches.values().filter(|watch| watch.stream.is_none());
+        let next = backoffs.map(|watch| watch.since).chain(ring).min();
+        let timer = self.watch_timer;
+        // A timer that is too early does no harm, and costs less than a new one for each change.
+        if let Some(next) = next.filter(|next| timer.is_none_or(|timer| timer.at() > *next)) {
+            timers.replace(&mut self.watch_timer, next.max(now), Timer::WatchTick);
+        }
+    }
+
+    /// Closes all idle streams with a goodbye.
+    pub(crate) fn stop_watching(&mut self, io: &mut Io) {
+        // After a new join, the members differ from this.
+        self.view = ViewDigest::default();
+        self.changes = None;
+        self.inquiries.clear();
+        let watches = std::mem::take(&mut self.watches);
+        let streams = watches.into_values().filter_map(|watch| watch.stream);
+        io.push_events(streams.map(Event::StopWatching));
+    }
+
+    /// Sets the members to watch, and closes the streams to the former ones.
+    fn set_watched(&mut self, next: Vec<NodeId>, io: &mut Io, now: Instant) {
+        let watches = std::mem::take(&mut self.watches);
+        for (name, watch) in watches {
+            match (next.contains(&name), watch.stream) {
+                (true, _) => drop(self.watches.insert(name, watch)),
+                (false, stream) => io.push_events(stream.map(Event::StopWatching)),
+            }
+        }
+        for name in next {
+            let new = Watch { stream: None, since: now, failures: 0 };
+            self.watches.entry(name).or_insert(new);
+        }
+    }
+
+    /// Starts the backoff after the end of an idle stream. Returns its member, if the request was for such a stream.
+    fn end_watch(&mut self, id: OperationId, has_begun: bool, now: Instant) -> Option<NodeId> {
+        let (name, watch) = self.watches.iter_mut().find(|(_, watch)| watch.stream == Some(id))?;
+        let ended_early = !has_begun || now.saturating_duration_since(watch.since) < STABLE;
+        watch.failures = if ended_early { (watch.failures + 1).min(MAX_DOUBLINGS) } else { 0 };
+        watch.stream = None;
+        watch.since = now + FIRST_BACKOFF * (1 << watch.failures);
+        Some(name.clone())
+    }
+}
+
 impl Membership {
     /// Schedules a new ring if the members have changed.
     pub(crate) fn check_ring(&mut self, now: Instant) {
         if self.crash.view != self.members.view() && self.detects_crashes() {
             self.crash.view = self.members.view();
-            self.members_changed(now);
-        }
-    }
-
-    /// Schedules a new ring.
-    pub(crate) fn members_changed(&mut self, now: Instant) {
-        let changes = self.crash.changes.get_or_insert(Changes { first: now, last: now });
-        changes.last = now;
-        self.arm_watch_timer(now);
-    }
-
-    /// Sets the timer to the next time at which a stream or the ring is due.
-    fn arm_watch_timer(&mut self, now: Instant) {
-        let ring = self.crash.changes.as_ref().map(Changes::settled_at);
-        let pauses = self.crash.watches.values().filter(|watch| watch.stream.is_none());
-        let next = pauses.map(|watch| watch.since).chain(ring).min();
-        let timer = self.crash.watch_timer;
-        // A timer that is too early does no harm, and costs less than a new one for each change.
-        if let Some(next) = next.filter(|next| timer.is_none_or(|timer| timer.at() > *next)) {
-            timer.into_iter().for_each(|key| self.timers.cancel(key));
-            self.crash.watch_timer = Some(self.timers.arm(next.max(now), Timer::WatchTick));
+            self.crash.members_changed(&mut self.timers, now);
         }
     }
 
     pub(crate) fn watch_tick(&mut self, now: Instant) {
         self.crash.watch_timer = None;
         if !self.detects_crashes() {
-            return self.stop_watching();
+            return self.crash.stop_watching(&mut self.io);
         }
         if self.crash.changes.take_if(|changes| changes.settled_at() <= now).is_some() {
-            self.choose_watched(now);
+            let watched = self.select(now).watched();
+            self.crash.set_watched(watched, &mut self.io, now);
         }
         let due = |watch: &Watch| watch.stream.is_none() && watch.since <= now;
         let names = self.crash.watches.iter().filter(|(_, watch)| due(watch));
@@ -90,7 +130,7 @@ impl Membership {
         for name in names {
             self.open_watch(&name, now);
         }
-        self.arm_watch_timer(now);
+        self.crash.arm_watch_timer(&mut self.timers, now);
     }
 
     fn open_watch(&mut self, name: &NodeId, now: Instant) {
@@ -108,33 +148,6 @@ impl Membership {
         }
     }
 
-    /// Chooses the members to watch, and closes the streams to the former ones.
-    fn choose_watched(&mut self, now: Instant) {
-        let next = self.select(now).watched();
-        let watches = std::mem::take(&mut self.crash.watches);
-        for (name, watch) in watches {
-            match (next.contains(&name), watch.stream) {
-                (true, _) => drop(self.crash.watches.insert(name, watch)),
-                (false, stream) => self.events.extend(stream.map(Event::StopWatching)),
-            }
-        }
-        for name in next {
-            let new = Watch { stream: None, since: now, failures: 0 };
-            self.crash.watches.entry(name).or_insert(new);
-        }
-    }
-
-    /// Closes all idle streams with a goodbye.
-    pub(crate) fn stop_watching(&mut self) {
-        // After a new join, the members differ from this.
-        self.crash.view = ViewDigest::default();
-        self.crash.changes = None;
-        self.crash.inquiries.clear();
-        let watches = std::mem::take(&mut self.crash.watches);
-        let streams = watches.into_values().filter_map(|watch| watch.stream);
-        self.events.extend(streams.map(Event::StopWatching));
-    }
-
     /// Handles the end of an idle stream that this node had opened. `end` is `None` if the stream never began. Returns
     /// whether the request was for such a stream.
     pub(super) fn take_watch_end(
@@ -143,19 +156,37 @@ impl Membership {
         end: Option<StreamEnd>,
         now: Instant,
     ) -> bool {
-        let mut watches = self.crash.watches.iter_mut();
-        let Some((name, watch)) = watches.find(|(_, watch)| watch.stream == Some(id)) else {
-            return false;
-        };
-        let ended_early = end.is_none() || now.saturating_duration_since(watch.since) < STABLE;
-        watch.failures = if ended_early { (watch.failures + 1).min(MAX_DOUBLINGS) } else { 0 };
-        watch.stream = None;
-        watch.since = now + FIRST_PAUSE * (1 << watch.failures);
-        let name = name.clone();
-        self.arm_watch_timer(now);
+        let Some(name) = self.crash.end_watch(id, end.is_some(), now) else { return false };
+        self.crash.arm_watch_timer(&mut self.timers, now);
         if let Some(end) = end {
             self.stream_ended(&name, end, now);
         }
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::num::NonZeroU64;
+
+    use super::*;
+    use crate::config::Config;
+
+    #[test]
+    fn the_backoff_grows_only_while_streams_end_early() {
+        let now = Instant::now();
+        let name = NodeId::new("b").unwrap();
+        let id = OperationId(NonZeroU64::MIN);
+        let mut crash = CrashDetection::new(true);
+        crash.set_watched(vec![name.clone()], &mut Io::new(&Config::lan(), None), now);
+        let backoff_after = |seconds: u64| {
+            let ended = now + Duration::from_secs(seconds);
+            let watch = crash.watches.get_mut(&name).unwrap();
+            watch.stream = Some(id);
+            watch.since = now;
+            assert_eq!(crash.end_watch(id, true, ended), Some(name.clone()));
+            (crash.watches[&name].since - ended).as_secs()
+        };
+        assert_eq!([0, 1, 4, 5].map(backoff_after), [2, 4, 8, 1]);
     }
 }

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use super::DialResult;
 use crate::membership::Membership;
-use crate::membership::probe::relay::Answers;
+use crate::membership::io::answers::Answers;
 use crate::message::{CrashCheck, CrashStep};
 use crate::node::{NodeId, Peer};
 use crate::stats::DropReason;
@@ -53,7 +53,7 @@ impl Membership {
         }
         let asker = Peer::named(from.addr, asker.clone());
         if self.is_self(check.node) {
-            let (own, incarnation) = (self.id.clone(), check.incarnation);
+            let (own, incarnation) = (self.local.id().clone(), check.incarnation);
             return self.send_crash_check(asker, CrashStep::Alive, own, incarnation);
         }
         let Some(record) = self.members.get(check.node) else { return };

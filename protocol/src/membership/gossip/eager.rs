@@ -25,14 +25,15 @@
 //!
 //! A given member misses an update with a probability of about exp(−`e`). With 1,000 members, `e` is 12. Then one of
 //! 160 updates misses a single member, and the next tick repairs this.
+//!
+//! Ticks also come later than eager rounds, so they reach members that were briefly unreachable.
 
 use std::time::{Duration, Instant};
 
 use crate::config::Config;
-use crate::membership::Membership;
 use crate::membership::io::outgoing::Outgoing;
-use crate::membership::scale;
 use crate::membership::timer::{Timer, TimerKey};
+use crate::membership::{Membership, scale};
 use crate::node::NodeState;
 
 /// The maximum rate of eager rounds, in percent of the bytes of full gossip ticks.
@@ -56,7 +57,7 @@ struct Bucket {
     tokens: i64,
     filled_at: Instant,
     /// The part of the last refill that was less than one byte, in bytes × nanoseconds.
-    rest: u128,
+    remainder: u128,
 }
 
 /// Returns the bytes of full gossip ticks per gossip interval.
@@ -77,9 +78,9 @@ impl Bucket {
     fn fill(&mut self, config: &Config, now: Instant) {
         let since = now.saturating_duration_since(self.filled_at);
         let interval = config.gossip_interval.as_nanos().max(1);
-        let earned = Self::earned(config, since).saturating_add(self.rest);
+        let earned = Self::earned(config, since).saturating_add(self.remainder);
         self.filled_at = now;
-        self.rest = earned % interval;
+        self.remainder = earned % interval;
         let earned = i64::try_from(earned / interval).unwrap_or(i64::MAX);
         self.tokens = self.tokens.saturating_add(earned).min(Self::most(config));
     }
@@ -95,7 +96,7 @@ impl Bucket {
 
 impl Eager {
     pub(crate) fn new(config: &Config, now: Instant) -> Self {
-        let bucket = Bucket { tokens: Bucket::most(config), filled_at: now, rest: 0 };
+        let bucket = Bucket { tokens: Bucket::most(config), filled_at: now, remainder: 0 };
         Self { timer: None, last_round: None, bucket }
     }
 
@@ -116,42 +117,40 @@ fn eager_limit(limit: u32, others: u32) -> u32 {
 
 impl Membership {
     fn is_eager(&self) -> bool {
-        let config = &self.config;
-        let spaced = !config.eager_gossip_spacing.is_zero();
-        spaced && !config.gossip_interval.is_zero() && config.gossip_nodes > 0
+        self.config.gossips() && !self.config.eager_gossip_spacing.is_zero()
     }
 
     /// Starts the timer of the next round if it is not running.
     pub(crate) fn arm_eager(&mut self, now: Instant) {
-        if !self.is_eager() || self.eager.timer.is_some() {
+        if !self.is_eager() || self.gossip.eager.timer.is_some() {
             return;
         }
         let spacing = self.config.eager_gossip_spacing;
-        let next = self.eager.last_round.map_or(now, |at| at + spacing);
-        let next = next.max(now + self.load.rest(now));
-        self.eager.timer = Some(self.timers.arm(next, Timer::EagerRound));
+        let next = self.gossip.eager.last_round.map_or(now, |at| at + spacing);
+        let next = next.max(now + self.prober.overload_delay(now));
+        self.gossip.eager.timer = Some(self.timers.arm(next, Timer::EagerRound));
     }
 
     /// Restarts the timer after a change of settings.
     pub(crate) fn restart_eager(&mut self, now: Instant) {
-        self.eager.timer.take().into_iter().for_each(|key| self.timers.cancel(key));
+        self.timers.clear(&mut self.gossip.eager.timer);
         self.arm_eager(now);
     }
 
     /// Lets suspicions take part in eager rounds after a gossip tick has sent them.
-    pub(crate) fn release_suspicions(&mut self, now: Instant) {
+    pub(super) fn release_suspicions(&mut self, now: Instant) {
         let mut has_released = false;
-        for update in self.updates.tags_mut() {
+        for update in self.gossip.updates.tags_mut() {
             has_released |= std::mem::take(&mut update.waits_for_tick);
         }
         if has_released {
-            self.eager.last_round = Some(now);
+            self.gossip.eager.last_round = Some(now);
             self.arm_eager(now);
         }
     }
 
     /// Returns after how many transmissions an update, and a user broadcast, no longer take part in eager rounds.
-    pub(crate) fn fresh_below(&self) -> (u32, u32) {
+    pub(super) fn fresh_below(&self) -> (u32, u32) {
         let n = self.members.len();
         let updates = scale::update_limit(self.config.retransmit_mult, n);
         let (user, _) = self.user_broadcast_limits(updates, n);
@@ -160,21 +159,22 @@ impl Membership {
     }
 
     pub(crate) fn eager_round(&mut self, now: Instant) {
-        self.eager.timer = None;
+        self.gossip.eager.timer = None;
         let (updates, user) = self.fresh_below();
         let has_user_broadcasts = !self.has_user_rounds() && self.user.has_fresh(user);
-        if !self.updates.has_fresh(updates, |update| !update.waits_for_tick) && !has_user_broadcasts
+        if !self.gossip.updates.has_fresh(updates, |update| !update.waits_for_tick)
+            && !has_user_broadcasts
         {
             return;
         }
-        self.eager.bucket.fill(&self.config, now);
-        if self.eager.bucket.tokens <= 0 {
-            let at = now + self.eager.bucket.wait(&self.config);
-            self.eager.timer = Some(self.timers.arm(at, Timer::EagerRound));
+        self.gossip.eager.bucket.fill(&self.config, now);
+        if self.gossip.eager.bucket.tokens <= 0 {
+            let at = now + self.gossip.eager.bucket.wait(&self.config);
+            self.gossip.eager.timer = Some(self.timers.arm(at, Timer::EagerRound));
             return;
         }
         let packet = self.config.max_packet_bytes + HEADER_BYTES;
-        let affordable = self.eager.bucket.tokens as usize / packet;
+        let affordable = self.gossip.eager.bucket.tokens as usize / packet;
         let fan_out = affordable.clamp(1, self.config.gossip_nodes);
         // Suspects are included, because they must receive the suspicion to refute it.
         let chosen = self.select(now).gossip(fan_out, |record| record.state().is_live());
@@ -185,7 +185,7 @@ impl Membership {
             let to = self.peer_at(position);
             self.send_later(Outgoing::Gossip { to, eager: true });
         }
-        self.eager.last_round = Some(now);
+        self.gossip.eager.last_round = Some(now);
         if reaches_alive {
             // Transmissions to suspects do not count. After a round to suspects only, another round would send the same
             // updates again, without end.

@@ -7,9 +7,55 @@
 //! An unanswered ping is repeated in the other format before the probe ends. So a member is not suspected only because
 //! its process was replaced by one that reads the other format.
 
+use std::sync::Arc;
+
+use super::Io;
+use crate::membership::gossip::queue::Encoded;
 use crate::membership::{Membership, Record};
-use crate::node::{Peer, canonical};
+use crate::message::Message;
+use crate::node::{Node, Peer, canonical};
 use crate::wire::{Dialect, WireFormat};
+
+impl Io {
+    /// Returns the wire formats that this node uses.
+    pub(super) fn dialects(&self) -> impl Iterator<Item = Dialect> + use<> {
+        let format = self.format;
+        [Dialect::Native, Dialect::Hashicorp].into_iter().filter(move |d| format.reads(*d))
+    }
+
+    /// Encodes a message in all wire formats that may be needed.
+    pub(crate) fn encode(&mut self, message: &Message<'_>) -> Encoded {
+        self.scratch.clear();
+        let mut native_len = 0;
+        for dialect in self.dialects() {
+            // In Go's format, a receiver cannot recognize a repeated broadcast. So only the original sender uses that
+            // format.
+            let is_forwarded =
+                matches!(message, Message::Broadcast(broadcast) if broadcast.hops > 0);
+            if dialect == Dialect::Hashicorp && is_forwarded {
+                continue;
+            }
+            dialect.encode(message, &mut self.scratch);
+            if dialect == Dialect::Native {
+                native_len = self.scratch.len();
+            }
+        }
+        Encoded::joined(&self.scratch, native_len)
+    }
+
+    /// Encodes the announcement of a member. The result refers to the record, and is encoded again for each packet.
+    /// That is as fast as a copy, and saves memory in a join burst.
+    pub(crate) fn encode_announcement(&mut self, node: Arc<Node>, incarnation: u32) -> Encoded {
+        let mut lens = [0; 2];
+        for dialect in self.dialects() {
+            self.scratch.clear();
+            dialect.encode(&Message::announcing(&node, incarnation), &mut self.scratch);
+            // A longer message fits no packet, so the queue drops it.
+            lens[dialect as usize] = u16::try_from(self.scratch.len()).unwrap_or(u16::MAX);
+        }
+        Encoded::alive(node, incarnation, lens)
+    }
+}
 
 impl Membership {
     /// Returns the wire format for messages to a peer. Answers use the format of the request instead.
@@ -57,11 +103,11 @@ impl Membership {
 
     /// Returns whether a packet to this peer carries a checksum. In Go's format, a packet carries one only if the
     /// member supports protocol version 5.
-    pub(crate) fn checksum_for(&self, peer: &Peer, dialect: Dialect) -> bool {
+    pub(super) fn checksum_for(&self, peer: &Peer, dialect: Dialect) -> bool {
         let reads = || {
             let record = peer.name.as_ref().and_then(|name| self.members.get(name.as_str()));
             record.is_some_and(|record: &Record| record.node.versions.protocol().1 >= 5)
         };
-        self.checksum && (dialect == Dialect::Native || reads())
+        self.io.has_checksum && (dialect == Dialect::Native || reads())
     }
 }

@@ -1,10 +1,13 @@
 //! Streams that this node requests, and their results.
 
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
+use super::Io;
 use crate::error::ExchangeError;
+use crate::membership::join::backoff::Retry;
 use crate::membership::sync::merge::Origin;
 use crate::membership::{Event, Membership, OperationId};
 use crate::node::Peer;
@@ -104,8 +107,8 @@ pub enum StreamResponse {
 /// A stream that was requested and has no result yet.
 #[derive(Debug)]
 pub(crate) struct Exchange {
-    pub(crate) peer: Peer,
-    pub(crate) purpose: Purpose,
+    peer: Peer,
+    purpose: Purpose,
     /// The earlier attempts of a join.
     retry: Option<Retry>,
 }
@@ -114,7 +117,7 @@ pub(crate) struct Exchange {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Purpose {
     Join,
-    /// A peer pings this node by name, but is not in the member table. See `meet`.
+    /// A peer pings this node by name, but is not in the member table. See `rediscover`.
     Meet,
     Periodic,
     Reconnect,
@@ -123,14 +126,37 @@ pub(crate) enum Purpose {
     UserState,
 }
 
-/// The attempts of a join so far.
-#[derive(Debug)]
-pub(crate) struct Retry {
-    pub(crate) seed: Peer,
-    pub(crate) began: Instant,
-    pub(crate) attempts: u32,
-    /// No further attempt starts after this time.
-    pub(crate) until: Instant,
+impl Io {
+    pub(crate) fn request_stream(&mut self, request: StreamRequest) {
+        self.requests.push_back(request);
+    }
+
+    pub(crate) fn poll_stream_request(&mut self) -> Option<StreamRequest> {
+        self.requests.pop_front()
+    }
+
+    pub(crate) fn running_exchanges(&self) -> usize {
+        self.exchanges.len()
+    }
+
+    pub(crate) fn is_exchanging(&self, purpose: Purpose) -> bool {
+        self.exchanges.values().any(|exchange| exchange.purpose == purpose)
+    }
+
+    /// Returns whether a join with a seed at this address is running.
+    pub(crate) fn is_joining(&self, addr: SocketAddr) -> bool {
+        self.exchanges
+            .values()
+            .any(|other| other.purpose == Purpose::Join && other.peer.addr == addr)
+    }
+
+    /// Removes the exchange of a join. Returns its peer if there was one.
+    pub(crate) fn remove_join(&mut self, id: OperationId) -> Option<Peer> {
+        let is_join = |exchange: &Exchange| exchange.purpose == Purpose::Join;
+        self.exchanges.get(&id).filter(|exchange| is_join(exchange))?;
+        self.requests.retain(|request| request.id != id);
+        self.exchanges.remove(&id).map(|exchange| exchange.peer)
+    }
 }
 
 impl Membership {
@@ -167,25 +193,13 @@ impl Membership {
             // Crash detection requests these streams itself.
             StreamRequestKind::Watch | StreamRequestKind::Dial => self.config.stream_timeout,
         };
-        self.exchanges.insert(id, Exchange { peer: to.clone(), purpose, retry });
+        self.io.exchanges.insert(id, Exchange { peer: to.clone(), purpose, retry });
         let dialect = match kind {
             // These requests go only to members that show digests, and those read the native format.
             StreamRequestKind::Sync { .. } | StreamRequestKind::UserState => Dialect::Native,
             _ => self.dialect_for(&to),
         };
-        self.requests.push_back(StreamRequest { id, to, dialect, kind, timeout });
-    }
-
-    /// Removes the exchange of a join. Returns its peer if there was one.
-    pub(crate) fn remove_join(&mut self, id: OperationId) -> Option<Peer> {
-        let is_join = |exchange: &Exchange| exchange.purpose == Purpose::Join;
-        self.exchanges.get(&id).filter(|exchange| is_join(exchange))?;
-        self.requests.retain(|request| request.id != id);
-        self.exchanges.remove(&id).map(|exchange| exchange.peer)
-    }
-
-    pub(crate) fn is_exchanging(&self, purpose: Purpose) -> bool {
-        self.exchanges.values().any(|exchange| exchange.purpose == purpose)
+        self.io.request_stream(StreamRequest { id, to, dialect, kind, timeout });
     }
 
     /// Processes the result of a [`StreamRequest`].
@@ -198,7 +212,7 @@ impl Membership {
         if self.take_crash_response(id, &response, now) {
             return;
         }
-        let Some(Exchange { peer, purpose, retry }) = self.exchanges.remove(&id) else {
+        let Some(Exchange { peer, purpose, retry }) = self.io.exchanges.remove(&id) else {
             return;
         };
         let join = (purpose == Purpose::Join).then_some(id);
@@ -239,10 +253,10 @@ impl Membership {
                 }
             }
             StreamResponse::Ack { sequence } if purpose == Purpose::ProbePing => {
-                self.probe_stream_done(id, Some(sequence));
+                self.prober.note_stream_result(id, Some(sequence));
             }
             StreamResponse::Failed(_) if purpose == Purpose::ProbePing => {
-                self.probe_stream_done(id, None);
+                self.prober.note_stream_result(id, None);
             }
             StreamResponse::Busy(busy) if purpose == Purpose::Join => {
                 self.defer_join(id, peer, retry, busy, now);
@@ -267,7 +281,7 @@ impl Membership {
     /// Counts and reports a failed exchange of application states. The next periodic exchange replaces it.
     fn user_state_failed(&mut self, error: ExchangeError) {
         self.stats.user_state_exchanges_failed += 1;
-        self.events.push_back(Event::ExchangeFailed(error));
+        self.io.push_event(Event::ExchangeFailed(error));
     }
 
     pub(crate) fn exchange_failed(
@@ -277,7 +291,7 @@ impl Membership {
         error: ExchangeError,
     ) {
         self.stats.push_pulls_failed += 1;
-        self.events.push_back(match join {
+        self.io.push_event(match join {
             Some(id) => Event::JoinDone { id, peer, result: Err(error) },
             None => Event::ExchangeFailed(error),
         });

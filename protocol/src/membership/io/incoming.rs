@@ -5,11 +5,11 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
+use super::answers::Answers;
 use crate::membership::join::sources;
-use crate::membership::probe::relay;
-use crate::membership::{Event, MAX_WAITING_MESSAGES, Membership};
+use crate::membership::{Event, Membership};
 use crate::message::{Alive, ExtendedAlive, Message};
-use crate::node::{NodeId, Peer};
+use crate::node::{NodeId, Peer, canonical};
 use crate::stats::{DropReason, PacketKind};
 use crate::wire::{Dialect, Packet, PacketError};
 
@@ -30,7 +30,8 @@ impl Membership {
         self.accept_packet(from, packet, now).map(drop)
     }
 
-    /// Works like [`handle_packet`](Self::handle_packet), and returns `false` if replay protection has dropped the packet.
+    /// Works like [`handle_packet`](Self::handle_packet), and returns `false` if replay protection has dropped the
+    /// packet.
     ///
     /// # Errors
     /// The same as for `handle_packet`.
@@ -41,7 +42,7 @@ impl Membership {
         now: Instant,
     ) -> Result<bool, PacketError> {
         self.clock = now;
-        let mut reader = std::mem::take(&mut self.reader);
+        let mut reader = std::mem::take(&mut self.io.reader);
         let read = reader.read(self.config.wire_format, packet);
         let read = read.map(|content| self.handle_messages(from, packet, content, now));
         if let Err(error) = &read {
@@ -49,7 +50,7 @@ impl Membership {
         }
         let kind = read.as_ref().ok().copied().flatten();
         self.stats.count_packet_received(kind.unwrap_or(PacketKind::Unreadable), packet.len());
-        self.reader = reader;
+        self.io.reader = reader;
         self.release_packets(now);
         self.check_ring(now);
         self.limit_sessions(now);
@@ -58,7 +59,7 @@ impl Membership {
 
     /// Applies the updates of a packet that was stored until its sender became known.
     pub(crate) fn take_updates(&mut self, from: &Peer, packet: &[u8], now: Instant) {
-        let mut reader = std::mem::take(&mut self.reader);
+        let mut reader = std::mem::take(&mut self.io.reader);
         if let Ok(content) = reader.read(self.config.wire_format, packet) {
             let mut answers = self.answers_per_packet(content.dialect(), packet.len());
             content.with_extensions().for_each(|message| match message {
@@ -70,7 +71,7 @@ impl Membership {
             });
             self.answer_old_leave_message(&mut answers, now);
         }
-        self.reader = reader;
+        self.io.reader = reader;
         self.watch_view(now);
     }
 
@@ -84,7 +85,7 @@ impl Membership {
     ) -> Option<PacketKind> {
         let stamp = packet.take_stamp();
         let packet = self.check_stamp(from, stamp, packet, now)?;
-        self.history.last_packet = Some(now);
+        self.diagnostics.note_packet(now);
         let dialect = packet.dialect();
         self.stats.packets_received_hashicorp += u64::from(dialect == Dialect::Hashicorp);
         let mut answers = self.answers_per_packet(dialect, bytes.len());
@@ -98,7 +99,7 @@ impl Membership {
         });
         self.answer_old_leave_message(&mut answers, now);
         if let Some(sender) = &answers.sender {
-            self.note_received(sender.as_str(), now);
+            self.members.note_received(sender.as_str(), now);
             self.note_session(sender, from.addr, stamp);
             if self.members.position(sender.as_str()).is_some() {
                 self.topology.note_contact(sender, now);
@@ -121,7 +122,7 @@ impl Membership {
         &mut self,
         from: &Peer,
         message: &Message<'_>,
-        answers: &mut relay::Answers,
+        answers: &mut Answers,
         now: Instant,
     ) {
         self.stats.count_received(message.kind());
@@ -141,7 +142,7 @@ impl Membership {
             Message::Ping(ping) => self.handle_ping(from, ping, answers, now),
             Message::IndirectPing(ping) => self.handle_indirect_ping(from, ping, answers, now),
             Message::Ack(ack) => {
-                answers.sender = self.asked_member(from, ack.sequence);
+                answers.sender = self.prober.asked_member(from, ack.sequence);
                 // The sender has answered a ping that named it.
                 answers.is_accepted |= answers.sender.is_some();
                 self.handle_ack(from, ack, now);
@@ -181,7 +182,7 @@ impl Membership {
         &mut self,
         alive: &Alive<'_>,
         extensions: &[u8],
-        answers: &mut relay::Answers,
+        answers: &mut Answers,
         now: Instant,
     ) {
         // After a move, a node sends a leave message and an announcement in one packet. It has not left.
@@ -194,12 +195,19 @@ impl Membership {
 
     /// Reports a user message, unless too many are waiting.
     pub(crate) fn deliver(&mut self, from: SocketAddr, origin: Option<NodeId>, payload: &[u8]) {
-        if self.waiting_messages >= MAX_WAITING_MESSAGES {
+        if !self.io.has_room_for_message() {
             return self.count_drop(DropReason::MessageQueueFull);
         }
-        self.waiting_messages += 1;
         self.note_user_message(payload);
         let payload = Bytes::copy_from_slice(payload);
-        self.events.push_back(Event::UserMessage { from, origin, payload });
+        self.io.push_event(Event::UserMessage { from, origin, payload });
+    }
+
+    /// Returns whether a peer with a verified name announces another name at its own address.
+    ///
+    /// An update about a member at another address may have any name.
+    pub(crate) fn claims_other_name(&self, from: &Peer, node: &str, addr: SocketAddr) -> bool {
+        let another = from.name.as_ref().is_some_and(|verified| verified.as_str() != node);
+        another && canonical(addr) == from.addr
     }
 }

@@ -158,11 +158,11 @@ impl Outgoing {
         }
     }
 
-    fn riding(&self) -> Riding {
+    fn carrier(&self) -> Carrier {
         match self {
-            Self::Gossip { eager: true, .. } => Riding::Eager,
-            Self::Gossip { eager: false, .. } => Riding::Tick,
-            _ => Riding::Along,
+            Self::Gossip { eager: true, .. } => Carrier::Eager,
+            Self::Gossip { eager: false, .. } => Carrier::Tick,
+            _ => Carrier::Piggyback,
         }
     }
 
@@ -195,9 +195,9 @@ enum Recipient {
 
 /// The kind of a packet that carries updates.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Riding {
+pub(crate) enum Carrier {
     /// The packet has another purpose, such as a ping.
-    Along,
+    Piggyback,
     /// The packet belongs to a gossip tick.
     Tick,
     /// The packet belongs to an eager round, and carries new updates only.
@@ -226,7 +226,7 @@ impl Membership {
         room: &mut dyn FnMut(&Peer) -> Room,
     ) -> Option<Transmit> {
         loop {
-            let outgoing = self.outbox.pop_front()?;
+            let outgoing = self.io.outbox.pop_front()?;
             let to = outgoing.to().clone();
             let mut room = room(&to);
             room.max_packet_bytes = room.max_packet_bytes.min(self.config.max_packet_bytes);
@@ -250,22 +250,22 @@ impl Membership {
         if self.stamp_for(&out).is_some_and(|stamp| !writer.push_stamp(stamp)) {
             return None;
         }
-        let (recipient, riding) = (self.recipient(out.to()), out.riding());
+        let (recipient, carrier) = (self.recipient(out.to()), out.carrier());
         if !self.write_content(&mut writer, &out) {
             return None;
         }
-        let greeting = match riding {
-            Riding::Along => 0,
-            Riding::Tick | Riding::Eager => self.greet(&mut writer, out.to()),
+        let greeting = match carrier {
+            Carrier::Piggyback => 0,
+            Carrier::Tick | Carrier::Eager => self.greet(&mut writer, out.to()),
         };
         let piggyback = out.carries_updates();
         let is_alive = recipient == Recipient::Alive;
         if is_alive && piggyback && dialect == Dialect::Native && self.uses_delta_sync() {
-            self.write_digest(&mut writer, riding);
+            self.write_digest(&mut writer, carrier);
         }
-        let beside = if riding == Riding::Along { 0 } else { writer.parts() };
+        let beside = if carrier == Carrier::Piggyback { 0 } else { writer.parts() };
         if piggyback && recipient != Recipient::NonMember {
-            self.fill(&mut writer, out.to(), is_alive, riding);
+            self.fill(&mut writer, out.to(), is_alive, carrier);
         }
         if writer.parts() == beside && !matches!(out, Outgoing::Session { .. }) {
             return None;
@@ -275,10 +275,10 @@ impl Membership {
             true => writer.finish_compressed(),
             false => writer.finish(),
         };
-        if riding == Riding::Eager {
+        if carrier == Carrier::Eager {
             // Greetings are sent only for a few seconds after a join. If they counted, they would slow down a join
             // burst.
-            self.eager.charge(len.saturating_sub(greeting) + self.outer_overhead);
+            self.gossip.charge_eager(len.saturating_sub(greeting) + self.io.outer_overhead);
         }
         Some(len)
     }
@@ -286,13 +286,13 @@ impl Membership {
     /// Writes the digest of this node's view. Eager rounds send many small packets, so these have no digest.
     ///
     /// The digest comes before the updates. During a join burst, updates fill the packets, and digests matter most.
-    fn write_digest(&mut self, writer: &mut PacketWriter<'_>, riding: Riding) {
-        let own = self.id.clone();
-        let name = match riding {
-            Riding::Eager => return,
+    fn write_digest(&mut self, writer: &mut PacketWriter<'_>, carrier: Carrier) {
+        let own = self.local.id().clone();
+        let name = match carrier {
+            Carrier::Eager => return,
             // A ping or an ack already identifies the sender.
-            Riding::Along => "",
-            Riding::Tick => own.as_str(),
+            Carrier::Piggyback => "",
+            Carrier::Tick => own.as_str(),
         };
         let view = Message::View(self.own_view(name, false));
         self.write(writer, &view);
@@ -371,12 +371,12 @@ impl Membership {
         // If there is no room for the payload, the ack is sent without it.
         let wrote = self.write(writer, &ack(payload)) || self.write(writer, &ack(&[]));
         // A member that still pings after the leave message was sent has missed it.
-        if wrote && piggyback && self.leaving && self.leave_operation.is_none() {
-            let (own, incarnation) = (self.id.clone(), self.incarnation);
+        if wrote && piggyback && self.local.has_sent_leave_message() {
+            let (own, incarnation) = (self.local.id().clone(), self.local.incarnation());
             let leave = Dead { incarnation, node: own.as_str(), from: own.as_str() };
             self.write(writer, &Message::Dead(leave));
         }
-        self.repeat_zone(writer, piggyback && !self.probes_on_ring());
+        self.repeat_zone(writer, piggyback && !self.config.probes_on_ring());
         wrote
     }
 
@@ -386,7 +386,7 @@ impl Membership {
             return;
         }
         let own = Arc::clone(&self.own_record().node);
-        if writer.push(&Message::announcing(&own, self.incarnation)) {
+        if writer.push(&Message::announcing(&own, self.local.incarnation())) {
             self.stats.count_sent(MessageKind::Alive);
         }
     }
@@ -415,9 +415,9 @@ impl Membership {
     }
 
     pub(crate) fn send_later(&mut self, outgoing: Outgoing) {
-        if self.outbox.len() >= MAX_OUTBOX {
+        if self.io.outbox.len() >= MAX_OUTBOX {
             return self.count_drop(DropReason::SendQueueFull);
         }
-        self.outbox.push_back(outgoing);
+        self.io.outbox.push_back(outgoing);
     }
 }

@@ -1,12 +1,15 @@
-//! Packet sizes on paths that may lose large packets.
+//! The space in a packet, also on paths that may lose large packets.
 //!
 //! A packet up to the safe size reaches every peer. A larger one may be lost without an error. So a packet exceeds the
 //! safe size only if a single message needs more space. Additional updates never enlarge a packet beyond the safe size,
 //! and pings always stay below it.
 
+use super::Io;
 use super::outgoing::Outgoing;
 use crate::config::ALIVE_FIXED_BYTES;
 use crate::membership::Membership;
+use crate::replay::Stamp;
+use crate::stats::DropReason;
 use crate::wire::Room;
 
 /// The longest name in bytes.
@@ -15,32 +18,14 @@ const MAX_NAME_BYTES: usize = 255;
 /// front.
 const LOOKED_AT: usize = 32;
 
-impl Membership {
-    /// Sets the packet size that reaches every peer, outer layers included.
-    ///
-    /// Without a call, packets are filled up to [`Config::max_packet_bytes`](crate::Config::max_packet_bytes).
-    pub fn set_safe_packet_bytes(&mut self, bytes: usize) {
-        self.safe_packet_bytes = bytes;
-    }
-
-    /// Returns the largest size for this packet.
-    pub(crate) fn packet_limit(&mut self, out: &Outgoing, room: &Room) -> usize {
-        match room.max_packet_bytes > self.safe_packet_bytes && !self.needs_more(out) {
-            true => self.safe_packet_bytes,
-            false => room.max_packet_bytes,
-        }
-    }
-
-    /// Returns whether the packet may carry a message that does not fit the safe size.
-    fn needs_more(&mut self, out: &Outgoing) -> bool {
-        match out {
-            Outgoing::Ping { .. } | Outgoing::IndirectPing { .. } => false,
-            Outgoing::Ack { payload, .. } => payload.len() > self.safe_part_bytes(),
-            Outgoing::Gossip { eager, .. } => {
-                self.has_large_item() || (!eager && self.app.has_user_broadcasts())
-            }
-            _ => true,
-        }
+impl Io {
+    /// Returns the longest encoded message in bytes that fits every packet of this node.
+    pub(crate) fn largest_part_bytes(&self) -> usize {
+        let framing = self
+            .dialects()
+            .map(|dialect| dialect.packet_overhead(self.has_checksum) + dialect.part_overhead());
+        let framing = framing.max().unwrap_or_default();
+        self.assured_packet_bytes.saturating_sub(framing + self.outer_overhead)
     }
 
     /// Returns the longest encoded message in bytes that fits a packet of the safe size.
@@ -49,13 +34,80 @@ impl Membership {
         self.largest_part_bytes().saturating_sub(missing)
     }
 
+    /// Returns the bytes that every packet has beside the outer layers and `bytes`. The stamp does not count.
+    pub(crate) fn room_beside(&self, bytes: usize) -> usize {
+        self.assured_packet_bytes.saturating_sub(bytes + self.outer_overhead - self.stamp_bytes())
+    }
+
+    fn stamp_bytes(&self) -> usize {
+        self.own_session().map_or(0, |_| Stamp::BYTES)
+    }
+}
+
+impl Membership {
+    /// Sets how many bytes the outer layers (label and encryption) add to a packet, and whether they authenticate it.
+    ///
+    /// Authenticated packets carry no checksum. Both values may change at any time, and also apply to queued updates.
+    ///
+    /// The caller must make sure that an announcement always fits a packet. It needs space for the longest meta, this
+    /// node's name, [`ALIVE_FIXED_BYTES`](crate::ALIVE_FIXED_BYTES) and the outer layers. Otherwise this node cannot
+    /// refute its own death.
+    pub fn set_outer_layers(&mut self, overhead_bytes: usize, authenticate: bool) {
+        self.io.outer_overhead = overhead_bytes + self.io.stamp_bytes();
+        self.io.has_checksum = self.config.checksum && !authenticate;
+        self.drop_what_fits_no_packet();
+    }
+
+    /// Sets the packet size that every peer accepts at any time. Call this if the limit differs between peers.
+    ///
+    /// Queued updates must fit this size, since they may be sent to any member. The default and upper limit is
+    /// [`Config::max_packet_bytes`].
+    pub fn set_assured_packet_bytes(&mut self, bytes: usize) {
+        self.io.assured_packet_bytes = bytes.min(self.config.max_packet_bytes);
+        self.drop_what_fits_no_packet();
+    }
+
+    /// Sets the packet size that reaches every peer, outer layers included.
+    ///
+    /// Without a call, packets are filled up to [`Config::max_packet_bytes`](crate::Config::max_packet_bytes).
+    pub fn set_safe_packet_bytes(&mut self, bytes: usize) {
+        self.io.safe_packet_bytes = bytes;
+    }
+
+    /// Drops queued items that no longer fit any packet. They would never be sent, and gossip ticks would never stop.
+    fn drop_what_fits_no_packet(&mut self) {
+        let most = self.io.largest_part_bytes();
+        let dropped =
+            self.gossip.drop_longer_than(most, &mut self.io) + self.user.drop_longer_than(most);
+        self.count_drops(DropReason::TooLargeToSend, dropped);
+    }
+
+    /// Returns the largest size for this packet.
+    pub(super) fn packet_limit(&mut self, out: &Outgoing, room: &Room) -> usize {
+        match room.max_packet_bytes > self.io.safe_packet_bytes && !self.needs_more(out) {
+            true => self.io.safe_packet_bytes,
+            false => room.max_packet_bytes,
+        }
+    }
+
+    /// Returns whether the packet may carry a message that does not fit the safe size.
+    fn needs_more(&mut self, out: &Outgoing) -> bool {
+        match out {
+            Outgoing::Ping { .. } | Outgoing::IndirectPing { .. } => false,
+            Outgoing::Ack { payload, .. } => payload.len() > self.io.safe_part_bytes(),
+            Outgoing::Gossip { eager, .. } => {
+                self.has_large_item() || (!eager && self.app.has_user_broadcasts())
+            }
+            _ => true,
+        }
+    }
+
     /// Returns whether a queued item does not fit a packet of the safe size.
     fn has_large_item(&self) -> bool {
-        let most = self.safe_part_bytes();
+        let most = self.io.safe_part_bytes();
         let longest_alive = ALIVE_FIXED_BYTES + MAX_NAME_BYTES + self.config.max_meta_bytes;
         let of_members = longest_alive > most
-            && self.updates.iter().take(LOOKED_AT).any(|(item, _)| item.len() > most);
-        let mut user = self.user.queues.iter().flat_map(|queue| queue.iter().take(LOOKED_AT));
-        of_members || user.any(|(item, _)| item.len() > most)
+            && self.gossip.updates().iter().take(LOOKED_AT).any(|(item, _)| item.len() > most);
+        of_members || self.user.next_broadcasts(LOOKED_AT).any(|item| item.len() > most)
     }
 }

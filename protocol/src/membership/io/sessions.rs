@@ -12,10 +12,11 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use rand::RngExt;
 
+use super::Io;
 use super::outgoing::Outgoing;
 use crate::extensions::Capability;
 use crate::membership::Membership;
-use crate::membership::probe::relay::Purpose;
+use crate::membership::probe::pings::Purpose;
 use crate::message::Message;
 use crate::node::{Node, NodeId, NodeState, Peer};
 use crate::replay::{Freshness, ReplayGuard, SessionId, Stamp};
@@ -43,30 +44,34 @@ impl Sessions {
         })
     }
 
-    /// Lets a newer record decide about the session at its address.
-    pub(crate) fn note_announcement(&mut self, addr: SocketAddr) {
-        self.guard.clear_session_at(addr);
-    }
-
     fn drop_old_messages(&mut self, now: Instant) {
         let old = self.undelivered.partition_point(|(.., at)| *at + MAX_UNDELIVERED_TIME < now);
         self.undelivered.drain(..old.max(self.undelivered.len().saturating_sub(MAX_UNDELIVERED)));
     }
 }
 
-impl Membership {
+impl Io {
     pub(crate) fn own_session(&self) -> Option<SessionId> {
         self.sessions.as_ref().map(|sessions| sessions.guard.session())
     }
 
+    /// Lets a newer record decide about the session at its address.
+    pub(crate) fn note_announcement(&mut self, addr: SocketAddr) {
+        if let Some(sessions) = &mut self.sessions {
+            sessions.guard.clear_session_at(addr);
+        }
+    }
+}
+
+impl Membership {
     /// Returns the stamp of a packet. Returns `None` if this node or the receiver uses no stamps.
-    pub(crate) fn stamp_for(&mut self, out: &Outgoing) -> Option<Stamp> {
-        let guard = &self.sessions.as_ref()?.guard;
+    pub(super) fn stamp_for(&mut self, out: &Outgoing) -> Option<Stamp> {
+        let guard = &self.io.sessions.as_ref()?.guard;
         let receiver = match out {
             Outgoing::Session { receiver, .. } => *receiver,
             _ => guard.session_at(out.to().addr).or_else(|| self.announced_session(out.to()))?,
         };
-        let sessions = self.sessions.as_mut()?;
+        let sessions = self.io.sessions.as_mut()?;
         if let (SessionId::UNKNOWN, Outgoing::User { to, payload }) = (receiver, out) {
             sessions.undelivered.push_back((to.clone(), payload.clone(), self.clock));
             sessions.drop_old_messages(self.clock);
@@ -86,14 +91,14 @@ impl Membership {
     }
 
     /// Returns the packet if it is fresh. Counts and answers other packets.
-    pub(crate) fn check_stamp<'p>(
+    pub(super) fn check_stamp<'p>(
         &mut self,
         from: &Peer,
         stamp: Option<Stamp>,
         packet: Packet<'p>,
         now: Instant,
     ) -> Option<Packet<'p>> {
-        let (Some(sessions), Some(stamp)) = (&mut self.sessions, stamp) else {
+        let (Some(sessions), Some(stamp)) = (&mut self.io.sessions, stamp) else {
             return Some(packet);
         };
         match sessions.guard.check(stamp, from.addr, now) {
@@ -130,7 +135,7 @@ impl Membership {
 
     /// Repeats the packets that matter most to a new session: user messages, and a ping if a member has restarted.
     fn greet_session(&mut self, addr: SocketAddr, session: SessionId, now: Instant) {
-        let Some(sessions) = &mut self.sessions else { return };
+        let Some(sessions) = &mut self.io.sessions else { return };
         sessions.drop_old_messages(now);
         let (due, rest) = std::mem::take(&mut sessions.undelivered)
             .into_iter()
@@ -142,7 +147,7 @@ impl Membership {
         let newest = self.members.at_addr(addr).max_by_key(|record| record.since);
         let restarted = newest.filter(|record| record.node.extensions.session() != Some(session));
         if let Some(record) =
-            restarted.filter(|record| record.state() != NodeState::Left && !self.leaving)
+            restarted.filter(|record| record.state() != NodeState::Left && !self.local.has_left())
         {
             let dead_at = record.state().is_gone().then(|| record.incarnation());
             let member = Peer::named(addr, record.id.clone());
@@ -151,23 +156,23 @@ impl Membership {
     }
 
     /// Stores the session of a member that sends from another address than the advertised one.
-    pub(crate) fn note_session(&mut self, member: &NodeId, from: SocketAddr, stamp: Option<Stamp>) {
-        let (Some(sessions), Some(stamp)) = (&mut self.sessions, stamp) else { return };
+    pub(super) fn note_session(&mut self, member: &NodeId, from: SocketAddr, stamp: Option<Stamp>) {
+        let (Some(sessions), Some(stamp)) = (&mut self.io.sessions, stamp) else { return };
         if let Some(record) = self.members.get(member.as_str()).filter(|it| it.node.addr != from) {
             sessions.guard.set_session_at(record.node.addr, stamp.sender);
         }
     }
 
     /// Draws and announces a new session if the guard is full.
-    pub(crate) fn limit_sessions(&mut self, now: Instant) {
+    pub(super) fn limit_sessions(&mut self, now: Instant) {
         let max_peers = MAX_PEERS + 4 * self.members.len();
-        if !self.sessions.as_ref().is_some_and(|sessions| sessions.guard.is_full(max_peers)) {
+        if !self.io.sessions.as_ref().is_some_and(|sessions| sessions.guard.is_full(max_peers)) {
             return;
         }
-        self.sessions = Some(Sessions::new(self.rng.random()));
+        self.io.sessions = Some(Sessions::new(self.rng.random()));
         let node =
             Node { extensions: self.own_extensions(), ..Node::clone(&self.own_record().node) };
-        match self.leaving {
+        match self.local.has_left() {
             true => self.set_own_node(node),
             false => self.announce_self(node, None, now),
         }

@@ -12,9 +12,10 @@
 
 use std::time::Instant;
 
+use super::Joins;
 use crate::error::ExchangeError;
 use crate::membership::event::Event;
-use crate::membership::probe::relay::Purpose;
+use crate::membership::probe::pings::Purpose;
 use crate::membership::table::extension;
 use crate::membership::table::members::Tenancy;
 use crate::membership::table::transition::{check_compatible, check_versions};
@@ -32,6 +33,23 @@ const MAX_CHECKS: usize = 64;
 
 /// The reason for a rejection, with an explanation for the node's operator.
 type Rejected = (Rejection, String);
+
+impl Joins {
+    /// Stores that the application has admitted an announcement. The newest `max` are kept.
+    pub(super) fn note_admission(&mut self, node: &Node, max: usize) {
+        self.admitted.retain(|admitted| admitted.id != node.id);
+        if self.admitted.len() >= max {
+            self.admitted.pop_front();
+        }
+        self.admitted.push_back(node.clone());
+    }
+
+    /// Returns whether the application has already admitted this announcement. Each admission counts once.
+    pub(crate) fn take_admission(&mut self, node: &Node) -> bool {
+        let at = self.admitted.iter().position(|admitted| admitted == node);
+        at.is_some_and(|at| self.admitted.remove(at).is_some())
+    }
+}
 
 impl Membership {
     // ---- joining nodes ------------------------------------------------------------------------
@@ -76,7 +94,8 @@ impl Membership {
             self.note_same_address(&node.id, own);
             let message = format!(
                 "{} advertises {own}, which is the address of {}; set an advertise address of its own",
-                node.id, self.id
+                node.id,
+                self.local.id()
             );
             return Err((Rejection::AddressInUse, message));
         }
@@ -122,18 +141,8 @@ impl Membership {
         if let Err(Refusal(message)) = self.app.admit_alive(node) {
             return Err((Rejection::Application, message));
         }
-        self.admitted.retain(|admitted| admitted.id != node.id);
-        if self.admitted.len() >= self.config.max_push_pulls.max(1) {
-            self.admitted.pop_front();
-        }
-        self.admitted.push_back(node.clone());
+        self.joins.note_admission(node, self.config.max_push_pulls.max(1));
         Ok(())
-    }
-
-    /// Returns whether the application has already admitted this announcement. Each admission counts once.
-    pub(crate) fn take_admission(&mut self, node: &Node) -> bool {
-        let at = self.admitted.iter().position(|admitted| admitted == node);
-        at.is_some_and(|at| self.admitted.remove(at).is_some())
     }
 
     // ---- the old owner ------------------------------------------------------------------------
@@ -201,7 +210,7 @@ impl Membership {
         let Some(position) = self.members.position(claim.id.as_str()) else { return };
         if self.is_self(claim.id.as_str()) {
             let existing = self.members.at(position).node.clone();
-            self.events.push_back(Event::Conflict { existing, other: Box::new(claim) });
+            self.io.push_event(Event::Conflict { existing, other: Box::new(claim) });
         } else if self.members.at(position).tenancy != Tenancy::Checking {
             self.check_owner(position, Some(claim), now);
         }
@@ -210,7 +219,7 @@ impl Membership {
     /// Pings the owner of a name at its address.
     fn check_owner(&mut self, position: usize, claim: Option<Node>, now: Instant) {
         let is_check = |purpose: &Purpose| matches!(purpose, Purpose::Owner { .. });
-        let running = self.pending_pings.values().filter(|ping| is_check(&ping.purpose)).count();
+        let running = self.prober.ping_purposes().filter(|(_, purpose)| is_check(purpose)).count();
         if running >= MAX_CHECKS {
             return;
         }
@@ -234,7 +243,7 @@ impl Membership {
         let Some(position) = self.set_tenancy(owner, Tenancy::Occupied) else { return };
         if let Some(other) = claim {
             let existing = self.members.at(position).node.clone();
-            self.events.push_back(Event::Conflict { existing, other });
+            self.io.push_event(Event::Conflict { existing, other });
         }
     }
 
@@ -253,7 +262,7 @@ impl Membership {
     }
 
     /// Records that the owner of a claimed name does not answer at its address, or that another member answers there.
-    pub(crate) fn owner_gone(&mut self, owner: &Peer) {
+    fn owner_gone(&mut self, owner: &Peer) {
         let position = self.set_tenancy(owner, Tenancy::Vacant);
         if position.is_some_and(|position| self.members.at(position).state().is_live()) {
             self.prober.prefer(owner.name.clone());
@@ -277,10 +286,10 @@ impl Membership {
         self.owner_gone(member);
         let Some(name) = &member.name else { return };
         let Some(record) = self.members.get(name.as_str()) else { return };
-        if record.node.addr != member.addr || !record.state().is_live() || self.leaving {
+        if record.node.addr != member.addr || !record.state().is_live() || self.local.has_left() {
             return;
         }
-        let (incarnation, own) = (record.incarnation(), self.id.clone());
+        let (incarnation, own) = (record.incarnation(), self.local.id().clone());
         self.proven_dead(&Dead { incarnation, node: name.as_str(), from: own.as_str() }, None, now);
     }
 
@@ -288,7 +297,7 @@ impl Membership {
     ///
     /// By a random choice, about three members of the cluster do this.
     pub(crate) fn probe_former_owner(&mut self, newcomer: &NodeId, addr: std::net::SocketAddr) {
-        let former = |id: &NodeId| id != newcomer && *id != self.id;
+        let former = |id: &NodeId| id != newcomer && *id != *self.local.id();
         let former = (self.members.at_addr(addr))
             .find(|record| record.state().is_live() && former(&record.node.id))
             .map(|record| record.node.id.clone());

@@ -10,16 +10,22 @@
 //! - A join makes at most ten attempts. The last one starts at most three stream timeouts after the first busy answer.
 //! - It contacts only its seed and members that the seed names. These must have the names that the seed gave.
 //! - If such a member fails or is busy, the node asks the seed again.
+//!
+//! The delay is 100 ms × log₂(2 + answers / `max_push_pulls`), for the busy answers of the current burst. It is at most
+//! one `stream_timeout`, and changes at random by up to a quarter. A hostile seed can make a node open up to five
+//! streams to addresses that the seed names. A seed that admits the node can do more harm, since it sends a whole
+//! member table.
 
 use std::time::{Duration, Instant};
 
 use rand::RngExt;
 
+use super::Joins;
 use super::admission::OWNER_PINGS;
 use crate::config::Config;
 use crate::error::ExchangeError;
-use crate::membership::io::exchange::{Purpose, Retry};
-use crate::membership::timer::{Timer, TimerKey};
+use crate::membership::io::exchange::Purpose;
+use crate::membership::timer::{Timer, TimerKey, random_part};
 use crate::membership::{Membership, OperationId, StreamRequestKind};
 use crate::node::{NodeId, Peer};
 use crate::rejection::Rejection;
@@ -36,8 +42,8 @@ const EXPECTED_SERVICE: Duration = Duration::from_millis(100);
 const MIN_RETRY_AFTER: Duration = Duration::from_millis(100);
 /// The time without a busy answer after which a join burst has ended.
 const BURST_END: Duration = Duration::from_secs(1);
-/// The longest pause between attempts while this node's name is not free.
-const MAX_NAME_PAUSE: Duration = Duration::from_secs(5);
+/// The longest backoff between attempts while this node's name is not free.
+const MAX_NAME_BACKOFF: Duration = Duration::from_secs(5);
 /// The time until a crashed member is usually declared dead, in probe intervals.
 const DEATH_KNOWN_INTERVALS: u32 = 60;
 /// The random part of a retry delay, up or down. It spreads nodes that got the same delay.
@@ -50,6 +56,16 @@ pub(crate) struct JoinBurst {
     last_at: Instant,
 }
 
+/// The attempts of a join so far.
+#[derive(Debug)]
+pub(crate) struct Retry {
+    seed: Peer,
+    began: Instant,
+    attempts: u32,
+    /// No further attempt starts after this time.
+    until: Instant,
+}
+
 /// A join that waits for its next attempt.
 #[derive(Debug)]
 pub(crate) struct DeferredJoin {
@@ -58,13 +74,24 @@ pub(crate) struct DeferredJoin {
     timer: TimerKey,
 }
 
+impl Joins {
+    /// Returns how long it takes until the cluster has a place for one more rejected node.
+    pub(super) fn next_retry_delay(&mut self, max_push_pulls: usize, now: Instant) -> Duration {
+        let burst = self.burst.take_if(|burst| now < burst.last_at + BURST_END);
+        let answers = burst.map_or(0, |burst| burst.answers) + 1;
+        self.burst = Some(JoinBurst { answers, last_at: now });
+        let full_rounds = answers / max_push_pulls.max(1);
+        EXPECTED_SERVICE.mul_f64((full_rounds as f64 + 2.0).log2())
+    }
+}
+
 impl Membership {
     // ---- the side that is asked ---------------------------------------------------------------
 
     /// Returns whether another push/pull would be served now. If so, a request that failed with
     /// [`ExchangeError::Busy`] may be repeated.
     pub fn has_push_pull_place(&self) -> bool {
-        self.serving + self.merges.len() < self.config.max_push_pulls
+        self.sync.running_push_pulls() < self.config.max_push_pulls
     }
 
     /// Returns the busy answer for a peer whose push/pull cannot be served, in the native format.
@@ -78,23 +105,17 @@ impl Membership {
             false => self.count_drop(DropReason::TooManyPushPulls),
         }
         let longest = self.config.stream_timeout.min(MAX_RETRY_AFTER);
-        let wait = self.next_retry_delay(now).clamp(MIN_RETRY_AFTER, longest.max(MIN_RETRY_AFTER));
+        let wait = self
+            .joins
+            .next_retry_delay(self.config.max_push_pulls, now)
+            .clamp(MIN_RETRY_AFTER, longest.max(MIN_RETRY_AFTER));
         let retry_after = self.jittered(wait).min(MAX_RETRY_AFTER);
         Busy { retry_after, others: self.others_for(asker) }
     }
 
-    /// Returns how long it takes until the cluster has a place for one more rejected node.
-    fn next_retry_delay(&mut self, now: Instant) -> Duration {
-        let burst = self.join_burst.take_if(|burst| now < burst.last_at + BURST_END);
-        let answers = burst.map_or(0, |burst| burst.answers) + 1;
-        self.join_burst = Some(JoinBurst { answers, last_at: now });
-        let full_rounds = answers / self.config.max_push_pulls.max(1);
-        EXPECTED_SERVICE.mul_f64((full_rounds as f64 + 2.0).log2())
-    }
-
     /// Returns live members that the peer may ask instead. A node that has left names none.
     fn others_for(&mut self, asker: Option<&NodeId>) -> Vec<Peer> {
-        if self.leaving {
+        if self.local.has_left() {
             return Vec::new();
         }
         let chosen =
@@ -113,7 +134,7 @@ impl Membership {
         busy: Busy,
         now: Instant,
     ) {
-        if self.leaving && !self.returning {
+        if self.local.stays_out() {
             return self.exchange_failed(peer, Some(id), ExchangeError::Cancelled);
         }
         let retry = retry.unwrap_or_else(|| self.first_retry(&peer, now));
@@ -125,7 +146,7 @@ impl Membership {
         let (seed, attempts) = (retry.seed.clone(), retry.attempts);
         // The random part only lengthens the delay, so that the node never returns too early.
         let wait = retry_after.max(MIN_RETRY_AFTER);
-        let wait = wait + self.random_part(wait.mul_f64(JITTER));
+        let wait = wait + random_part(wait.mul_f64(JITTER), &mut self.rng);
         let error = ExchangeError::Busy { peer: seed, attempts, retry_after };
         self.ask_later(id, next, retry, wait, error, now);
     }
@@ -150,7 +171,7 @@ impl Membership {
         now: Instant,
     ) {
         let error = if join.is_some() { error.of_a_join() } else { error };
-        let gone = error == ExchangeError::Cancelled || (self.leaving && !self.returning);
+        let gone = error == ExchangeError::Cancelled || self.local.stays_out();
         let is_early =
             matches!(&error, ExchangeError::Rejected { reason: Rejection::NameNotFree, .. });
         match (join, retry) {
@@ -173,7 +194,7 @@ impl Membership {
         let checked = probe_timeout * (OWNER_PINGS + 1);
         // An answer at the old address ends the check after one round trip, so the first attempts follow soon.
         let backoff = now.saturating_duration_since(retry.began).min(checked);
-        let wait = self.jittered(backoff.clamp(MIN_RETRY_AFTER, MAX_NAME_PAUSE));
+        let wait = self.jittered(backoff.clamp(MIN_RETRY_AFTER, MAX_NAME_BACKOFF));
         let until_death = probe_interval.saturating_mul(DEATH_KNOWN_INTERVALS);
         let until =
             retry.began.checked_add(until_death).map_or(retry.until, |at| at.max(retry.until));
@@ -196,11 +217,11 @@ impl Membership {
             return self.exchange_failed(retry.seed, Some(id), error);
         }
         let timer = self.timers.arm(at, Timer::JoinRetry(id));
-        self.deferred_joins.insert(id, DeferredJoin { next, retry, timer });
+        self.joins.deferred.insert(id, DeferredJoin { next, retry, timer });
     }
 
     pub(crate) fn retry_join(&mut self, id: OperationId) {
-        let Some(DeferredJoin { next, mut retry, .. }) = self.deferred_joins.remove(&id) else {
+        let Some(DeferredJoin { next, mut retry, .. }) = self.joins.deferred.remove(&id) else {
             return;
         };
         retry.attempts += 1;
@@ -213,7 +234,7 @@ impl Membership {
     fn one_of(&mut self, mut others: Vec<Peer>) -> Option<Peer> {
         let own = self.own_record().node.addr;
         let another = |other: &Peer| {
-            let named = other.name.as_ref().is_some_and(|name| *name != self.id);
+            let named = other.name.as_ref().is_some_and(|name| *name != *self.local.id());
             named && other.addr != own
         };
         others.retain(another);
@@ -228,18 +249,18 @@ impl Membership {
     ///
     /// A later answer is not merged. The call has no effect if the join has ended or its state is being merged.
     pub fn cancel_join(&mut self, id: OperationId) {
-        let waiting = self.deferred_joins.remove(&id).map(|join| {
+        let waiting = self.joins.deferred.remove(&id).map(|join| {
             self.timers.cancel(join.timer);
             join.retry.seed
         });
-        if let Some(peer) = waiting.or_else(|| self.remove_join(id)) {
+        if let Some(peer) = waiting.or_else(|| self.io.remove_join(id)) {
             self.exchange_failed(peer, Some(id), ExchangeError::Cancelled);
         }
     }
 
     /// Ends all joins that wait for an attempt, because this node leaves.
     pub(crate) fn end_deferred_joins(&mut self) {
-        for (id, join) in std::mem::take(&mut self.deferred_joins) {
+        for (id, join) in std::mem::take(&mut self.joins.deferred) {
             self.timers.cancel(join.timer);
             self.exchange_failed(join.retry.seed, Some(id), ExchangeError::Cancelled);
         }

@@ -12,9 +12,10 @@ use std::time::Instant;
 
 use rand::RngExt;
 
+use crate::membership::io::answers::Answers;
 use crate::membership::io::exchange::Purpose as ExchangePurpose;
 use crate::membership::io::outgoing::Outgoing;
-use crate::membership::probe::relay::{Answers, Purpose};
+use crate::membership::probe::pings::Purpose;
 use crate::membership::timer::Timer;
 use crate::membership::{Membership, StreamRequestKind};
 use crate::message::PingSource;
@@ -31,16 +32,22 @@ impl Membership {
     pub(crate) fn arm_reconnect(&mut self, now: Instant) {
         let config = &self.config;
         let off = config.reconnect_interval.is_zero() || config.reconnect_timeout.is_zero();
-        if off || self.leaving || self.reconnect_timer.is_some() {
+        if off || self.local.has_left() || self.joins.reconnect_timer.is_some() {
             return;
         }
-        let first = now + self.random_part(self.config.reconnect_interval);
-        self.reconnect_timer = Some(self.timers.arm(first, Timer::ReconnectTick));
+        let (timer, interval) = (&mut self.joins.reconnect_timer, config.reconnect_interval);
+        self.timers.restart(timer, Timer::ReconnectTick, interval, &mut self.rng, now);
+    }
+
+    /// Restarts the timer after a change of settings.
+    pub(crate) fn restart_reconnect(&mut self, now: Instant) {
+        self.timers.clear(&mut self.joins.reconnect_timer);
+        self.arm_reconnect(now);
     }
 
     pub(crate) fn reconnect_tick(&mut self, now: Instant) {
-        self.reconnect_timer = None;
-        if self.leaving {
+        self.joins.reconnect_timer = None;
+        if self.local.has_left() {
             return;
         }
         let failed = self.failed_members(now);
@@ -48,7 +55,7 @@ impl Membership {
             return;
         }
         let next = now + self.config.reconnect_interval;
-        self.reconnect_timer = Some(self.timers.arm(next, Timer::ReconnectTick));
+        self.joins.reconnect_timer = Some(self.timers.arm(next, Timer::ReconnectTick));
 
         let chance = failed.len() as f64 / self.members.live().max(1) as f64;
         if self.rng.random::<f64>() >= chance {
@@ -72,23 +79,6 @@ impl Membership {
             .collect()
     }
 
-    /// Asks a reaped member to refute, at most once per probe interval. The reason is an outdated update about the
-    /// member, which may come from a restarted process.
-    pub(crate) fn ask_to_refute(&mut self, name: &str, now: Instant) {
-        let spacing = self.config.probe_interval.max(self.config.probe_timeout);
-        let Some(tombstone) = self.members.tombstones.get_mut(name) else {
-            return;
-        };
-        let recently = |at: Instant| now.saturating_duration_since(at) < spacing;
-        if self.leaving || tombstone.asked_at.is_some_and(recently) {
-            return;
-        }
-        tombstone.asked_at = Some(now);
-        let peer = Peer::named(tombstone.node.addr, tombstone.node.id.clone());
-        let incarnation = tombstone.incarnation;
-        self.ask_whether_back(peer, incarnation, Purpose::AskToRefute, now);
-    }
-
     /// Sends a pinging member the update that it is dead or has left, so that it can refute.
     ///
     /// The member may have been cut off alone, or its leave message was forged. A member that really left does not
@@ -103,16 +93,20 @@ impl Membership {
         let Some(known) = self.members.known(source.node) else { return };
         let (node, incarnation, state) = (known.node, known.incarnation, known.state);
         if state.is_live()
-            || self.leaving
+            || self.local.has_left()
             || node.addr != from.addr
             || !std::mem::take(&mut answers.may_answer_old_update)
         {
             return;
         }
         let to = Peer::named(node.addr, node.id.clone());
-        match self.refutations.count_answer(now) {
+        match self.local.allows_answer(now) {
             true => {
-                self.send_later(Outgoing::Suspicion { to, incarnation, from: self.id.clone() });
+                self.send_later(Outgoing::Suspicion {
+                    to,
+                    incarnation,
+                    from: self.local.id().clone(),
+                });
             }
             false => self.count_drop(DropReason::TooManyAnswers),
         }
@@ -135,7 +129,7 @@ impl Membership {
     /// one may bring back all failed members.
     pub(crate) fn reconnect_answered(&mut self, member: NodeId, from: &Peer) {
         let found = self.members.get(member.as_str()).is_some_and(|r| r.state().is_live());
-        if self.leaving || found || self.is_exchanging(ExchangePurpose::Reconnect) {
+        if self.local.has_left() || found || self.io.is_exchanging(ExchangePurpose::Reconnect) {
             return;
         }
         let peer = Peer::named(from.addr, member);

@@ -11,6 +11,7 @@
 use std::time::{Duration, Instant};
 
 use crate::membership::io::exchange::Purpose;
+use crate::membership::table::members::Members;
 use crate::membership::{Membership, StreamRequestKind};
 use crate::message::PingSource;
 use crate::node::{NodeId, Peer};
@@ -27,18 +28,43 @@ pub(crate) struct Meeting {
     last: Option<Instant>,
 }
 
+impl Meeting {
+    /// Returns the stored unknown peer after [`UNKNOWN_FOR`], unless it has become a member by then. Only one such peer
+    /// is stored at a time.
+    fn unknown_for_long(&mut self, pinging: Peer, members: &Members, now: Instant) -> Option<Peer> {
+        let is_unknown = |peer: &Peer| {
+            peer.name.as_ref().is_some_and(|name| members.known(name.as_str()).is_none())
+        };
+        match self.unknown.take().filter(|(peer, _)| is_unknown(peer)) {
+            Some((peer, since)) if now.saturating_duration_since(since) >= UNKNOWN_FOR => {
+                Some(peer)
+            }
+            Some(waiting) => {
+                self.unknown = Some(waiting);
+                None
+            }
+            None => {
+                self.unknown = Some((pinging, now));
+                None
+            }
+        }
+    }
+}
+
 impl Membership {
     /// Processes a ping that names this node. If the sender is unknown, this node requests its state.
     pub(crate) fn meet(&mut self, from: &Peer, source: PingSource<'_>, now: Instant) {
-        if self.leaving || self.members.known(source.node).is_some() {
+        if self.local.has_left() || self.members.known(source.node).is_some() {
             return;
         }
         let Ok(name) = NodeId::new(source.node) else { return };
         let pinging = Peer::named(from.addr, name);
         let is_alone = self.members.live() <= 1;
-        let Some(peer) =
-            (if is_alone { Some(pinging) } else { self.unknown_for_long(pinging, now) })
-        else {
+        let Some(peer) = (if is_alone {
+            Some(pinging)
+        } else {
+            self.joins.meeting.unknown_for_long(pinging, &self.members, now)
+        }) else {
             return;
         };
         self.ask_unknown(peer, now);
@@ -49,39 +75,22 @@ impl Membership {
     /// A node without members cannot refute by gossip. The exchange shows the peer that it is alive.
     pub(crate) fn meet_suspecting_node(&mut self, from: &Peer, now: Instant) {
         let is_unknown = self.members.at_addr(from.addr).next().is_none();
-        if !self.leaving && is_unknown && self.members.live() <= 1 {
+        if !self.local.has_left() && is_unknown && self.members.live() <= 1 {
             self.ask_unknown(from.clone(), now);
         }
     }
 
     fn ask_unknown(&mut self, peer: Peer, now: Instant) {
-        let is_early =
-            self.meeting.last.is_some_and(|last| now.saturating_duration_since(last) < SPACING);
-        if is_early || self.is_exchanging(Purpose::Meet) || self.is_exchanging(Purpose::Join) {
+        let is_early = self
+            .joins
+            .meeting
+            .last
+            .is_some_and(|last| now.saturating_duration_since(last) < SPACING);
+        if is_early || self.io.is_exchanging(Purpose::Meet) || self.io.is_exchanging(Purpose::Join)
+        {
             return;
         }
-        self.meeting.last = Some(now);
+        self.joins.meeting.last = Some(now);
         self.start_exchange(peer, StreamRequestKind::PushPull { join: false }, Purpose::Meet);
-    }
-
-    /// Returns the stored unknown peer after [`UNKNOWN_FOR`], unless it has become a member by then. Only one such peer
-    /// is stored at a time.
-    fn unknown_for_long(&mut self, pinging: Peer, now: Instant) -> Option<Peer> {
-        let is_unknown = |peer: &Peer| {
-            peer.name.as_ref().is_some_and(|name| self.members.known(name.as_str()).is_none())
-        };
-        match self.meeting.unknown.take().filter(|(peer, _)| is_unknown(peer)) {
-            Some((peer, since)) if now.saturating_duration_since(since) >= UNKNOWN_FOR => {
-                Some(peer)
-            }
-            Some(waiting) => {
-                self.meeting.unknown = Some(waiting);
-                None
-            }
-            None => {
-                self.meeting.unknown = Some((pinging, now));
-                None
-            }
-        }
     }
 }

@@ -15,8 +15,7 @@ use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 
 use crate::membership::Membership;
-use crate::membership::io::exchange::Purpose as ExchangePurpose;
-use crate::membership::probe::relay::Purpose;
+use crate::membership::probe::pings::Purpose;
 use crate::membership::table::members::seeded_rng;
 use crate::node::{Peer, canonical};
 
@@ -62,7 +61,7 @@ impl Membership {
     ///
     /// Each join ends with an [`Event::JoinDone`](super::Event::JoinDone). A node that has left does nothing.
     pub fn check_seeds(&mut self, mut seeds: Vec<Peer>, now: Instant) {
-        if self.leaving {
+        if self.local.has_left() {
             return;
         }
         seeds.retain(|seed| {
@@ -88,10 +87,7 @@ impl Membership {
     }
 
     pub(crate) fn join_seed(&mut self, seed: Peer) {
-        let mut exchanges = self.exchanges.values();
-        let is_running = exchanges
-            .any(|other| other.purpose == ExchangePurpose::Join && other.peer.addr == seed.addr);
-        if !self.leaving && !is_running {
+        if !self.local.has_left() && !self.io.is_joining(seed.addr) {
             self.join(seed);
         }
     }

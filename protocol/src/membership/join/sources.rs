@@ -17,6 +17,8 @@
 //! - A packet from an unknown sender is stored for a moment. Its updates count if the sender becomes known.
 //!
 //! The stored addresses and packets are limited. The oldest are removed first.
+//!
+//! These rules do not stop attackers, since any sender that has this node's name passes. Only keys or certificates do.
 
 use std::collections::{HashSet, VecDeque};
 use std::net::SocketAddr;
@@ -26,7 +28,7 @@ use bytes::Bytes;
 use foldhash::quality::RandomState;
 
 use crate::membership::Membership;
-use crate::membership::probe::relay::Answers;
+use crate::membership::io::answers::Answers;
 use crate::message::{Dead, Message, MessageKind};
 use crate::node::{NodeId, Peer};
 use crate::stats::DropReason;
@@ -51,7 +53,7 @@ pub(crate) struct Sources {
     oldest_first: VecDeque<SocketAddr>,
     /// Packets with updates from unknown senders, the oldest first.
     waiting: VecDeque<Waiting>,
-    waiting_bytes: usize,
+    pub(super) waiting_bytes: usize,
     /// The number of known senders at the last check of the stored packets.
     looked_at: usize,
     /// Until when this node sends greetings.
@@ -66,12 +68,6 @@ struct Waiting {
 }
 
 impl Sources {
-    /// Returns the size of the stored packets in bytes.
-    #[cfg(test)]
-    pub(crate) fn waiting_bytes(&self) -> usize {
-        self.waiting_bytes
-    }
-
     fn insert(&mut self, addr: SocketAddr, limit: usize) {
         if !self.addrs.insert(addr) {
             return;
@@ -82,73 +78,86 @@ impl Sources {
             self.addrs.remove(&oldest);
         }
     }
+
+    /// Stores a packet. Returns the number of older packets that were dropped for it.
+    fn hold(&mut self, from: &Peer, packet: &[u8], now: Instant) -> usize {
+        self.waiting_bytes += packet.len();
+        let (from, packet) = (from.clone(), Bytes::copy_from_slice(packet));
+        self.waiting.push_back(Waiting { from, packet, since: now });
+        self.drop_while(|bytes, _| bytes > MAX_WAITING_BYTES)
+    }
+
+    /// Drops the oldest packet while `unwanted` holds for the stored bytes and this packet. Returns how many it dropped.
+    fn drop_while(&mut self, unwanted: impl Fn(usize, &Waiting) -> bool) -> usize {
+        let before = self.waiting.len();
+        while let Some(oldest) =
+            self.waiting.front().filter(|oldest| unwanted(self.waiting_bytes, oldest))
+        {
+            self.waiting_bytes -= oldest.packet.len();
+            self.waiting.pop_front();
+        }
+        before - self.waiting.len()
+    }
 }
 
 impl Membership {
     /// Accepts updates from this address.
     pub(crate) fn accept_source(&mut self, addr: SocketAddr) {
         if self.members.at_addr(addr).next().is_none() {
-            self.sources.insert(addr, self.members.len().max(MIN_SOURCES));
+            self.joins.sources.insert(addr, self.members.len().max(MIN_SOURCES));
         }
     }
 
     /// Starts to send greetings, because other members may not know this node yet.
     pub(crate) fn start_greeting(&mut self) {
-        self.sources.greets_until = Some(self.clock + GREETS_FOR);
+        self.joins.sources.greets_until = Some(self.clock + GREETS_FOR);
     }
 
     /// Writes a greeting if this node has recently joined. Returns its length in bytes.
     pub(crate) fn greet(&mut self, writer: &mut PacketWriter<'_>, to: &Peer) -> usize {
-        let Some(until) = self.sources.greets_until else { return 0 };
+        let Some(until) = self.joins.sources.greets_until else { return 0 };
         if self.clock > until {
-            self.sources.greets_until = None;
+            self.joins.sources.greets_until = None;
             return 0;
         }
         let Some(node) = to.name.as_ref().map(NodeId::as_str) else { return 0 };
         let before = writer.remaining();
-        writer.push(&Message::Dead(Dead { incarnation: GREETING, node, from: self.id.as_str() }));
+        writer.push(&Message::Dead(Dead {
+            incarnation: GREETING,
+            node,
+            from: self.local.id().as_str(),
+        }));
         before - writer.remaining()
     }
 
     /// Stores a packet until its sender is known.
     pub(crate) fn hold_packet(&mut self, from: &Peer, packet: &[u8], now: Instant) {
-        let sources = &mut self.sources;
-        sources.waiting_bytes += packet.len();
-        let (from, packet) = (from.clone(), Bytes::copy_from_slice(packet));
-        sources.waiting.push_back(Waiting { from, packet, since: now });
-        while self.sources.waiting_bytes > MAX_WAITING_BYTES {
-            self.drop_oldest_waiting();
-        }
-    }
-
-    fn drop_oldest_waiting(&mut self) {
-        if let Some(oldest) = self.sources.waiting.pop_front() {
-            self.sources.waiting_bytes -= oldest.packet.len();
-            self.count_drop(DropReason::NotAMember);
-        }
+        let dropped = self.joins.sources.hold(from, packet, now);
+        self.count_drops(DropReason::NotAMember, dropped);
     }
 
     /// Applies stored packets whose senders have become known, and drops those that are too old.
     pub(crate) fn release_packets(&mut self, now: Instant) {
-        let is_old = |waiting: &Waiting| now.saturating_duration_since(waiting.since) > WAITS_FOR;
-        while self.sources.waiting.front().is_some_and(is_old) {
-            self.drop_oldest_waiting();
-        }
+        let dropped = self
+            .joins
+            .sources
+            .drop_while(|_, oldest| now.saturating_duration_since(oldest.since) > WAITS_FOR);
+        self.count_drops(DropReason::NotAMember, dropped);
         // The updates of a packet may make further senders known.
-        while !self.sources.waiting.is_empty() {
-            let known = self.members.len() + self.sources.addrs.len();
-            if std::mem::replace(&mut self.sources.looked_at, known) == known {
+        while !self.joins.sources.waiting.is_empty() {
+            let known = self.members.len() + self.joins.sources.addrs.len();
+            if std::mem::replace(&mut self.joins.sources.looked_at, known) == known {
                 return;
             }
-            let waiting = std::mem::take(&mut self.sources.waiting);
+            let waiting = std::mem::take(&mut self.joins.sources.waiting);
             let (known, unknown) = waiting.into_iter().partition(|w| self.is_source(&w.from));
-            self.sources.waiting = unknown;
+            self.joins.sources.waiting = unknown;
             for Waiting { from, packet, .. } in known {
-                self.sources.waiting_bytes -= packet.len();
+                self.joins.sources.waiting_bytes -= packet.len();
                 self.take_updates(&from, &packet, now);
             }
         }
-        self.sources.waiting = VecDeque::new();
+        self.joins.sources.waiting = VecDeque::new();
     }
 
     /// Returns whether a message may change the member table, or reach the application as a broadcast.
@@ -187,7 +196,7 @@ impl Membership {
         let verified = from.name.as_ref().and_then(|name| self.members.known(name.as_str()));
         verified.is_some()
             || self.members.at_addr(from.addr).next().is_some()
-            || self.sources.addrs.contains(&from.addr)
+            || self.joins.sources.addrs.contains(&from.addr)
     }
 }
 

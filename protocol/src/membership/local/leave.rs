@@ -14,13 +14,45 @@
 
 use std::time::Instant;
 
+use super::LocalNode;
+use crate::membership::io::answers::Answers;
 use crate::membership::io::outgoing::Outgoing;
-use crate::membership::probe::relay::Answers;
 use crate::membership::table::transition::check_range;
-use crate::membership::{Event, Membership, OperationId, Relation};
+use crate::membership::{Event, Membership, OperationId};
 use crate::message::{Dead, Message, Suspect};
 use crate::node::{NodeState, Peer};
 use crate::stats::DropReason;
+
+impl LocalNode {
+    /// Marks this node as left. `operation` ends when the leave message has been sent.
+    pub(super) fn begin_leave(&mut self, operation: OperationId) {
+        self.has_left = true;
+        self.leave_message_repeated = false;
+        self.leave_operation = Some(operation);
+    }
+
+    /// Records that the update of an operation has been sent.
+    pub(crate) fn note_sent(&mut self, operation: OperationId) {
+        self.leave_operation.take_if(|leave| *leave == operation);
+    }
+
+    /// Returns whether this node has left, and gossip has sent the leave message.
+    pub(crate) fn has_sent_leave_message(&self) -> bool {
+        self.has_left && self.leave_operation.is_none()
+    }
+
+    /// Records that a join has started.
+    pub(crate) fn begin_return(&mut self) {
+        self.is_returning |= self.has_left;
+    }
+
+    /// Records that a join has succeeded.
+    pub(crate) fn end_leave(&mut self) {
+        self.has_left = false;
+        self.is_returning = false;
+        self.leave_operation = None;
+    }
+}
 
 impl Membership {
     /// Leaves the cluster. [`Event::BroadcastDone`] reports when the leave message has been sent.
@@ -28,43 +60,32 @@ impl Membership {
     /// The event comes at once if there is no other member. Further calls send nothing. While the message is being
     /// sent, they return the same operation. Later, they return an operation that has already ended.
     pub fn leave(&mut self, now: Instant) -> OperationId {
-        self.returning = false;
+        self.local.is_returning = false;
         self.end_deferred_joins();
-        if let Some(running) = self.leave_operation {
+        if let Some(running) = self.local.leave_operation {
             return running;
         }
         let done = self.next_operation();
-        if self.leaving {
-            self.events.push_back(Event::BroadcastDone(done));
+        if self.local.has_left() {
+            self.io.push_event(Event::BroadcastDone(done));
             return done;
         }
         let waiting = self.can_gossip().then_some(done);
-        self.leaving = true;
-        self.leave_message_repeated = false;
-        self.drop_updates_about_others();
-        self.sync.running = None;
+        self.local.begin_leave(done);
+        self.gossip.drop_updates_about_others(&self.local.id, &mut self.io);
+        self.sync.abort_delta();
         self.end_suspicions(now);
-        self.stop_watching();
-        self.leave_operation = Some(done);
+        self.crash.stop_watching(&mut self.io);
         // This node's name and incarnation are valid, so the message cannot be rejected.
-        let (own, incarnation) = (self.id.clone(), self.incarnation);
+        let (own, incarnation) = (self.local.id.clone(), self.local.incarnation);
         let leave_message = Dead { incarnation, node: own.as_str(), from: own.as_str() };
         if let Some(position) = self.members.position(own.as_str()) {
             self.accept_dead(position, &leave_message, waiting, now);
         }
         if waiting.is_none() {
-            self.events.push_back(Event::BroadcastDone(done));
+            self.io.push_event(Event::BroadcastDone(done));
         }
         done
-    }
-
-    /// Removes all queued updates about other members.
-    fn drop_updates_about_others(&mut self) {
-        let (own, events) = (&self.id, &mut self.events);
-        self.updates.remove_if(
-            |relation, _| !matches!(relation, Relation::Named(about) if about == own),
-            |update| events.extend(update.done.map(Event::BroadcastDone)),
-        );
     }
 
     /// Ends all suspicions. A node that has left receives refutations only by chance, so it could declare live members
@@ -73,7 +94,7 @@ impl Membership {
         for position in 0..self.members.len() {
             if self.clear_suspicion(position).is_some() {
                 self.members.set_state(position, NodeState::Alive, now);
-                self.events.push_back(Event::Cleared(self.members.at(position).to_member()));
+                self.io.push_event(Event::Cleared(self.members.at(position).to_member()));
             }
         }
     }
@@ -89,7 +110,7 @@ impl Membership {
         let Some(record) = self.members.get(dead.node) else { return };
         let is_outdated = dead.node == dead.from && dead.incarnation < record.incarnation();
         let is_from_member = from.addr == record.node.addr && !self.is_self(dead.node);
-        if is_outdated && is_from_member && !self.leaving && record.state().is_live() {
+        if is_outdated && is_from_member && !self.local.has_left() && record.state().is_live() {
             let to = Peer::named(record.node.addr, record.node.id.clone());
             answers.old_leave = Some((to, record.incarnation()));
         }
@@ -99,9 +120,13 @@ impl Membership {
     pub(crate) fn answer_old_leave_message(&mut self, answers: &mut Answers, now: Instant) {
         let Some((to, incarnation)) = answers.old_leave.take() else { return };
         let is_first = std::mem::take(&mut answers.may_answer_old_update);
-        match is_first && self.refutations.count_answer(now) {
+        match is_first && self.local.allows_answer(now) {
             true => {
-                self.send_later(Outgoing::Suspicion { to, incarnation, from: self.id.clone() });
+                self.send_later(Outgoing::Suspicion {
+                    to,
+                    incarnation,
+                    from: self.local.id.clone(),
+                });
             }
             false => self.count_drop(DropReason::TooManyAnswers),
         }
@@ -110,27 +135,28 @@ impl Membership {
     /// Repeats the leave message at a higher incarnation, which another member has reported.
     pub(crate) fn repeat_leave_message(&mut self, suspect: &Suspect<'_>, now: Instant) {
         let incarnation = suspect.incarnation;
-        if !self.leaving || !self.is_self(suspect.node) || incarnation <= self.incarnation {
+        if !self.local.has_left()
+            || !self.is_self(suspect.node)
+            || incarnation <= self.local.incarnation
+        {
             return;
         }
         let in_reach =
-            check_range(incarnation).and_then(|()| self.check_own_jump(incarnation, now));
+            check_range(incarnation).and_then(|()| self.local.check_jump(incarnation, now));
         if let Err(reason) = in_reach {
             return self.count_drop(reason);
         }
-        self.incarnation = incarnation;
-        let own = self.id.clone();
-        if let Some(position) = self.members.position(own.as_str()) {
-            self.members.set_incarnation(position, incarnation);
-        }
+        self.local.incarnation = incarnation;
+        self.store_own_incarnation();
+        let own = self.local.id.clone();
         let leave_message = Dead { incarnation, node: own.as_str(), from: own.as_str() };
         // [`Event::BroadcastDone`] waits for the first repetition as well, but not for further ones. Otherwise forged
         // suspicions could delay the event for ever.
-        let replaced = self.updates.remove_named(&own).and_then(|replaced| replaced.done);
-        let is_first = !std::mem::replace(&mut self.leave_message_repeated, true);
+        let replaced = self.gossip.remove_update(&own);
+        let is_first = !std::mem::replace(&mut self.local.leave_message_repeated, true);
         let done = replaced.filter(|_| is_first);
         let ended = replaced.filter(|_| !is_first);
-        self.events.extend(ended.map(Event::BroadcastDone));
+        self.io.report_sent(ended);
         self.queue_update(own.clone(), &Message::Dead(leave_message), done, now);
     }
 }

@@ -12,15 +12,16 @@
 //! Two differences from Go:
 //!
 //! - The refutation is queued under this node's name, and replaces older updates about it. Go uses the IP address.
-//! - Incarnations that leave no room for a refutation are rejected (see [`MAX_INCARNATION`](super::MAX_INCARNATION)).
+//! - Incarnations that leave no room for a refutation are rejected (see [`MAX_INCARNATION`]).
 
 use std::time::{Duration, Instant};
 
+use super::LocalNode;
+use crate::membership::io::answers::Answers;
 use crate::membership::io::outgoing::Outgoing;
-use crate::membership::probe::relay::Answers;
 use crate::membership::rate::Rate;
-use crate::membership::{Event, MAX_INCARNATION, MAX_INCARNATION_JUMP, Membership, OperationId};
-use crate::message::{Message, Suspect};
+use crate::membership::{Event, MAX_INCARNATION, MAX_INCARNATION_JUMP, Membership};
+use crate::message::Suspect;
 use crate::node::{NodeId, NodeState, Peer};
 use crate::observe::HealthCause;
 use crate::stats::DropReason;
@@ -41,13 +42,13 @@ const MAX_ANSWERS_PER_SECOND: u32 = 32;
 #[derive(Debug)]
 pub(crate) struct RefutationState {
     /// The stored incarnation. The limit for jumps of this node's incarnation starts there.
-    pub(crate) stored_incarnation: u32,
+    stored_incarnation: u32,
     /// When the stored incarnation was last renewed.
     renewed_at: Instant,
-    /// Whether this run has used its one exception from the limit for jumps (see [`Membership::catch_up`]).
+    /// Whether this run has used its one exception from the limit for jumps (see [`LocalNode::catch_up`]).
     exception_used: bool,
     /// The number of incarnations that the next refutation skips.
-    pub(crate) incarnations_to_skip: u32,
+    incarnations_to_skip: u32,
     /// The rate of answers to outdated information.
     answers: Rate,
 }
@@ -68,62 +69,20 @@ impl RefutationState {
         let refutation = reported.saturating_add(1);
         refutation.saturating_sub(self.stored_incarnation) <= MAX_INCARNATION_JUMP
     }
-
-    /// Counts an answer to outdated information. Returns whether it is within the limit and may be sent.
-    ///
-    /// The rate is limited, because the answer is longer than the received message and the sender's address can be
-    /// forged.
-    pub(crate) fn count_answer(&mut self, now: Instant) -> bool {
-        self.answers.allows(MAX_ANSWERS_PER_SECOND, now)
-    }
 }
 
-impl Membership {
-    /// Raises this node's incarnation above `reported`, and announces it.
-    ///
-    /// `claimed` is the state that the refuted update claims for this node. `by` is the member that claimed it, if
-    /// known. [`NodeState::Left`] does not change the health score, since an earlier run has sent the leave message.
-    pub(crate) fn refute(
-        &mut self,
-        reported: u32,
-        claimed: NodeState,
-        by: Option<&str>,
-        now: Instant,
-    ) {
+impl LocalNode {
+    /// Raises the incarnation for a refutation of `reported`, and returns it.
+    pub(super) fn raise_above(&mut self, reported: u32) -> u32 {
         let skipped = std::mem::take(&mut self.refutations.incarnations_to_skip);
         self.incarnation = (self.incarnation.max(reported) + 1 + skipped).min(MAX_INCARNATION);
-        let incarnation = self.incarnation;
-        if let Some(position) = self.members.position(self.id.as_str()) {
-            self.members.set_incarnation(position, incarnation);
-        }
-        self.stats.refutations += 1;
-        let by = by.and_then(|name| NodeId::new(name).ok());
-        if claimed != NodeState::Left {
-            self.change_health(1, HealthCause::Accused { of: claimed, by: by.clone() }, now);
-        }
-        if matches!(claimed, NodeState::Suspect | NodeState::Dead) {
-            self.history.note_refutation(now);
-        }
-        self.end_rest(now);
-        self.queue_own_alive(None, now);
-        let own = self.id.clone();
-        self.mark_refutation(&own);
-        self.events.push_back(Event::Refuted { accusation: claimed, by, incarnation });
-    }
-
-    /// Lets gossip continue at once on an overloaded host.
-    fn end_rest(&mut self, now: Instant) {
-        if self.load.is_high(now) {
-            self.load.clear();
-            self.restart_eager(now);
-            self.restart_gossip(now);
-        }
+        self.incarnation
     }
 
     /// Checks that members would accept a refutation of the incarnation `reported`.
     ///
     /// First renews the stored incarnation, if the last renewal is at least [`RENEWAL_INTERVAL`] ago.
-    pub(crate) fn check_own_jump(&mut self, reported: u32, now: Instant) -> Result<(), DropReason> {
+    pub(crate) fn check_jump(&mut self, reported: u32, now: Instant) -> Result<(), DropReason> {
         if now.saturating_duration_since(self.refutations.renewed_at) >= RENEWAL_INTERVAL {
             self.refutations.stored_incarnation = self.incarnation;
             self.refutations.renewed_at = now;
@@ -142,7 +101,7 @@ impl Membership {
     /// The peer may have missed the last announcements of the earlier run. Members that received them ignore a new
     /// announcement unless its incarnation is higher. So the refutation skips some incarnations.
     pub(crate) fn catch_up(&mut self, record: &RemoteRecord) {
-        if !self.is_self(record.node.id.as_str()) {
+        if record.node.id != self.id {
             return;
         }
         self.refutations.incarnations_to_skip = MISSED_ANNOUNCEMENTS;
@@ -155,6 +114,63 @@ impl Membership {
         }
     }
 
+    /// Ends the preparation of [`catch_up`](Self::catch_up), after its record was merged.
+    pub(crate) fn end_catch_up(&mut self) {
+        self.refutations.incarnations_to_skip = 0;
+    }
+
+    /// Counts an answer to outdated information. Returns whether it is within the limit and may be sent.
+    ///
+    /// The rate is limited, because the answer is longer than the received message and the sender's address can be
+    /// forged.
+    pub(crate) fn allows_answer(&mut self, now: Instant) -> bool {
+        self.refutations.answers.allows(MAX_ANSWERS_PER_SECOND, now)
+    }
+
+    /// Sets the incarnation, as if all members had received it. Only for tests.
+    pub(crate) fn testing_set_incarnation(&mut self, incarnation: u32) {
+        self.incarnation = incarnation;
+        self.refutations.stored_incarnation = incarnation;
+    }
+}
+
+impl Membership {
+    /// Raises this node's incarnation above `reported`, and announces it.
+    ///
+    /// `claimed` is the state that the refuted update claims for this node. `by` is the member that claimed it, if
+    /// known. [`NodeState::Left`] does not change the health score, since an earlier run has sent the leave message.
+    pub(crate) fn refute(
+        &mut self,
+        reported: u32,
+        claimed: NodeState,
+        by: Option<&str>,
+        now: Instant,
+    ) {
+        let incarnation = self.local.raise_above(reported);
+        self.store_own_incarnation();
+        self.stats.refutations += 1;
+        let by = by.and_then(|name| NodeId::new(name).ok());
+        if claimed != NodeState::Left {
+            self.change_health(1, HealthCause::Accused { of: claimed, by: by.clone() }, now);
+        }
+        if matches!(claimed, NodeState::Suspect | NodeState::Dead) {
+            self.diagnostics.note_refutation(now);
+        }
+        self.end_gossip_delay(now);
+        self.queue_own_alive(None, now);
+        let own = self.local.id.clone();
+        self.gossip.mark_refutation(&own);
+        self.io.push_event(Event::Refuted { accusation: claimed, by, incarnation });
+    }
+
+    /// Lets gossip continue at once on an overloaded host.
+    fn end_gossip_delay(&mut self, now: Instant) {
+        if self.prober.end_overload(now) {
+            self.restart_eager(now);
+            self.restart_gossip(now);
+        }
+    }
+
     /// Answers an outdated suspicion of this node. Its sender has missed the refutation, so this node sends its current
     /// announcement directly.
     pub(crate) fn answer_old_suspicion(
@@ -164,28 +180,19 @@ impl Membership {
         answers: &mut Answers,
         now: Instant,
     ) {
-        let is_outdated = self.is_self(suspect.node) && suspect.incarnation < self.incarnation;
+        let is_outdated =
+            self.is_self(suspect.node) && suspect.incarnation < self.local.incarnation;
         let is_answered =
-            self.config.lifeguard.buddy_system && !self.leaving || self.verifies_deaths();
+            self.config.lifeguard.buddy_system && !self.local.has_left() || self.verifies_deaths();
         if !is_outdated || !is_answered {
             return;
         }
         let is_first = std::mem::take(&mut answers.may_answer_old_update);
-        if is_first && self.refutations.count_answer(now) {
+        if is_first && self.local.allows_answer(now) {
             let (to, dialect) = (from.clone(), answers.dialect);
             self.send_later(Outgoing::OwnAlive { to, dialect });
         } else {
             self.count_drop(DropReason::TooManyAnswers);
         }
-    }
-
-    /// Queues this node's announcement for all members. The operation `done` ends when the announcement has been sent.
-    pub(crate) fn queue_own_alive(&mut self, done: Option<OperationId>, now: Instant) {
-        self.track_confirmation(now);
-        let record = self.own_record();
-        let node = std::sync::Arc::clone(&record.node);
-        let incarnation = record.incarnation();
-        let message = Message::announcing(&node, incarnation);
-        self.queue_update(node.id.clone(), &message, done, now);
     }
 }

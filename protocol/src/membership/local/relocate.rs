@@ -12,6 +12,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
+use super::LocalNode;
 use crate::extensions::{Capability, Extensions, MAX_FORMER_ADDRS};
 use crate::membership::io::outgoing::Outgoing;
 use crate::membership::join::sources::GREETING;
@@ -33,12 +34,27 @@ pub(crate) struct Relocation {
     announcements: u32,
 }
 
+impl LocalNode {
+    fn note_move(&mut self, from: SocketAddr, to: SocketAddr) {
+        let former = &mut self.relocation.former;
+        former.retain(|former| *former != from);
+        former.insert(0, from);
+        former.retain(|former| *former != to);
+        former.truncate(MAX_FORMER_ADDRS);
+    }
+
+    /// Returns whether this node had that address earlier.
+    pub(crate) fn was_at(&self, addr: SocketAddr) -> bool {
+        self.relocation.former.contains(&canonical(addr))
+    }
+}
+
 impl Membership {
     /// Sets a new address of this node and announces it to the cluster.
     ///
     /// It has no effect if the address is the current one, or is unspecified, multicast or has port 0.
     pub fn set_advertise_addr(&mut self, addr: SocketAddr, now: Instant) {
-        self.addresses.is_lost = false;
+        self.diagnostics.note_address_found();
         let (addr, own) = (canonical(addr), &self.own_record().node);
         let is_usable =
             addr.port() != 0 && !addr.ip().is_unspecified() && !addr.ip().is_multicast();
@@ -46,15 +62,15 @@ impl Membership {
             return;
         }
         let node = self.moved_to(addr, own.addr);
-        if self.leaving {
+        if self.local.has_left() {
             // The address applies to a later join.
             return self.set_own_node(node);
         }
         // Members do not know the new source address yet.
         self.start_greeting();
         self.announce_self(node, None, now);
-        self.clear_address_faults();
-        self.relocation.announcements = ANNOUNCEMENTS;
+        self.diagnostics.clear_address_faults();
+        self.local.relocation.announcements = ANNOUNCEMENTS;
         self.announce_move();
     }
 
@@ -72,11 +88,7 @@ impl Membership {
     /// Returns this node's record at this address, with one more former address.
     fn moved_to(&mut self, addr: SocketAddr, from: SocketAddr) -> Node {
         let mut node = Node::clone(&self.own_record().node);
-        let former = &mut self.relocation.former;
-        former.retain(|former| *former != from);
-        former.insert(0, from);
-        former.retain(|former| *former != addr);
-        former.truncate(MAX_FORMER_ADDRS);
+        self.local.note_move(from, addr);
         node.addr = addr;
         node.wide_ipv4 = false;
         node.extensions = self.own_extensions();
@@ -85,26 +97,20 @@ impl Membership {
 
     pub(crate) fn own_extensions(&self) -> Extensions {
         Extensions::own(
-            &self.relocation.former,
+            &self.local.relocation.former,
             self.shows_crashes(),
             &self.config.zone,
-            self.own_session(),
+            self.io.own_session(),
         )
-    }
-
-    pub(crate) fn set_own_node(&mut self, node: Node) {
-        if let Some(position) = self.members.position(self.id.as_str()) {
-            self.members.set_node(position, Arc::new(node));
-        }
     }
 
     /// Announces a move directly to members that do not accept moves.
     pub(crate) fn announce_move(&mut self) {
-        if self.relocation.announcements == 0 || self.leaving {
+        if self.local.relocation.announcements == 0 || self.local.has_left() {
             return;
         }
-        self.relocation.announcements -= 1;
-        let is_receiver = |id: &NodeId| *id != self.id && self.needs_leave_message(id);
+        self.local.relocation.announcements -= 1;
+        let is_receiver = |id: &NodeId| *id != self.local.id && self.needs_leave_message(id);
         let receivers: Vec<Peer> = (self.members.iter())
             .filter(|record| record.state().is_live() && is_receiver(&record.node.id))
             .map(|record| Peer::named(record.node.addr, record.node.id.clone()))
@@ -122,7 +128,7 @@ impl Membership {
         let Some(member) = member.filter(|member| self.needs_leave_message(member)) else { return };
         let has_missed_it = state.iter().any(|record| {
             let is_own = self.is_self(record.node.id.as_str());
-            is_own && record.state.is_live() && self.was_at(record.node.addr)
+            is_own && record.state.is_live() && self.local.was_at(record.node.addr)
         });
         let own_record = state.iter().find(|record| record.node.id == *member);
         if let Some(record) = own_record.filter(|_| has_missed_it) {
@@ -130,7 +136,7 @@ impl Membership {
             let dialect = self.dialect_for(&to);
             self.send_later(Outgoing::OwnAlive { to, dialect });
             // After a move during an outage, many members have missed it.
-            self.relocation.announcements = self.relocation.announcements.max(1);
+            self.local.relocation.announcements = self.local.relocation.announcements.max(1);
         }
     }
 
@@ -144,7 +150,7 @@ impl Membership {
             record.node.supports(Capability::AcceptsMoves)
                 && self.dialect_for(&peer) == Dialect::Native
         };
-        !self.relocation.former.is_empty()
+        !self.local.relocation.former.is_empty()
             && record.is_some_and(|record| !sees_former_addrs(record))
     }
 
@@ -152,7 +158,8 @@ impl Membership {
     pub(crate) fn write_own_alive(&mut self, writer: &mut PacketWriter<'_>, to: &Peer) -> bool {
         let moved_for = to.name.as_ref().filter(|member| self.needs_leave_message(member));
         if let Some(member) = moved_for {
-            let (own, incarnation) = (self.id.clone(), self.incarnation.saturating_sub(1));
+            let (own, incarnation) =
+                (self.local.id.clone(), self.local.incarnation.saturating_sub(1));
             // The member accepts no updates from an unknown address without a greeting.
             let greeting =
                 Dead { incarnation: GREETING, node: member.as_str(), from: own.as_str() };
@@ -161,11 +168,6 @@ impl Membership {
             self.write(writer, &Message::Dead(leave));
         }
         let own = Arc::clone(&self.own_record().node);
-        self.write(writer, &Message::announcing(&own, self.incarnation))
-    }
-
-    /// Returns whether this node had that address earlier.
-    pub(crate) fn was_at(&self, addr: SocketAddr) -> bool {
-        self.relocation.former.contains(&canonical(addr))
+        self.write(writer, &Message::announcing(&own, self.local.incarnation))
     }
 }

@@ -11,12 +11,14 @@
 //! - Each ring connects all members. So no group of members can be cut off from the others.
 //! - A relay can be chosen that has a connection to the member to probe.
 //!
-//! If most traffic stays in the own zone (see `zones`), the rings have the members of this zone only. Two further
+//! If most traffic stays in the own zone (see `own_zone`), the rings have the members of this zone only. Two further
 //! partners are in two other zones.
 //!
 //! While members join, the tables differ. So a node also treats members as partners that have recently sent packets to
 //! it. From time to time, a packet goes to a random other member. If no other member has the same view for a while, the
 //! node probes all members in turn. This finds dead members whose death the node has missed.
+//!
+//! Push/pulls and delta syncs can still open a connection to any member.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -128,7 +130,7 @@ impl Mesh {
 
 impl Selector<'_> {
     /// Returns whether most packets go to partners.
-    pub(in super::super) fn has_mesh(&self) -> bool {
+    pub(in crate::membership) fn has_mesh(&self) -> bool {
         self.topology.mesh.is_needed && self.members.live() > SMALL_CLUSTER
     }
 
@@ -203,7 +205,8 @@ impl Selector<'_> {
         self.has_mesh() && self.least_used_partner().is_some_and(|(at, _)| is_idle(at))
     }
 
-    /// Returns `false` while the first partners are computed. In a join burst, each new successor would cost a connection.
+    /// Returns `false` while the first partners are computed. In a join burst, each new successor would cost a
+    /// connection.
     pub(crate) fn is_settled(&mut self) -> bool {
         if !self.has_mesh() {
             return true;
@@ -224,7 +227,7 @@ impl Selector<'_> {
     }
 
     /// Returns the next live members after this node on the first ring.
-    pub(in super::super) fn next_partners(&mut self, k: usize) -> Vec<NodeId> {
+    pub(in crate::membership) fn next_partners(&mut self, k: usize) -> Vec<NodeId> {
         self.compute_partners();
         let is_live = |name: &&NodeId| self.is_live(name);
         self.topology.mesh.partners.iter().filter(is_live).take(k).cloned().collect()

@@ -2,19 +2,20 @@
 //!
 //! [`Topology`] owns the state of the selection. [`Selector`] applies the rules of the mesh and of the zones together,
 //! so no other module depends on which of them is active. A selection returns positions in the member table, or names.
+//! Invariant: nodes with the same member table compute the same rings.
 //!
 //! | module | selection |
 //! |---|---|
 //! | `gossip` | receivers of updates and user broadcasts in the own zone |
-//! | `zones` | receivers in other zones |
-//! | `probes`, `relays` | targets of probes, and their relays |
+//! | `own_zone`, `zones` | the rules that keep most traffic in the own zone, and the receivers in other zones |
+//! | `probes`, `relays` | the order of probes, and their relays |
 //! | `streams` | peers for push/pulls and crash detection |
 //! | `mesh` | the partners, if each peer costs a connection |
 //! | `ring` | the search for neighbours in an order that all nodes share |
 
 mod gossip;
 mod mesh;
-pub(crate) mod own_zone;
+mod own_zone;
 mod probes;
 mod relays;
 mod ring;
@@ -141,14 +142,14 @@ impl Membership {
     pub(crate) fn select(&mut self, now: Instant) -> Selector<'_> {
         Selector {
             zone: self.active_zone(),
-            is_overloaded: self.load.is_high(now),
+            is_overloaded: self.prober.is_overloaded(now),
             uses_delta_sync: self.uses_delta_sync(),
             unconfirmed_since: self.sync.differs_since(),
             topology: &mut self.topology,
             members: &mut self.members,
             rng: &mut self.rng,
             config: &self.config,
-            id: &self.id,
+            id: self.local.id(),
             now,
         }
     }
@@ -156,5 +157,10 @@ impl Membership {
     pub(crate) fn peer_at(&self, position: usize) -> Peer {
         let node = &self.members.at(position).node;
         Peer::named(node.addr, node.id.clone())
+    }
+
+    pub(crate) fn is_live(&self, peer: &Peer) -> bool {
+        let record = peer.name.as_ref().and_then(|name| self.members.get(name.as_str()));
+        record.is_some_and(|record| record.state().is_live())
     }
 }

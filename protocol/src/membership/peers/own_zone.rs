@@ -2,7 +2,7 @@
 //!
 //! A node announces the name of its zone. If nearly all members do, gossip goes to members of the own zone. Beside it,
 //! an occasional packet goes to a random member of another zone, so that each zone receives about 8 copies of
-//! an update from all other zones together. `peers` chooses the receivers.
+//! an update from all other zones together. `zones` chooses the receivers.
 //!
 //! - A node sends an update about itself to two members of each other zone at once.
 //! - *Urgent* updates are suspicions, deaths and refutations. While one waits, each round of gossip also goes to
@@ -19,30 +19,14 @@
 //! Without a zone, or while too many members name none, all members are treated alike. Members without a zone count as
 //! members of every zone.
 
-use std::time::Instant;
-
 use crate::membership::Membership;
-use crate::membership::io::outgoing::Outgoing;
 use crate::membership::table::members::Record;
 use crate::membership::table::zones::ZoneId;
-pub(crate) use crate::membership::user::cross_zone::ReceivedMessages;
 use crate::node::{NodeId, Peer};
 use crate::observe::Finding;
 
 /// If more than this part of the members names no zone, all members are treated alike. Gossip by zones would be slower.
 const MAX_WITHOUT_ZONE: f64 = 0.05;
-/// The number of probe intervals between two pings that also carry this node's announcement.
-const ANNOUNCEMENT_INTERVALS: u32 = 5;
-
-/// The state of the rules for zones.
-#[derive(Debug, Default)]
-pub(crate) struct ZoneState {
-    /// Whether an update is queued that is about this node, and which the other zones do not have yet.
-    has_own_update: bool,
-    /// When the last ping or ack with this node's announcement was sent.
-    announced_at: Option<Instant>,
-    pub(crate) received: ReceivedMessages,
-}
 
 impl Membership {
     /// Returns this node's zone if most traffic stays in it, and `None` if all members are treated alike.
@@ -58,7 +42,7 @@ impl Membership {
     }
 
     /// Returns the number of live members that name a zone.
-    fn members_with_zone(&self) -> usize {
+    pub(crate) fn members_with_zone(&self) -> usize {
         let zones = self.members.zones();
         zones.with_live().map(|zone| zones.live(zone)).sum()
     }
@@ -95,60 +79,6 @@ impl Membership {
         let record = to.name.as_ref().and_then(|name| self.members.get(name.as_str()));
         record.is_some_and(|record| !record.is_near(own))
     }
-
-    // ---- gossip -------------------------------------------------------------------------------
-
-    /// Records that an update is queued. `is_own` means that it is about this node.
-    pub(crate) fn note_update(&mut self, is_own: bool) {
-        self.zones.has_own_update |= is_own && !self.config.zone.is_empty();
-    }
-
-    /// Marks the queued update about a member as urgent, because it refutes a suspicion or a death.
-    pub(crate) fn mark_refutation(&mut self, about: &NodeId) {
-        if let Some(update) = self.updates.tag_mut(about.as_str()) {
-            update.is_urgent = true;
-        }
-    }
-
-    /// Sends gossip to other zones, beside that number of packets to the own zone.
-    pub(crate) fn gossip_across_zones(&mut self, packets: usize, eager: bool, now: Instant) {
-        if packets == 0 || self.active_zone().is_none() {
-            return;
-        }
-        let is_urgent = self
-            .updates
-            .has_fresh(u32::MAX, |update| update.is_urgent && !(eager && update.waits_for_tick));
-        let chosen = match std::mem::take(&mut self.zones.has_own_update) {
-            true => self.select(now).in_each_zone(),
-            false if is_urgent => self.select(now).urgent_across_zones(),
-            false => self.select(now).gossip_across_zones(packets),
-        };
-        for position in chosen {
-            let to = self.peer_at(position);
-            self.send_later(Outgoing::Gossip { to, eager });
-        }
-    }
-
-    // ---- announcements ------------------------------------------------------------------------
-
-    /// Returns whether the next ping or ack also carries this node's announcement.
-    ///
-    /// Nodes of release 0.1.0 forward announcements without the zone. So some members may lack it as long as the
-    /// cluster has members that name no zone.
-    pub(crate) fn must_repeat_zone(&mut self) -> bool {
-        if self.config.zone.is_empty() || self.leaving {
-            return false;
-        }
-        let pause = self.config.probe_interval * ANNOUNCEMENT_INTERVALS;
-        let is_due = self.zones.announced_at.is_none_or(|at| self.clock >= at + pause);
-        let is_needed = is_due && self.members_with_zone() < self.members.live();
-        if is_needed {
-            self.zones.announced_at = Some(self.clock);
-        }
-        is_needed
-    }
-
-    // ---- state exchanges ----------------------------------------------------------------------
 
     /// Returns whether the first member is in this node's zone, and the second one is not.
     pub(crate) fn is_nearer(&self, one: &NodeId, other: &NodeId) -> bool {

@@ -91,18 +91,15 @@ impl Selector<'_> {
         let own_zone = self.zone_of(self.id);
         let crossing = self.crossing_probe_chance();
         loop {
-            let at = self.members.probe_index;
-            if at >= self.members.len() {
+            let Some(at) = self.members.advance_round_robin() else {
                 if has_restarted {
                     return None;
                 }
                 has_restarted = true;
                 reap(self.members);
-                self.members.shuffle(self.rng);
-                self.members.probe_index = 0;
+                self.members.restart_round_robin(self.rng);
                 continue;
-            }
-            self.members.probe_index += 1;
+            };
             let record = self.members.at(at);
             if !record.state().is_live() || record.id == *self.id {
                 continue;

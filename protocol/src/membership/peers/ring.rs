@@ -1,7 +1,8 @@
 //! Rings: orders of the members on which all nodes with the same member table agree.
 //!
-//! The *probe ring* is ordered by a hash of the zone, and within a zone by a hash of the name. So one link leads into each
-//! zone, whatever its size. During a mass failure the order ignores zones, so that all members help to probe a lost zone.
+//! The *probe ring* is ordered by a hash of the zone, and within a zone by a hash of the name. So one link leads into
+//! each zone, whatever its size. During a mass failure the order ignores zones, so that all members help to probe a
+//! lost zone.
 
 use std::sync::Arc;
 
@@ -65,4 +66,54 @@ pub(super) fn nearest<'a, D: Ord>(
         }
     }
     found.iter().map(|(_, name)| NodeId::clone(name)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Instant;
+
+    use super::*;
+    use crate::config::Config;
+    use crate::membership::peers::Topology;
+    use crate::membership::table::members::{Members, Record, seeded_rng};
+    use crate::node::{Node, NodeState};
+
+    /// Returns the next member on the probe ring of node `own`, whose table has its own random order.
+    fn successor(names: &[NodeId], own: usize) -> NodeId {
+        let now = Instant::now();
+        let config = Config::lan();
+        let mut rng = seeded_rng(own as u64);
+        let mut members = Members::new(0, &mut rng);
+        for (name, port) in names.iter().zip(1..) {
+            let node = Node::new(
+                name.clone(),
+                ([10, 0, 0, 1], port).into(),
+                Default::default(),
+                config.versions(),
+            );
+            members.insert(Record::new(Arc::new(node), 1, NodeState::Alive, now), &mut rng);
+        }
+        let mut selector = Selector {
+            topology: &mut Topology::new(false),
+            members: &mut members,
+            rng: &mut rng,
+            config: &config,
+            id: &names[own],
+            zone: None,
+            is_overloaded: false,
+            uses_delta_sync: true,
+            unconfirmed_since: None,
+            now,
+        };
+        selector.probe_ring(1, true)[0].clone()
+    }
+
+    #[test]
+    fn each_member_is_the_successor_of_exactly_one_node() {
+        let names: Vec<NodeId> = (10..30).map(|i| NodeId::new(&format!("n{i}")).unwrap()).collect();
+        let mut successors: Vec<NodeId> =
+            (0..names.len()).map(|own| successor(&names, own)).collect();
+        successors.sort();
+        assert_eq!(successors, names);
+    }
 }

@@ -1,8 +1,8 @@
 //! Members that pause again and again.
 //!
 //! The ring probes a member in every interval, so it finds each pause. Each suspicion and its refutation then cost gossip
-//! at all nodes. So a member is *flapping* if it has recovered from a recent failed probe of this node. It becomes suspect
-//! only after two failed probes in a row, and its probes are not quick.
+//! at all nodes. So a member is *flapping* if it has recovered from a recent failed probe of this node. It becomes
+//! suspect only after two failed probes in a row, and its probes are not quick.
 
 use std::time::{Duration, Instant};
 

@@ -8,7 +8,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::relay::Purpose;
+use super::pings::Purpose;
 use crate::membership::Membership;
 use crate::observe::HealthCause;
 
@@ -52,19 +52,20 @@ impl Isolation {
 impl Membership {
     /// Returns for how long this node may still wait for an answer of any member.
     fn isolation_time_left(&self, now: Instant) -> Option<Duration> {
-        let silence = now.saturating_duration_since(self.isolation.answered_at?);
+        let silence = now.saturating_duration_since(self.prober.isolation.answered_at?);
         let left = self.config.isolation_timeout.saturating_sub(silence);
-        (self.members.live() > SMALL_CLUSTER && !left.is_zero() && !self.leaving).then_some(left)
+        (self.members.live() > SMALL_CLUSTER && !left.is_zero() && !self.local.has_left())
+            .then_some(left)
     }
 
     /// Returns the rest of `isolation_timeout` if this node is isolated.
     pub(crate) fn isolated_for_at_most(&self, now: Instant) -> Option<Duration> {
-        self.isolation.score_before.and_then(|_| self.isolation_time_left(now))
+        self.prober.isolation.score_before.and_then(|_| self.isolation_time_left(now))
     }
 
     /// Returns whether it counts against a member that it has not answered a ping of that time.
     pub(crate) fn trusts_silence_since(&self, sent_at: Instant, now: Instant) -> bool {
-        let Isolation { answered_at, ended_at, .. } = self.isolation;
+        let Isolation { answered_at, ended_at, .. } = self.prober.isolation;
         let had_contact = answered_at >= Some(sent_at) && ended_at <= Some(sent_at);
         had_contact || self.isolation_time_left(now).is_none()
     }
@@ -72,19 +73,19 @@ impl Membership {
     /// Sends a contact check, unless one is running.
     pub(crate) fn check_contact(&mut self, now: Instant) {
         let timeout = self.config.probe_timeout;
-        let is_running = self.isolation.checked_at.is_some_and(|at| now < at + timeout);
+        let is_running = self.prober.isolation.checked_at.is_some_and(|at| now < at + timeout);
         if is_running || self.isolation_time_left(now).is_none() {
             return;
         }
         let probed = self.prober.targets();
         if let Some(position) = self.select(now).last_sender(&probed) {
-            self.isolation.checked_at = Some(now);
+            self.prober.isolation.checked_at = Some(now);
             self.send_ping(self.peer_at(position), None, now + timeout, Purpose::Contact);
         }
     }
 
     /// Pings a few members if this node is isolated.
-    pub(crate) fn search_for_contact(&mut self, now: Instant) {
+    pub(super) fn search_for_contact(&mut self, now: Instant) {
         if self.isolated_for_at_most(now).is_none() {
             return;
         }
@@ -96,13 +97,13 @@ impl Membership {
     }
 
     /// Records an ack or a nack for a request of this node, and ends an isolation.
-    pub(crate) fn note_answer(&mut self, now: Instant) {
-        self.isolation.answered_at = Some(now);
-        let Some(before) = self.isolation.score_before.take() else { return };
-        self.isolation.ended_at = Some(now);
+    pub(super) fn note_answer(&mut self, now: Instant) {
+        self.prober.isolation.answered_at = Some(now);
+        let Some(before) = self.prober.isolation.score_before.take() else { return };
+        self.prober.isolation.ended_at = Some(now);
         // The network has caused the failed probes, not this node.
-        let raised = self.awareness.score().saturating_sub(before);
+        let raised = self.prober.health_score().saturating_sub(before);
         self.change_health(-(raised as i32), HealthCause::Reconnected, now);
-        self.abandon_probes();
+        self.prober.abandon_probes(&mut self.timers);
     }
 }

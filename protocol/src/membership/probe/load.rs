@@ -1,9 +1,9 @@
-//! Detects that this host has too little processor time, so that a node adds less to its load.
+//! Detects that this host has too little CPU time, so that a node adds less to its load.
 //!
 //! On an overloaded host, packets wait longer and longer, until probes fail. Failed probes then cause further packets
 //! and connections. So the protocol adapts to the lateness of its timers:
 //!
-//! - Gossip rests after each late timer. Fewer packets then carry more updates each.
+//! - Gossip waits after each late timer. Fewer packets then carry more updates each.
 //! - Probes get more time, since the answer may already wait on this host.
 //!
 //! The first packets of a refutation do not wait. One long stall is no overload, so it has little effect.
@@ -16,8 +16,8 @@ const MAX_LATENESS: Duration = Duration::from_millis(100);
 const SMOOTHING: u32 = 4;
 /// The average is valid for this time without a timer.
 const VALID_FOR: Duration = Duration::from_secs(1);
-/// How long gossip rests, as a multiple of the average lateness.
-const REST_PER_LATENESS: u32 = 9;
+/// How long gossip waits, as a multiple of the average lateness.
+const DELAY_PER_LATENESS: u32 = 9;
 /// The average lateness from which on the host counts as overloaded.
 const OVERLOADED: Duration = Duration::from_millis(5);
 
@@ -47,16 +47,16 @@ impl Load {
         self.lateness(now) >= OVERLOADED
     }
 
-    /// Returns how long gossip rests after a timer, and by how much a probe is extended. Without an overload, this is
+    /// Returns how long gossip waits after a timer, and by how much a probe is extended. Without an overload, this is
     /// zero.
-    pub(crate) fn rest(&self, now: Instant) -> Duration {
+    pub(crate) fn delay(&self, now: Instant) -> Duration {
         match self.is_high(now) {
-            true => self.lateness * REST_PER_LATENESS,
+            true => self.lateness * DELAY_PER_LATENESS,
             false => Duration::ZERO,
         }
     }
 
-    /// Ends the rest, because an urgent update must be sent.
+    /// Ends the delay, because an urgent update must be sent.
     pub(crate) fn clear(&mut self) {
         *self = Self::default();
     }
@@ -72,18 +72,18 @@ mod tests {
         let ms = |n| t0 + Duration::from_millis(n);
         let mut load = Load::default();
         (0..20).for_each(|n| load.note(ms(n * 10), ms(n * 10 + 2)));
-        assert_eq!((load.is_high(ms(200)), load.rest(ms(200))), (false, Duration::ZERO));
+        assert_eq!((load.is_high(ms(200)), load.delay(ms(200))), (false, Duration::ZERO));
 
         load.note(ms(200), ms(5200));
-        assert_eq!(load.rest(ms(5200)), Duration::from_millis(225));
+        assert_eq!(load.delay(ms(5200)), Duration::from_millis(225));
         (0..12).for_each(|n| load.note(ms(5200 + n * 10), ms(5200 + n * 10)));
         assert!(!load.is_high(ms(5320)));
 
         (0..20).for_each(|n| load.note(ms(6000 + n * 40), ms(6030 + n * 40)));
-        let rest = load.rest(ms(6800));
+        let delay = load.delay(ms(6800));
         assert!(
-            rest > Duration::from_millis(250) && rest <= Duration::from_millis(270),
-            "{rest:?}"
+            delay > Duration::from_millis(250) && delay <= Duration::from_millis(270),
+            "{delay:?}"
         );
         assert!(!load.is_high(ms(8000)), "old timers say nothing about the present");
         load.clear();

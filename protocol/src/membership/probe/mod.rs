@@ -1,483 +1,113 @@
-//! Failure detection: each probe interval, one member is pinged directly, then through relays and over a stream (SWIM
-//! §3.1, §4.3; Lifeguard §IV-A; Go `probeNode`).
+//! Failure detection: probes, the other pings, and the health of this node.
 //!
-//! `schedule` decides which members are probed, and when.
+//! [`Prober`] owns the running probes and their schedule, the waiting pings, the health score, and the signs of
+//! isolation and overload. Invariant: each probe and each waiting ping has a sequence number of its own, and an armed
+//! timer that ends it.
 //!
-//! - An ack counts only from the probed member, or from a relay that was asked.
-//! - A member becomes suspect at the end of the probe interval. A *quick* probe asks relays early, and ends when all have
-//!   sent a nack. Even then, the member has `probe_timeout` to answer.
-//!
-//! A degraded node lengthens the probe interval. It does not lengthen the timeout of the direct ping. Go does the same.
-//! The paper lengthens both.
+//! | module | content |
+//! |---|---|
+//! | `schedule` | when probes start, and how many. `peers/probes.rs` has the order of their targets. |
+//! | `running` | one probe: the direct ping, relays, a stream |
+//! | `flapping` | members that pause again and again |
+//! | `pings` | pings outside of the probes, and all acks and nacks |
+//! | `relay` | answers to pings, and pings for other nodes |
+//! | `isolation` | no suspicion and no death while no member answers |
+//! | `awareness`, `load` | the health score, and signs that this host is overloaded |
 
-pub(crate) mod awareness;
+mod awareness;
 mod flapping;
-pub(crate) mod isolation;
-pub(crate) mod load;
-pub(crate) mod relay;
+mod isolation;
+mod load;
+pub(crate) mod pings;
+mod relay;
+mod running;
 mod schedule;
 
-use std::net::SocketAddr;
-use std::sync::Arc;
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
+use self::awareness::Awareness;
+use self::isolation::Isolation;
+use self::load::Load;
+use self::pings::PendingPing;
+use self::running::Probe;
+use self::schedule::Schedule;
+use super::{Event, Membership};
+use crate::observe::{HealthCause, HealthChange};
 
-use self::relay::not_from;
-pub(crate) use self::schedule::Prober;
-use super::event::{FailedProbe, OperationId, RelayOutcome, StreamOutcome};
-use super::io::exchange::Purpose as ExchangePurpose;
-use super::io::outgoing::Outgoing;
-use super::timer::{Timer, TimerKey, Timers};
-use super::{Event, Membership, StreamRequestKind};
-use crate::message::{Ack, Suspect};
-use crate::node::{Node, NodeState, Peer};
-use crate::observe::{HealthCause, ProbeNote, ProbeOutcome, ProbeRecord};
-use crate::stats::DropReason;
-use crate::wire::Dialect;
-
-/// The lowest protocol version that supports pings over a stream.
-const STREAM_PING_VERSION: u8 = 3;
-/// The lowest protocol version that supports nacks.
-const NACK_VERSION: u8 = 4;
-
-/// A running probe.
+/// The state of failure detection.
 #[derive(Debug)]
-struct Probe {
-    node: Arc<Node>,
-    /// The wire format of the direct ping.
-    dialect: Dialect,
-    incarnation: u32,
-    sequence: u32,
-    sent_at: Instant,
-    /// When relays were asked.
-    relayed_at: Instant,
-    /// Whether the timeout of the direct ping follows the round trips to the member.
-    is_quick: bool,
-    /// The timeout of the direct ping. `None` once relays were asked.
-    timeout: Option<TimerKey>,
-    deadline: TimerKey,
-    /// By how much the deadline was moved, because this host is overloaded.
-    extension: Duration,
-    send_failed: bool,
-    relays: Vec<Relay>,
-    stream: StreamOutcome,
-    stream_id: Option<OperationId>,
-    stream_acked: bool,
-    /// The source address of an ack that did not count, because neither the target nor a relay sent it.
-    stray_ack: Option<SocketAddr>,
+pub(crate) struct Prober {
+    running: Vec<Probe>,
+    schedule: Schedule,
+    pending_pings: BTreeMap<u32, PendingPing>,
+    /// The number of waiting pings that were sent for other nodes.
+    relays: usize,
+    next_sequence: u32,
+    isolation: Isolation,
+    awareness: Awareness,
+    load: Load,
 }
 
-impl Probe {
-    /// Returns whether this is a quick probe in which all relays have sent a nack.
-    fn is_witnessed(&self) -> bool {
-        let all_nacked = !self.relays.is_empty() && self.relays.iter().all(|relay| relay.nacked);
-        self.is_quick && all_nacked && self.extension.is_zero()
+impl Prober {
+    pub(crate) fn new(awareness_max_multiplier: u32, first_sequence: u32) -> Self {
+        Self {
+            running: Vec::new(),
+            schedule: Schedule::default(),
+            pending_pings: BTreeMap::new(),
+            relays: 0,
+            next_sequence: first_sequence,
+            isolation: Isolation::default(),
+            awareness: Awareness::new(awareness_max_multiplier),
+            load: Load::default(),
+        }
     }
 
-    fn cancel_timers(&self, timers: &mut Timers) {
-        self.timeout.into_iter().for_each(|key| timers.cancel(key));
-        timers.cancel(self.deadline);
+    pub(crate) fn health_score(&self) -> u32 {
+        self.awareness.score()
     }
-}
 
-/// The minimum ping timeout that is derived from round trips. Even a member with a short round trip may pause for a
-/// moment.
-const MIN_RTT_TIMEOUT: Duration = Duration::from_millis(50);
+    /// Returns the interval that this node uses instead of `base`, at its health score.
+    pub(crate) fn scaled_interval(&self, base: Duration) -> Duration {
+        self.awareness.scale(base)
+    }
 
-/// The longest time by which an overloaded host extends a probe.
-const MAX_EXTENSION: Duration = Duration::from_secs(2);
+    /// Sets the health score to 0. Returns whether it was higher.
+    pub(crate) fn reset_health(&mut self) -> bool {
+        self.awareness.apply(i32::MIN)
+    }
 
-/// A relay that was asked.
-#[derive(Debug)]
-struct Relay {
-    node: Arc<Node>,
-    /// Whether the relay supports nacks and was asked for one.
-    wants_nack: bool,
-    nacked: bool,
-}
+    /// Records when a timer was due, and that it has fired now.
+    pub(crate) fn note_timer(&mut self, due: Instant, now: Instant) {
+        self.load.note(due, now);
+    }
 
-impl Relay {
-    /// Returns whether a packet comes from the relay: from its address, and with its name if that was verified.
-    fn matches(&self, from: &Peer) -> bool {
-        self.node.addr == from.addr && from.name.as_ref().is_none_or(|name| *name == self.node.id)
+    pub(crate) fn is_overloaded(&self, now: Instant) -> bool {
+        self.load.is_high(now)
+    }
+
+    /// Returns how long gossip waits because this host is overloaded.
+    pub(crate) fn overload_delay(&self, now: Instant) -> Duration {
+        self.load.delay(now)
+    }
+
+    /// Ends the delay of gossip, because an urgent update must be sent. Returns whether there was a delay.
+    pub(crate) fn end_overload(&mut self, now: Instant) -> bool {
+        let was_overloaded = self.load.is_high(now);
+        if was_overloaded {
+            self.load.clear();
+        }
+        was_overloaded
     }
 }
 
 impl Membership {
-    fn start_probe(&mut self, position: usize, now: Instant) {
-        let record = self.members.at(position);
-        let (node, incarnation) = (Arc::clone(&record.node), record.incarnation());
-        let is_suspect = record.state() != NodeState::Alive;
-
-        let mut interval = self.config.probe_interval;
-        if self.config.lifeguard.health_aware_probe {
-            interval = self.awareness.scale(interval);
+    pub(crate) fn change_health(&mut self, delta: i32, cause: HealthCause, now: Instant) {
+        // Without health-aware probes, nothing would lower the score again.
+        if self.config.lifeguard.health_aware_probe && self.prober.awareness.apply(delta) {
+            let score = self.prober.awareness.score();
+            self.diagnostics.note_health(HealthChange { at: now, score, cause });
+            self.io.push_event(Event::HealthChanged(score));
         }
-        self.stats.probes += 1;
-        self.stats.probes_degraded += u64::from(interval > self.config.probe_interval);
-        let sequence = self.next_sequence();
-        let quick_timeout = self.quick_timeout(&node.id, now);
-        let timeout = quick_timeout.unwrap_or(self.config.probe_timeout);
-        let timeout = self.timers.arm(now + timeout, Timer::ProbeTimeout(sequence));
-        let deadline = self.timers.arm(now + interval, Timer::ProbeDeadline(sequence));
-        // Buddy system: the ping carries the suspicion, so that the member can refute at once.
-        let suspected_at =
-            (is_suspect && self.config.lifeguard.buddy_system).then_some(incarnation);
-        let to = Peer::named(node.addr, node.id.clone());
-        let (dialect, piggyback) = (self.dialect_for(&to), suspected_at.is_none());
-        self.send_later(Outgoing::Ping {
-            to,
-            dialect: Some(dialect),
-            sequence,
-            suspected_at,
-            piggyback,
-        });
-        self.prober.running.push(Probe {
-            node,
-            dialect,
-            incarnation,
-            sequence,
-            sent_at: now,
-            relayed_at: now,
-            is_quick: quick_timeout.is_some(),
-            timeout: Some(timeout),
-            deadline,
-            extension: Duration::ZERO,
-            send_failed: false,
-            relays: Vec::new(),
-            stream: StreamOutcome::NotTried,
-            stream_id: None,
-            stream_acked: false,
-            stray_ack: None,
-        });
-    }
-
-    /// Processes the transport's round trip time to a peer. Call this when a packet is sent to the peer.
-    ///
-    /// If the peer is the target of a running probe, the timeout of the direct ping may become shorter. See
-    /// [`Config::probe_timeout_round_trips`](crate::Config::probe_timeout_round_trips).
-    pub fn handle_rtt(&mut self, to: &Peer, rtt: Duration) {
-        let round_trips = self.config.probe_timeout_round_trips;
-        let Some(probe) = self.prober.find(|p| round_trips > 0 && p.node.addr == to.addr) else {
-            return;
-        };
-        let rest = self.load.rest(self.clock);
-        let wait = rtt.saturating_mul(round_trips).min(self.config.probe_timeout);
-        let wait = wait.max(MIN_RTT_TIMEOUT) + rest;
-        let Some(timeout) = probe.timeout.filter(|timeout| probe.sent_at + wait < timeout.at())
-        else {
-            return;
-        };
-        self.timers.cancel(timeout);
-        probe.timeout =
-            Some(self.timers.arm(probe.sent_at + wait, Timer::ProbeTimeout(probe.sequence)));
-    }
-
-    /// Asks relays and tries a stream, because the direct ping was not answered in time.
-    pub(crate) fn probe_timeout(&mut self, sequence: u32, now: Instant) {
-        if self.extend_probe(sequence, now) {
-            return;
-        }
-        self.check_contact(now);
-        let Some(mut probe) = self.prober.take(sequence) else { return };
-        probe.relayed_at = now;
-        probe.timeout = None;
-        self.ping_in_other_dialect(&probe);
-        self.ask_relays(&mut probe, now);
-        self.ping_over_stream(&mut probe, now);
-        self.prober.running.push(probe);
-    }
-
-    /// Gives the running probe more time if this host is overloaded, and returns whether it has.
-    ///
-    /// The answer may wait on this host. Relays and further connections would only add to its load. If the relays are
-    /// asked later, they get as much time as without an overload.
-    fn extend_probe(&mut self, sequence: u32, now: Instant) -> bool {
-        if !self.config.lifeguard.health_aware_probe {
-            return false;
-        }
-        let Some(probe) = self.prober.get_mut(sequence) else { return false };
-        let Some(timeout) = probe.timeout else { return false };
-        let rest = self.load.rest(now);
-        if rest.is_zero() || probe.send_failed || probe.extension + rest > MAX_EXTENSION {
-            return false;
-        }
-        let time_for_relays = probe.deadline.at().saturating_duration_since(timeout.at());
-        probe.extension += rest;
-        probe.timeout = Some(self.timers.arm(now + rest, Timer::ProbeTimeout(sequence)));
-        self.timers.cancel(probe.deadline);
-        let deadline = now + rest + time_for_relays;
-        probe.deadline = self.timers.arm(deadline, Timer::ProbeDeadline(sequence));
-        true
-    }
-
-    /// Repeats the ping in the other wire format. In a mixed cluster, a node of the other kind may have replaced the
-    /// target.
-    fn ping_in_other_dialect(&mut self, probe: &Probe) {
-        let to = Peer::named(probe.node.addr, probe.node.id.clone());
-        let dialect = self.other_dialect(probe.dialect);
-        if dialect.is_some() {
-            self.reset_dialect(&to);
-            let (sequence, suspected_at) = (probe.sequence, None);
-            self.send_later(Outgoing::Ping {
-                to,
-                dialect,
-                sequence,
-                suspected_at,
-                piggyback: false,
-            });
-        }
-    }
-
-    fn ask_relays(&mut self, probe: &mut Probe, now: Instant) {
-        let count = self.config.indirect_probes;
-        for position in self.select(now).relays(&probe.node.id, count) {
-            let node = Arc::clone(&self.members.at(position).node);
-            let (_, max, _) = node.versions.protocol();
-            let wants_nack = self.config.lifeguard.health_aware_probe && max >= NACK_VERSION;
-            self.send_later(Outgoing::IndirectPing {
-                to: Peer::named(node.addr, node.id.clone()),
-                sequence: probe.sequence,
-                target: Arc::clone(&probe.node),
-                nack: wants_nack,
-            });
-            probe.relays.push(Relay { node, wants_nack, nacked: false });
-        }
-    }
-
-    fn ping_over_stream(&mut self, probe: &mut Probe, now: Instant) {
-        let (_, max, _) = probe.node.versions.protocol();
-        let is_allowed = self.config.stream_ping
-            && max >= STREAM_PING_VERSION
-            && self.app.allows_stream_ping(&probe.node);
-        if !is_allowed {
-            return;
-        }
-        let left = (probe.deadline.at()).saturating_duration_since(now);
-        let to = Peer::named(probe.node.addr, probe.node.id.clone());
-        let kind = StreamRequestKind::Ping { sequence: probe.sequence, timeout: left };
-        probe.stream = StreamOutcome::NoAnswer;
-        probe.stream_id = Some(self.start_exchange(to, kind, ExchangePurpose::ProbePing));
-    }
-
-    /// Asks relays at once, because the ping of the running probe could not be sent.
-    pub(crate) fn probe_send_failed(&mut self, to: &Peer, now: Instant) {
-        let Some(probe) = self.prober.find(|probe| probe.node.addr == to.addr) else { return };
-        let Some(timeout) = probe.timeout.take() else {
-            return;
-        };
-        probe.send_failed = true;
-        self.timers.cancel(timeout);
-        let sequence = probe.sequence;
-        self.probe_timeout(sequence, now);
-    }
-
-    /// Returns the target of a running probe, if it has that sequence number.
-    pub(crate) fn probed(&self, sequence: u32) -> Option<Peer> {
-        let probe = self.prober.get(sequence)?;
-        Some(Peer::named(probe.node.addr, probe.node.id.clone()))
-    }
-
-    /// Processes an ack. Returns whether it belongs to the running probe.
-    pub(crate) fn probe_acked(&mut self, from: &Peer, ack: &Ack<'_>, now: Instant) -> bool {
-        let sequence = ack.sequence;
-        let Some(probe) = self.prober.get(sequence) else {
-            self.note_late_ack(from, ack.sequence, now);
-            return false;
-        };
-        if !self.may_ack(from, probe) {
-            let reason = not_from(from, probe.node.addr);
-            if let Some(probe) = self.prober.get_mut(sequence) {
-                probe.stray_ack = Some(from.addr);
-            }
-            self.count_drop(reason);
-            return true;
-        }
-        let Some(probe) = self.prober.get(sequence) else { return true };
-        let target = Arc::clone(&probe.node);
-        self.learn_dialect(target.id.as_str(), from, ack.native);
-        let is_elsewhere = from.addr != target.addr;
-        if is_elsewhere
-            && !self.prober.get(sequence).is_some_and(|p| p.relays.iter().any(|r| r.matches(from)))
-        {
-            // The target sends from another address than it announces. So its digests cannot be attributed to it.
-            self.note_missing_digest(&target.id);
-        }
-        let Some(probe) = self.prober.get(sequence) else { return true };
-        let rtt = now.saturating_duration_since(probe.sent_at);
-        let is_in_time = probe.is_quick && !is_elsewhere && rtt < self.config.probe_timeout;
-        let outcome = match probe.timeout.is_some() || is_in_time {
-            true => {
-                self.stats.probes_acked_direct += 1;
-                let (node, payload) = (target, Bytes::copy_from_slice(ack.payload));
-                self.events.push_back(Event::PingCompleted { node, rtt, payload });
-                ProbeOutcome::Direct(rtt)
-            }
-            false => {
-                self.stats.probes_acked_indirect += 1;
-                match probe.relays.iter().find(|relay| relay.matches(from)) {
-                    Some(relay) => ProbeOutcome::Relayed { by: relay.node.id.to_string() },
-                    None if from.addr == probe.node.addr => ProbeOutcome::Late(rtt),
-                    None => ProbeOutcome::Relayed { by: from.addr.to_string() },
-                }
-            }
-        };
-        // A send error shows the state of the network, not the health of this node.
-        let health_delta = if probe.send_failed { 0 } else { -1 };
-        self.end_probe(sequence, outcome, health_delta, 0, now);
-        true
-    }
-
-    /// Returns whether an ack from this peer counts. It must be the probed member, or a relay that was asked.
-    fn may_ack(&self, from: &Peer, probe: &Probe) -> bool {
-        self.is_from(from, &Peer::named(probe.node.addr, probe.node.id.clone()))
-            || probe.relays.iter().any(|relay| relay.matches(from))
-    }
-
-    /// Ends a running probe, because another member answered at the target's address.
-    pub(crate) fn probe_refused(&mut self, sequence: u32, now: Instant) {
-        if self.prober.get(sequence).is_some() {
-            self.end_probe(sequence, ProbeOutcome::AnotherMember, 0, 0, now);
-        }
-    }
-
-    pub(crate) fn probe_nacked(&mut self, from: &Peer, sequence: u32, now: Instant) {
-        let Some(probe) = self.prober.get_mut(sequence) else {
-            return self.count_drop(DropReason::UnexpectedAck);
-        };
-        let Some(relay) = probe.relays.iter_mut().find(|relay| relay.matches(from)) else {
-            return self.count_drop(DropReason::AckFromStranger);
-        };
-        relay.nacked = true;
-        let relay = relay.node.id.clone();
-        if probe.is_witnessed() {
-            self.timers.cancel(probe.deadline);
-            let deadline = now.max(probe.sent_at + self.config.probe_timeout);
-            probe.deadline = self.timers.arm(deadline, Timer::ProbeDeadline(sequence));
-        }
-        self.note_received(relay.as_str(), now);
-        self.note_answer(now);
-    }
-
-    /// Stores the result of the ping over a stream: the sequence number of its ack, or `None`.
-    pub(crate) fn probe_stream_done(&mut self, id: OperationId, acked: Option<u32>) {
-        let Some(probe) = self.prober.find(|p| p.stream_id == Some(id)) else {
-            return;
-        };
-        probe.stream_acked = acked == Some(probe.sequence);
-        if !probe.stream_acked {
-            probe.stream = StreamOutcome::Failed;
-        }
-    }
-
-    /// Ends the probe at its deadline, if no ack has arrived in a packet.
-    pub(crate) fn probe_deadline(&mut self, sequence: u32, now: Instant) {
-        let Some(probe) = self.prober.get(sequence) else {
-            return;
-        };
-        if probe.stream_acked {
-            self.stats.probes_acked_stream += 1;
-            let (node, stray_ack) = (Arc::clone(&probe.node), probe.stray_ack);
-            self.events.push_back(Event::PacketsLost { node, stray_ack });
-            return self.end_probe(sequence, ProbeOutcome::StreamOnly { stray_ack }, -1, 0, now);
-        }
-        let expected_nacks = probe.relays.iter().filter(|relay| relay.wants_nack).count();
-        let nacks = probe.relays.iter().filter(|relay| relay.wants_nack && relay.nacked).count();
-        let silent_relays = (expected_nacks - nacks) as u32;
-        let has_contact = self.isolation.has_passed_check_since(probe.relayed_at);
-        let health_delta = match has_contact {
-            // The silent relays may be lost too.
-            true => -i32::from(self.topology.has_mass_failure(now)),
-            // Healthy relays send a nack, so a missing one is a sign that this node is slow. Without such relays, each
-            // failed probe counts, as in Go.
-            false if expected_nacks > 0 => silent_relays as i32,
-            false => 1,
-        };
-        let counts = self.trusts_silence_since(probe.relayed_at, now);
-        let is_witnessed = probe.is_witnessed();
-        let failed = Arc::new(FailedProbe {
-            sent_at: probe.sent_at,
-            waited: now.saturating_duration_since(probe.sent_at),
-            send_failed: probe.send_failed,
-            relays: (probe.relays.iter())
-                .map(|r| RelayOutcome { relay: r.node.id.clone(), nacked: r.nacked })
-                .collect(),
-            stream: probe.stream,
-            stray_ack: probe.stray_ack,
-        });
-        let (id, incarnation) = (probe.node.id.clone(), probe.incarnation);
-        let own = self.id.clone();
-        self.stats.probes_failed += 1;
-        self.prober.failures += usize::from(has_contact);
-        if !counts {
-            self.isolation.begin(self.awareness.score());
-        } else if !self.excuse_failure(&id, incarnation, now) {
-            self.select(now).note_failed_probe(&id);
-            let suspect = Suspect { incarnation, node: id.as_str(), from: own.as_str() };
-            self.suspect_with(&suspect, Some(Arc::clone(&failed)), is_witnessed, now);
-        }
-        self.end_probe(sequence, ProbeOutcome::Failed(failed), health_delta, silent_relays, now);
-    }
-
-    /// Ends a running probe, records its outcome, and adds `health_delta` to the health score.
-    ///
-    /// `silent_relays` is the number of relays that sent no nack, although they support nacks.
-    fn end_probe(
-        &mut self,
-        sequence: u32,
-        outcome: ProbeOutcome,
-        health_delta: i32,
-        silent_relays: u32,
-        now: Instant,
-    ) {
-        let Some(probe) = self.prober.take(sequence) else {
-            return;
-        };
-        let node = probe.node.id.clone();
-        let cause = match outcome.is_answered() {
-            true => HealthCause::Answered(node.clone()),
-            false => HealthCause::Unanswered { node: node.clone(), silent_relays },
-        };
-        if let (ProbeOutcome::Direct(rtt) | ProbeOutcome::Late(rtt), Some(record)) =
-            (&outcome, self.members.get_mut(node.as_str()))
-        {
-            record.set_rtt(*rtt);
-            self.prober.note_rtt(&node, *rtt);
-        }
-        if outcome.is_answered() {
-            self.prober.flapping.note_answer(&node);
-        }
-        probe.cancel_timers(&mut self.timers);
-        let has_ack = outcome.is_by_packet();
-        self.count_unanswered(&probe, &outcome);
-        self.check_probed(&probe.node, &outcome);
-        let (sent_at, incarnation, late_ack) = (probe.sent_at, probe.incarnation, None);
-        let record = ProbeRecord { sent_at, ended_at: now, incarnation, outcome, late_ack };
-        self.history.note_probe(ProbeNote { node: probe.node, sequence: probe.sequence, record });
-        self.change_health(health_delta, cause, now);
-        if has_ack {
-            self.note_answer(now);
-        }
-        self.start_overdue_round(now);
-    }
-
-    /// Ends the running probes without a result.
-    pub(crate) fn abandon_probes(&mut self) {
-        for probe in self.prober.running.drain(..) {
-            probe.cancel_timers(&mut self.timers);
-        }
-    }
-
-    /// Counts the ways of pinging that the probe has tried without an answer.
-    fn count_unanswered(&mut self, probe: &Probe, outcome: &ProbeOutcome) {
-        let is_direct = matches!(outcome, ProbeOutcome::Direct(_) | ProbeOutcome::AnotherMember);
-        let has_failed = matches!(outcome, ProbeOutcome::Failed(_));
-        let is_without_packets = has_failed || matches!(outcome, ProbeOutcome::StreamOnly { .. });
-        let has_relays = !probe.relays.is_empty();
-        let has_stream = probe.stream_id.is_some();
-        self.stats.probes_unanswered_direct += u64::from(!is_direct);
-        self.stats.probes_unanswered_indirect += u64::from(has_relays && is_without_packets);
-        self.stats.probes_unanswered_stream += u64::from(has_stream && has_failed);
     }
 }

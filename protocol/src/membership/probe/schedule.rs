@@ -9,13 +9,15 @@
 
 use std::time::{Duration, Instant};
 
-use super::Probe;
+use rand::rngs::StdRng;
+
+use super::Prober;
 use super::flapping::Flapping;
+use crate::config::Config;
 use crate::membership::Membership;
 use crate::membership::table::members::Record;
-use crate::membership::timer::Timer;
+use crate::membership::timer::{Timer, TimerKey, Timers};
 use crate::node::{NodeId, NodeState};
-use crate::wire::WireFormat;
 
 /// The maximum number of alive members on the ring that one round probes. The same limit holds for suspects.
 const MAX_WIDTH: usize = 8;
@@ -26,10 +28,10 @@ const QUICK_ROUND_TRIPS: u32 = 2;
 /// `probe_timeout` is at most this many times as long as the timeout of a quick probe.
 const MAX_SPEEDUP: u32 = 5;
 
-/// The running probes, and the state of their schedule.
+/// The state of the schedule.
 #[derive(Debug, Default)]
-pub(crate) struct Prober {
-    pub(super) running: Vec<Probe>,
+pub(super) struct Schedule {
+    timer: Option<TimerKey>,
     /// The number of probes of this round that failed while another member answered.
     pub(super) failures: usize,
     pub(super) flapping: Flapping,
@@ -45,42 +47,11 @@ pub(crate) struct Prober {
     scratch: Vec<usize>,
 }
 
-impl Prober {
-    /// Lets the next round probe this member.
-    pub(crate) fn prefer(&mut self, member: Option<NodeId>) {
-        self.preferred = member;
-    }
-
-    /// Returns the targets of the running probes.
-    pub(crate) fn targets(&self) -> Vec<NodeId> {
-        self.running.iter().map(|probe| probe.node.id.clone()).collect()
-    }
-
-    pub(super) fn get(&self, sequence: u32) -> Option<&Probe> {
-        self.running.iter().find(|probe| probe.sequence == sequence)
-    }
-
-    pub(super) fn get_mut(&mut self, sequence: u32) -> Option<&mut Probe> {
-        self.find(|probe| probe.sequence == sequence)
-    }
-
-    pub(super) fn find(&mut self, wanted: impl Fn(&Probe) -> bool) -> Option<&mut Probe> {
-        self.running.iter_mut().find(|probe| wanted(probe))
-    }
-
-    pub(super) fn take(&mut self, sequence: u32) -> Option<Probe> {
-        let at = self.running.iter().position(|probe| probe.sequence == sequence)?;
-        Some(self.running.remove(at))
-    }
-
+impl Schedule {
     pub(super) fn note_rtt(&mut self, member: &NodeId, rtt: Duration) {
         if let Some((_, longest)) = self.successor.as_mut().filter(|(name, _)| name == member) {
             *longest = Some(rtt.max(longest.unwrap_or_default() * 7 / 8));
         }
-    }
-
-    pub(crate) fn is_successor(&self, member: &str) -> bool {
-        self.successor.as_ref().is_some_and(|(name, _)| name.as_str() == member)
     }
 
     fn set_successor(&mut self, member: &NodeId) {
@@ -90,63 +61,25 @@ impl Prober {
     }
 }
 
-impl Membership {
-    pub(crate) fn probes_on_ring(&self) -> bool {
-        self.config.ring_probes && self.config.wire_format == WireFormat::Native
+impl Prober {
+    /// Starts the rounds with a new interval.
+    pub(crate) fn restart(
+        &mut self,
+        interval: Duration,
+        timers: &mut Timers,
+        rng: &mut StdRng,
+        now: Instant,
+    ) {
+        timers.restart(&mut self.schedule.timer, Timer::ProbeTick, interval, rng, now);
     }
 
-    pub(crate) fn probe_tick(&mut self, now: Instant) {
-        let next = self.timers.arm(now + self.config.probe_interval, Timer::ProbeTick);
-        self.probe_timer = Some(next);
-        self.repeat_suspicions(now);
-        self.announce_move();
-        self.search_for_contact(now);
-        // A round that started at this very time also counts for this tick.
-        self.prober.is_overdue |= self.prober.running.iter().all(|probe| probe.sent_at != now);
-        self.start_overdue_round(now);
+    /// Lets the next round probe this member.
+    pub(crate) fn prefer(&mut self, member: Option<NodeId>) {
+        self.schedule.preferred = member;
     }
 
-    pub(super) fn start_overdue_round(&mut self, now: Instant) {
-        if !self.prober.running.is_empty()
-            || !std::mem::take(&mut self.prober.is_overdue)
-            || self.leaving
-        {
-            return;
-        }
-        let failures = std::mem::take(&mut self.prober.failures);
-        let mut targets = std::mem::take(&mut self.prober.scratch);
-        match self.probes_on_ring() && self.select(now).is_settled() {
-            true => self.choose_on_ring(failures, &mut targets, now),
-            false => targets.extend(self.take_preferred().or_else(|| self.next_to_probe(now))),
-        }
-        targets.drain(..).for_each(|position| self.start_probe(position, now));
-        self.prober.scratch = targets;
-    }
-
-    fn take_preferred(&mut self) -> Option<usize> {
-        let position = self.members.position(self.prober.preferred.take()?.as_str())?;
-        self.members.at(position).state().is_live().then_some(position)
-    }
-
-    fn choose_on_ring(&mut self, failures: usize, targets: &mut Vec<usize>, now: Instant) {
-        // Reaping and the round robin change positions, so they come first.
-        if self.members.len() > self.members.live() {
-            let reaped = self.members.reap(self.is_expired(now), now);
-            self.report_reaped(reaped);
-        }
-        self.prober.rounds += 1;
-        if self.prober.rounds >= ROUND_ROBIN_EVERY || self.select(now).needs_round_robin() {
-            self.prober.rounds = 0;
-            targets.extend(self.next_to_probe(now));
-        }
-        targets.extend(self.take_preferred());
-        let most = if self.is_fit(now) { MAX_WIDTH } else { 1 };
-        let width = (1 + 2 * failures).min(most);
-        if let Some(successor) = self.select(now).ring_probes(width, most, targets) {
-            self.prober.set_successor(&self.members.at(successor).id);
-        }
-        targets.sort_unstable();
-        targets.dedup();
+    pub(crate) fn is_successor(&self, member: &str) -> bool {
+        self.schedule.successor.as_ref().is_some_and(|(name, _)| name.as_str() == member)
     }
 
     /// Returns whether this node is neither degraded nor overloaded.
@@ -157,15 +90,77 @@ impl Membership {
     /// Returns the timeout of the direct ping if a probe of this member is quick.
     ///
     /// Only the successor has enough recent round trips. Relays keep their own timeouts, since their paths may be longer.
-    pub(super) fn quick_timeout(&self, member: &NodeId, now: Instant) -> Option<Duration> {
-        let (_, rtt) = self.prober.successor.as_ref().filter(|(name, _)| name == member)?;
-        let longest = self.config.probe_timeout;
+    pub(super) fn quick_timeout(
+        &self,
+        member: &NodeId,
+        config: &Config,
+        now: Instant,
+    ) -> Option<Duration> {
+        let (_, rtt) = self.schedule.successor.as_ref().filter(|(name, _)| name == member)?;
+        let longest = config.probe_timeout;
         let timeout = ((*rtt)? * QUICK_ROUND_TRIPS).max(longest / MAX_SPEEDUP);
-        let has_witnesses =
-            self.config.lifeguard.health_aware_probe && self.config.indirect_probes > 1;
-        let is_steady = !self.prober.flapping.has_failed_recently(member, now);
-        let applies = self.probes_on_ring() && has_witnesses && is_steady && self.is_fit(now);
+        let has_witnesses = config.lifeguard.health_aware_probe && config.indirect_probes > 1;
+        let is_steady = !self.schedule.flapping.has_failed_recently(member, now);
+        let applies = config.probes_on_ring() && has_witnesses && is_steady && self.is_fit(now);
         (applies && timeout < longest).then_some(timeout)
+    }
+}
+
+impl Membership {
+    pub(crate) fn probe_tick(&mut self, now: Instant) {
+        let next = self.timers.arm(now + self.config.probe_interval, Timer::ProbeTick);
+        self.prober.schedule.timer = Some(next);
+        self.repeat_suspicions(now);
+        self.announce_move();
+        self.search_for_contact(now);
+        // A round that started at this very time also counts for this tick.
+        self.prober.schedule.is_overdue |=
+            self.prober.running.iter().all(|probe| probe.sent_at != now);
+        self.start_overdue_round(now);
+    }
+
+    pub(super) fn start_overdue_round(&mut self, now: Instant) {
+        if !self.prober.running.is_empty()
+            || !std::mem::take(&mut self.prober.schedule.is_overdue)
+            || self.local.has_left()
+        {
+            return;
+        }
+        let failures = std::mem::take(&mut self.prober.schedule.failures);
+        let mut targets = std::mem::take(&mut self.prober.schedule.scratch);
+        match self.config.probes_on_ring() && self.select(now).is_settled() {
+            true => self.choose_on_ring(failures, &mut targets, now),
+            false => targets.extend(self.take_preferred().or_else(|| self.next_to_probe(now))),
+        }
+        targets.drain(..).for_each(|position| self.start_probe(position, now));
+        self.prober.schedule.scratch = targets;
+    }
+
+    fn take_preferred(&mut self) -> Option<usize> {
+        let position = self.members.position(self.prober.schedule.preferred.take()?.as_str())?;
+        self.members.at(position).state().is_live().then_some(position)
+    }
+
+    fn choose_on_ring(&mut self, failures: usize, targets: &mut Vec<usize>, now: Instant) {
+        // Reaping and the round robin change positions, so they come first.
+        if self.members.len() > self.members.live() {
+            let reaped = self.members.reap(self.is_expired(now), now);
+            self.report_reaped(reaped);
+        }
+        self.prober.schedule.rounds += 1;
+        if self.prober.schedule.rounds >= ROUND_ROBIN_EVERY || self.select(now).needs_round_robin()
+        {
+            self.prober.schedule.rounds = 0;
+            targets.extend(self.next_to_probe(now));
+        }
+        targets.extend(self.take_preferred());
+        let most = if self.prober.is_fit(now) { MAX_WIDTH } else { 1 };
+        let width = (1 + 2 * failures).min(most);
+        if let Some(successor) = self.select(now).ring_probes(width, most, targets) {
+            self.prober.schedule.set_successor(&self.members.at(successor).id);
+        }
+        targets.sort_unstable();
+        targets.dedup();
     }
 
     /// Records a failed probe. Returns `true` if the member is a flapping successor, which the next round probes again.
@@ -175,10 +170,10 @@ impl Membership {
         incarnation: u32,
         now: Instant,
     ) -> bool {
-        if !self.probes_on_ring() {
+        if !self.config.probes_on_ring() {
             return false;
         }
-        let flapping = &mut self.prober.flapping;
+        let flapping = &mut self.prober.schedule.flapping;
         let has_recovered = flapping.has_recovered(member, incarnation, now);
         flapping.note_failure(member.clone(), incarnation, self.config.probe_interval, now);
         let is_alive = |record: &Record| record.state() == NodeState::Alive;

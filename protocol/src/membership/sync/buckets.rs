@@ -58,7 +58,7 @@ impl Membership {
     ///
     /// Two members of one bucket may have the same mark. They are then matched by their order, which can be wrong. So
     /// this sync may send too many or too few records, and the next one corrects that.
-    pub(crate) fn difference(&self, listing: &Listing, shown: &[u16]) -> Difference {
+    pub(super) fn difference(&self, listing: &Listing, shown: &[u16]) -> Difference {
         let listed: BTreeMap<u16, &[Mark]> =
             listing.buckets.iter().map(|(bucket, marks)| (*bucket, marks.as_slice())).collect();
         let of_listed = |bucket: u16| listed.contains_key(&bucket);
@@ -108,7 +108,7 @@ impl Membership {
 
     /// Returns the members of the buckets whose digests differ from the peer's. Returns `None` if their listing would
     /// exceed `most_bytes`.
-    pub(crate) fn differing(
+    pub(super) fn differing(
         &self,
         theirs: &Digests,
         most_bytes: usize,
@@ -126,7 +126,7 @@ impl Membership {
         Some(buckets.filter(|bucket| differs(*bucket)).map(list).collect())
     }
 
-    pub(crate) fn wanted_records(
+    pub(super) fn wanted_records(
         &self,
         partitioning: Partitioning,
         wanted: &[(u16, Vec<bool>)],
@@ -149,7 +149,7 @@ impl Membership {
 
     /// Returns this node's records that override the received ones. The peer lists these members as live, but here they
     /// are dead, left or reaped, or have a higher incarnation.
-    pub(crate) fn newer_records(&self, records: &[RemoteRecord]) -> Vec<SnapshotRecord> {
+    pub(super) fn newer_records(&self, records: &[RemoteRecord]) -> Vec<SnapshotRecord> {
         let live = || records.iter().filter(|theirs| theirs.state.is_live());
         let newer = |theirs: &RemoteRecord| {
             let position = self.members.position(theirs.node.id.as_str())?;
@@ -169,7 +169,7 @@ impl Membership {
     /// With a mesh, the peer may never probe this member. A leave is reported as a death too, so that the peer verifies
     /// it: the record may belong to a restarted process.
     fn reaped(&self, theirs: &RemoteRecord) -> Option<SnapshotRecord> {
-        let tombstones = &self.members.tombstones;
+        let tombstones = self.members.tombstones();
         let tombstone = tombstones.get(theirs.node.id.as_str())?;
         let alive = Alive::of(&theirs.node, theirs.incarnation);
         let is_silent = tombstone.asked_at? + self.config.probe_timeout <= self.clock;
@@ -183,7 +183,7 @@ impl Membership {
     }
 
     /// Writes as many records as fit `most` bytes.
-    pub(crate) fn write_fitting(
+    pub(super) fn write_fitting(
         &self,
         partitioning: Partitioning,
         records: &[SnapshotRecord],
@@ -201,7 +201,7 @@ impl Membership {
         }
     }
 
-    pub(crate) fn snapshot(&self, position: usize) -> SnapshotRecord {
+    fn snapshot(&self, position: usize) -> SnapshotRecord {
         let record = self.members.at(position);
         SnapshotRecord {
             node: Arc::clone(&record.node),
@@ -219,7 +219,7 @@ impl Membership {
         })
     }
 
-    pub(crate) fn bucket_digests(&self, partitioning: Partitioning) -> Vec<u16> {
+    pub(super) fn bucket_digests(&self, partitioning: Partitioning) -> Vec<u16> {
         let mut digests = vec![0_u16; 1 << partitioning.order];
         for record in self.members.iter().filter(|record| record.state().is_live()) {
             let id = record.id.as_str();

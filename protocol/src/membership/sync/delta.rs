@@ -1,5 +1,5 @@
-//! The steps of a delta sync: two nodes find the records that differ, and exchange them. [`sync`](super::sync) decides
-//! when it starts.
+//! The steps of a delta sync: two nodes find the records that differ, and exchange them. [`schedule`](super::schedule)
+//! decides when it starts.
 //!
 //! 1. The nodes compare digests of *buckets*, which are small groups of members.
 //! 2. For the buckets that differ, one node lists the members by short marks.
@@ -30,9 +30,9 @@ use rand::RngExt;
 use super::buckets::{Difference, order_for};
 use super::merge::Origin;
 use crate::error::ExchangeError;
+use crate::membership::io::answers::Answers;
 use crate::membership::io::exchange::Purpose;
 use crate::membership::io::outgoing::Outgoing;
-use crate::membership::probe::relay::Answers;
 use crate::membership::scale::gossip_time;
 use crate::membership::{Event, Membership, OperationId, StreamRequestKind};
 use crate::node::{NodeId, Peer};
@@ -52,9 +52,9 @@ const MAX_WANTED_BY_PACKET: usize = 16;
 /// A sync that this node started.
 #[derive(Debug)]
 pub(crate) struct Running {
-    pub(crate) peer: Peer,
+    pub(super) peer: Peer,
     /// The digests of both views at the start.
-    pub(crate) views: (u64, u64),
+    pub(super) views: (u64, u64),
     partitioning: Partitioning,
     /// The digests that this node sent for its buckets.
     digests: Vec<u16>,
@@ -64,7 +64,7 @@ pub(crate) struct Running {
     /// Whether the peer has listed its members. A second list is rejected.
     listed: bool,
     /// Whether many members differ. Another sync then follows soon.
-    pub(crate) found_much: bool,
+    pub(super) found_much: bool,
 }
 
 impl Running {
@@ -121,8 +121,8 @@ impl Membership {
                 self.config.stream_timeout * 2
             }
         };
-        self.sync.running = Some(running);
-        self.arm_sync_at(now + wait);
+        self.sync.delta.running = Some(running);
+        self.sync.delta.arm(now + wait, &mut self.timers);
     }
 
     /// Repeats a sync over a stream if its packets got no answer.
@@ -141,7 +141,8 @@ impl Membership {
         answer: Result<SyncBody, ExchangeError>,
         now: Instant,
     ) {
-        let Some(running) = self.sync.running.take_if(|running| running.stream == Some(id)) else {
+        let Some(running) = self.sync.delta.running.take_if(|running| running.stream == Some(id))
+        else {
             // The sync that requested this stream has already ended.
             return;
         };
@@ -151,7 +152,7 @@ impl Membership {
             Ok(_) => return self.sync_ended(running, false, now),
             Err(error) => {
                 self.stats.syncs_failed += 1;
-                self.events.push_back(Event::ExchangeFailed(error));
+                self.io.push_event(Event::ExchangeFailed(error));
                 return self.sync_ended(running, false, now);
             }
         };
@@ -216,7 +217,7 @@ impl Membership {
             self.send_later(Outgoing::Sync { to: peer.clone(), body: body.into() });
         }
         if !running.by_packet {
-            self.sync.check_after_merge = Some(peer.clone());
+            self.sync.delta.check_after_merge = Some(peer.clone());
         }
         self.sync_ended(running, true, now);
         self.merge_synced(peer, false, records, state, now);
@@ -245,11 +246,11 @@ impl Membership {
         };
         let running = match &step {
             SyncStep::Listing(listing) => {
-                self.sync.running.take_if(expected(listing.partitioning.salt, false))
+                self.sync.delta.running.take_if(expected(listing.partitioning.salt, false))
             }
-            SyncStep::TooLarge { salt } => self.sync.running.take_if(expected(*salt, false)),
+            SyncStep::TooLarge { salt } => self.sync.delta.running.take_if(expected(*salt, false)),
             SyncStep::Records(records) => {
-                self.sync.running.take_if(expected(records.partitioning.salt, true))
+                self.sync.delta.running.take_if(expected(records.partitioning.salt, true))
             }
             SyncStep::Digests(_) => None,
         };
@@ -274,7 +275,7 @@ impl Membership {
             return;
         }
         let most = steps_per_second(MAX_SERVED_PER_SECOND.0, self.members.len());
-        if !self.sync.served.allows(most, now) {
+        if !self.sync.delta.served.allows(most, now) {
             return self.count_drop(DropReason::TooManySyncs);
         }
         let (most, verified) = (self.largest_sync_body_bytes(), from.name.is_some());
@@ -303,10 +304,12 @@ impl Membership {
             return refused("delta sync is off at this node");
         }
         let n = self.members.len();
-        let (members, strangers) = MAX_SERVED_PER_SECOND;
+        let (members, non_members) = MAX_SERVED_PER_SECOND;
         let allowed = match self.is_at_a_members(peer) {
-            true => self.sync.served.allows(steps_per_second(members, n), now),
-            false => self.sync.served_non_members.allows(steps_per_second(strangers, n), now),
+            true => self.sync.delta.served.allows(steps_per_second(members, n), now),
+            false => {
+                self.sync.delta.served_non_members.allows(steps_per_second(non_members, n), now)
+            }
         };
         if !allowed {
             self.count_drop(DropReason::TooManySyncs);
@@ -393,7 +396,7 @@ impl Membership {
         now: Instant,
     ) {
         self.stats.sync_records_received += records.len() as u64;
-        if self.merges.len() >= self.config.max_push_pulls {
+        if self.sync.merges.len() >= self.config.max_push_pulls {
             return self.count_drop(DropReason::TooManyPushPulls);
         }
         let state = RemoteState { nodes: records, skipped, ..state };
@@ -401,8 +404,8 @@ impl Membership {
     }
 
     /// Requests the peer's view digest after a merge, to check that both views are equal.
-    pub(crate) fn ask_for_view(&mut self) {
-        if let Some(to) = self.sync.check_after_merge.take() {
+    pub(super) fn ask_for_view(&mut self) {
+        if let Some(to) = self.sync.delta.check_after_merge.take() {
             self.send_later(Outgoing::View { to, ask: true });
         }
     }
@@ -411,7 +414,7 @@ impl Membership {
         // The kind and length of the step. Before the step, the packet has a view digest with its kind, length, flags
         // and name length.
         const BESIDE: usize = 1 + 3 + 1 + 2 + 8 + 1 + 3;
-        self.largest_part_bytes().saturating_sub(BESIDE + self.id.as_str().len())
+        self.io.largest_part_bytes().saturating_sub(BESIDE + self.local.id().as_str().len())
     }
 }
 

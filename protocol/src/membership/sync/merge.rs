@@ -54,16 +54,14 @@ impl Membership {
         origin: Origin,
         now: Instant,
     ) {
-        for _ in 0..state.skipped {
-            self.count_drop(DropReason::Malformed);
-        }
+        self.count_drops(DropReason::Malformed, state.skipped);
         for reason in &state.refused {
             self.count_drop(*reason);
         }
         if matches!(origin, Origin::Joined(_)) {
             // The peer may send from another address than the advertised one.
             self.accept_source(peer.addr);
-            if self.returning {
+            if self.local.is_returning() {
                 self.adopt_seed_state(&state, now);
             }
         }
@@ -72,8 +70,8 @@ impl Membership {
             .or_else(|| name_at(&peer, &state.nodes).cloned());
         self.repeat_move(from.as_ref(), &state.nodes);
         let (records, user_state, _held) = (state.nodes.into(), state.user_state, state.held);
-        let incarnation = self.incarnation;
-        self.merges.push_back(Merge {
+        let incarnation = self.local.incarnation();
+        self.sync.merges.push_back(Merge {
             origin,
             incarnation,
             peer,
@@ -89,8 +87,8 @@ impl Membership {
 
     /// Merges the next slice of the oldest state. The rest follows with later calls.
     pub(crate) fn merge_slice(&mut self, now: Instant) {
-        self.merge_due = None;
-        let Some(mut merge) = self.merges.pop_front() else {
+        self.sync.merge_due = None;
+        let Some(mut merge) = self.sync.merges.pop_front() else {
             return;
         };
         for _ in 0..SLICE_RECORDS {
@@ -103,22 +101,22 @@ impl Membership {
                 continue;
             }
             if matches!(merge.origin, Origin::Joined(_) | Origin::Met) {
-                self.catch_up(&record);
+                self.local.catch_up(&record);
             }
             self.merge_record(&record, now);
-            self.refutations.incarnations_to_skip = 0;
+            self.local.end_catch_up();
         }
         if merge.records.is_empty() {
             self.merged(merge);
         } else {
             // States take turns, so that a small one does not wait for a large one.
-            self.merges.push_back(merge);
+            self.sync.merges.push_back(merge);
         }
         self.release_packets(now);
         self.watch_view(now);
-        match self.merges.is_empty() {
+        match self.sync.merges.is_empty() {
             true => self.ask_for_view(),
-            false => self.merge_due = Some(now),
+            false => self.sync.merge_due = Some(now),
         }
     }
 
@@ -128,24 +126,25 @@ impl Membership {
         if joined {
             self.start_greeting();
         }
-        if (joined || merge.origin == Origin::Met) && self.incarnation != merge.incarnation {
+        if (joined || merge.origin == Origin::Met) && self.local.incarnation() != merge.incarnation
+        {
             // The peer had another record of this node. Other members may not know its address.
             let (to, dialect) = (merge.peer.clone(), self.dialect_for(&merge.peer));
             self.send_later(Outgoing::OwnAlive { to, dialect });
         }
         let answered = merge.from.clone();
         // A node whose own address is among its seeds joins itself, too.
-        let is_own = answered.as_ref() == Some(&self.id);
+        let is_own = answered.as_ref() == Some(self.local.id());
         if !merge.user_state.is_empty() && !is_own {
             let join = joined || merge.origin == Origin::Joining;
             let (from, state) = (merge.from, merge.user_state);
-            self.events.push_back(Event::UserState { from, state, join });
+            self.io.push_event(Event::UserState { from, state, join });
         }
         if let Origin::Joined(id) = merge.origin {
             // The seed's name, if the caller did not know it.
             let peer = Peer { name: answered, ..merge.peer };
             let result = Ok(merge.total);
-            self.events.push_back(Event::JoinDone { id, peer, result });
+            self.io.push_event(Event::JoinDone { id, peer, result });
         }
     }
 
@@ -168,11 +167,11 @@ impl Membership {
                     && !self.is_self(node)
                     && !self.lives_elsewhere(&record.node) =>
             {
-                let own = self.id.clone();
+                let own = self.local.id().clone();
                 self.dead(&Dead { incarnation, node, from: own.as_str() }, now);
             }
             NodeState::Left | NodeState::Dead | NodeState::Suspect => {
-                let own = self.id.clone();
+                let own = self.local.id().clone();
                 self.suspect(&Suspect { incarnation, node, from: own.as_str() }, None, now);
             }
         }

@@ -1,7 +1,93 @@
-//! Exchanges of state.
+//! Exchanges of state, which repair what gossip has missed.
+//!
+//! [`StateSync`] owns the delta sync, the periodic push/pull and the received states. Invariant: at most one delta sync
+//! of this node runs, and other nodes can start at most `max_push_pulls` push/pulls that are served or merged at a time.
+//!
+//! | module | content |
+//! |---|---|
+//! | `views` | received view digests |
+//! | `schedule` | when a delta sync starts |
+//! | `delta`, `buckets` | the steps of a delta sync, and the search for records that differ |
+//! | `push_pull` | the exchange of whole states |
+//! | `merge` | the merging of received records, in slices |
 
-pub(crate) mod buckets;
-pub(crate) mod delta;
+mod buckets;
+mod delta;
 pub(crate) mod merge;
-pub(crate) mod push_pull;
-pub(crate) mod schedule;
+mod push_pull;
+mod schedule;
+mod views;
+
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
+
+use rand::rngs::StdRng;
+
+use self::merge::Merge;
+use self::schedule::DeltaSync;
+use super::table::digest::ViewDigest;
+use super::timer::{Timer, TimerKey, Timers};
+
+/// The running exchanges of state, and their schedules.
+#[derive(Debug)]
+pub(crate) struct StateSync {
+    delta: DeltaSync,
+    push_pull_timer: Option<TimerKey>,
+    /// The number of push/pulls whose answer is being sent.
+    serving: usize,
+    merges: VecDeque<Merge>,
+    /// When the next slice of a merge is due.
+    merge_due: Option<Instant>,
+}
+
+impl StateSync {
+    pub(crate) fn new(now: Instant) -> Self {
+        Self {
+            delta: DeltaSync::new(now),
+            push_pull_timer: None,
+            serving: 0,
+            merges: VecDeque::new(),
+            merge_due: None,
+        }
+    }
+
+    /// Starts the periodic exchanges with a new interval.
+    pub(crate) fn restart(
+        &mut self,
+        interval: Duration,
+        timers: &mut Timers,
+        rng: &mut StdRng,
+        now: Instant,
+    ) {
+        timers.restart(&mut self.push_pull_timer, Timer::PushPullTick, interval, rng, now);
+    }
+
+    /// Returns since when no member has confirmed this node's view.
+    pub(crate) fn differs_since(&self) -> Option<Instant> {
+        self.delta.differs_since
+    }
+
+    /// Ends the running delta sync. A later answer is ignored.
+    pub(crate) fn abort_delta(&mut self) {
+        self.delta.running = None;
+    }
+
+    /// Returns the number of push/pulls that are being served or merged.
+    pub(crate) fn running_push_pulls(&self) -> usize {
+        self.serving + self.merges.len()
+    }
+
+    /// Returns when the next slice of a merge is due, if a state is being merged.
+    pub(crate) fn merge_due(&self) -> Option<Instant> {
+        self.merge_due
+    }
+
+    pub(crate) fn release_memory(&mut self) {
+        self.merges.shrink_to_fit();
+    }
+
+    /// Marks the view as confirmed, as in a cluster that has run for a long time. Only for tests.
+    pub(crate) fn testing_mark_confirmed(&mut self, view: ViewDigest, rng: &mut StdRng) {
+        self.delta.testing_mark_confirmed(view, rng);
+    }
+}

@@ -7,6 +7,13 @@
 //! - The answer to a push/pull has this node's state before the merge.
 //! - The state of a peer with incompatible versions is not merged.
 //! - A rejected peer gets the reason instead of the members. Go answers first and rejects afterwards.
+//!
+//! A periodic exchange is a push/pull at a node's first `push_pull_interval`, and at every tenth one after it. With
+//! members that send no digests, such as Go nodes, each one is a push/pull. This repairs two cases that digests cannot
+//! show: two processes with the same name and incarnation, and false lists of a hostile member.
+//!
+//! A push/pull also carries the application's state, which the state machine never stores. The other periodic exchanges
+//! carry this state alone (see [`user_state`](crate::user_state)).
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -27,7 +34,7 @@ impl Membership {
     /// A node that has left returns its own record only.
     pub fn local_state(&self) -> Vec<SnapshotRecord> {
         (self.members.iter())
-            .filter(|record| !self.leaving || record.id == self.id)
+            .filter(|record| !self.local.has_left() || record.id == *self.local.id())
             .map(|record| SnapshotRecord {
                 node: Arc::clone(&record.node),
                 incarnation: record.incarnation(),
@@ -39,8 +46,8 @@ impl Membership {
     pub(crate) fn push_pull_tick(&mut self, now: Instant) {
         let interval =
             scale::push_pull_interval(self.config.push_pull_interval, self.members.len());
-        self.push_pull_timer = Some(self.timers.arm(now + interval, Timer::PushPullTick));
-        if self.leaving {
+        self.sync.push_pull_timer = Some(self.timers.arm(now + interval, Timer::PushPullTick));
+        if self.local.has_left() {
             return;
         }
         let Some(position) = self.select(now).push_pull() else {
@@ -71,9 +78,7 @@ impl Membership {
         peer: &Peer,
         state: &RemoteState,
     ) -> Result<Vec<SnapshotRecord>, ExchangeError> {
-        // States that are being merged also count.
-        let busy = self.serving + self.merges.len();
-        if busy >= self.config.max_push_pulls {
+        if !self.has_push_pull_place() {
             let (peer, retry_after) = (peer.clone(), self.config.stream_timeout);
             return Err(ExchangeError::Busy { peer, attempts: 1, retry_after });
         }
@@ -84,15 +89,15 @@ impl Membership {
                 false => error,
             });
         }
-        self.serving += 1;
+        self.sync.serving += 1;
         Ok(self.local_state())
     }
 
     /// Checks whether the state of a requesting peer may be answered and merged.
     fn check_question(&mut self, peer: &Peer, state: &RemoteState) -> Result<(), ExchangeError> {
         if state.join {
-            if self.leaving {
-                let message = format!("{} has left the cluster", self.id);
+            if self.local.has_left() {
+                let message = format!("{} has left the cluster", self.local.id());
                 let reason = Rejection::Left;
                 return Err(ExchangeError::Rejected { peer: peer.clone(), reason, message });
             }
@@ -102,7 +107,7 @@ impl Membership {
         // In the native format, the request names its receiver.
         if state.to.is_none() && self.is_for_another(&state.nodes) {
             self.count_drop(DropReason::WrongNode);
-            let message = format!("the member that was here is gone; this is {}", self.id);
+            let message = format!("the member that was here is gone; this is {}", self.local.id());
             return Err(ExchangeError::Refused { peer: peer.clone(), message });
         }
         self.check_merge(peer, state, false)
@@ -112,7 +117,7 @@ impl Membership {
     ///
     /// The records list another live member at this address, and do not list this node. So the peer may belong to
     /// another cluster.
-    pub(crate) fn is_for_another(&self, records: &[RemoteRecord]) -> bool {
+    pub(super) fn is_for_another(&self, records: &[RemoteRecord]) -> bool {
         let own = &self.own_record().node;
         let another = |record: &RemoteRecord| {
             record.state.is_live() && record.node.addr == own.addr && record.node.id != own.id
@@ -133,7 +138,7 @@ impl Membership {
         let elsewhere = (state.nodes.iter())
             .find(|record| record.node.id == own.id && record.state.is_live())
             .filter(|record| is_join && record.node.addr != own.addr)
-            .filter(|record| !self.was_at(record.node.addr));
+            .filter(|record| !self.local.was_at(record.node.addr));
         match elsewhere {
             None => Ok(()),
             // Members of older releases answer anyway, and then drop the announcement of this node.
@@ -149,7 +154,7 @@ impl Membership {
     ///
     /// `state` is the peer's state if the answer was sent, and `None` if not.
     pub fn finish_push_pull(&mut self, peer: Peer, state: Option<RemoteState>, now: Instant) {
-        self.serving = self.serving.saturating_sub(1);
+        self.sync.serving = self.sync.serving.saturating_sub(1);
         match state {
             Some(state) => {
                 self.stats.push_pulls_served += 1;

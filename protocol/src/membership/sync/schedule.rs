@@ -1,4 +1,4 @@
-//! Decides when a delta sync starts. [`compare`](super::compare) has the steps of a sync.
+//! Decides when a delta sync starts. [`delta`](super::delta) has the steps of a sync.
 //!
 //! A node's *view* is its set of live members with their incarnations. Pings, acks and gossip carry a digest of the
 //! sender's view. A member with an equal digest *confirms* the node's view.
@@ -16,11 +16,11 @@
 //!
 //! Limits for syncs that do not help:
 //!
-//! - After each sync or request for views, the node pauses. The first pause is `w`. Each further one is twice as long,
-//!   up to 16 `w`, until the view is confirmed. After a sync that found a large difference, the pause is only `w`/4. A
-//!   random part of up to one half is added to each pause.
-//! - The first two syncs with the same member and the same two digests have no further limit. The third sync starts at least 2
-//!   `w` after the second one, and the next ones after 4 `w`, 8 `w`, then 16 `w` each.
+//! - After each sync or request for views, the node backs off. The first backoff is `w`. Each further one is twice as
+//!   long, up to 16 `w`, until the view is confirmed. After a sync that found a large difference, the backoff is only
+//!   `w`/4. A random part of up to one half is added to each backoff.
+//! - The first two syncs with the same member and the same two digests have no further limit. The third sync starts at
+//!   least 2 `w` after the second one, and the next ones after 4 `w`, 8 `w`, then 16 `w` each.
 //! - For a member that does not answer, the same waits apply, whatever digest it shows.
 //! - A node starts at most 20 syncs in 10 s.
 //!
@@ -39,14 +39,14 @@ use crate::membership::io::outgoing::Outgoing;
 use crate::membership::rate::Rate;
 use crate::membership::scale::gossip_time;
 use crate::membership::table::digest::ViewDigest;
-use crate::membership::timer::{Timer, TimerKey};
+use crate::membership::timer::{Timer, TimerKey, Timers};
 use crate::membership::{Event, Membership};
 use crate::node::{NodeId, NodeState, Peer};
 use crate::wire::{Dialect, WireFormat};
 
 /// The maximum number of syncs that a node starts within this time.
 const MAX_STARTED: (u32, Duration) = (20, Duration::from_secs(10));
-/// The longest pause between two attempts is the gossip time, doubled this many times.
+/// The longest backoff between two attempts is the gossip time, doubled this many times.
 const MAX_DOUBLINGS: u32 = 4;
 /// The number of members whose views are requested at the same time.
 const VIEW_REQUESTS: usize = 2;
@@ -61,8 +61,8 @@ const BURST_CHANGES: u32 = 8;
 const CONFIRMATIONS_IN_BURST: usize = 3;
 /// A join burst ends when the view has not changed for the gossip time, multiplied by this number.
 const BURST_ENDS_AFTER: u32 = 4;
-/// The maximum number of short pauses after large differences, until the view is confirmed.
-const MAX_SHORT_PAUSES: u32 = 8;
+/// The maximum number of short backoffs after large differences, until the view is confirmed.
+const MAX_SHORT_BACKOFFS: u32 = 8;
 /// The maximum number of members whose recent syncs are stored.
 const MAX_RECENT: usize = 16;
 /// The number of syncs in a row without effect after which a disagreement is first reported.
@@ -78,7 +78,7 @@ const EXCHANGES_PER_PUSH_PULL: u32 = 10;
 #[derive(Debug)]
 pub(crate) struct DeltaSync {
     /// When this node's view first changed, or first differed from another member's, after its last confirmation.
-    differs_since: Option<Instant>,
+    pub(super) differs_since: Option<Instant>,
     /// This node's view at the last check.
     seen: ViewDigest,
     /// Whether this node has requested the views of some members. The next different digest then starts a sync at once.
@@ -93,10 +93,10 @@ pub(crate) struct DeltaSync {
     /// The members that have shown an equal digest in this join burst, since the last change of the view.
     burst_confirmations: Vec<NodeId>,
     timer: Option<TimerKey>,
-    /// The pause to use after the next attempt.
-    pause: Duration,
-    /// How many more times a short pause may follow a sync that found a large difference.
-    short_pauses_left: u32,
+    /// The backoff to use after the next attempt.
+    backoff: Duration,
+    /// How many more times a short backoff may follow a sync that found a large difference.
+    short_backoffs_left: u32,
     /// The recent syncs with each member, the latest one last.
     recent: VecDeque<RecentSyncs>,
     /// This node's digest before the last sync.
@@ -104,13 +104,13 @@ pub(crate) struct DeltaSync {
     /// How many syncs in a row, with any members, began while this node's digest was `last_synced_view`.
     syncs_at_that_view: u32,
     started: Rate,
-    pub(crate) running: Option<Running>,
+    pub(super) running: Option<Running>,
     /// The member whose digest this node requests after the merge, to check that both views are equal.
-    pub(crate) check_after_merge: Option<Peer>,
+    pub(super) check_after_merge: Option<Peer>,
     /// The steps that this node has answered for members.
-    pub(crate) served: Rate,
+    pub(super) served: Rate,
     /// The steps that this node has answered for non-members.
-    pub(crate) served_non_members: Rate,
+    pub(super) served_non_members: Rate,
     /// The number of periodic state exchanges so far.
     periodic_exchanges: u32,
 }
@@ -154,8 +154,8 @@ impl DeltaSync {
             changed_at: now,
             burst_confirmations: Vec::new(),
             timer: None,
-            pause: Duration::ZERO,
-            short_pauses_left: MAX_SHORT_PAUSES,
+            backoff: Duration::ZERO,
+            short_backoffs_left: MAX_SHORT_BACKOFFS,
             recent: VecDeque::new(),
             last_synced_view: 0,
             syncs_at_that_view: 0,
@@ -166,10 +166,6 @@ impl DeltaSync {
             served_non_members: Rate::new(Duration::from_secs(1), now),
             periodic_exchanges: 0,
         }
-    }
-
-    pub(crate) fn differs_since(&self) -> Option<Instant> {
-        self.differs_since
     }
 
     /// Marks the view as confirmed, as in a cluster that has run for a long time.
@@ -192,111 +188,47 @@ impl DeltaSync {
         let recent = self.recent.iter().find(|recent| recent.would_repeat(member, views));
         recent.is_some_and(|recent| now < recent.wait_until)
     }
-}
 
-impl Membership {
-    /// Returns whether this node uses delta sync. Go's format does not support it.
-    pub(crate) fn uses_delta_sync(&self) -> bool {
-        let reads_native = self.config.wire_format.reads(Dialect::Native);
-        self.config.delta_sync && reads_native && !self.leaving
-    }
-
-    fn gossip_time(&self) -> Duration {
-        gossip_time(&self.config, self.members.len())
-    }
-
-    /// Processes the digest of a member's view.
-    pub(crate) fn receive_digest(&mut self, from: &NodeId, digest: u64, now: Instant) {
-        if !self.uses_delta_sync() {
-            return;
+    /// Records this node's current view. Returns whether it has changed.
+    fn note_view(&mut self, view: ViewDigest, now: Instant) -> bool {
+        if self.seen == view {
+            return false;
         }
-        let Some(record) = self.members.get_mut(from.as_str()) else { return };
-        if !record.state().is_live() {
-            return;
-        }
-        record.sends_digest = Some(true);
-        let own = self.members.view().to_u64();
-        self.count_update_confirmation(from, digest == own, now);
-        if digest == own {
-            self.stats.views_equal += 1;
-            return self.receive_equal_digest(from, now);
-        }
-        self.stats.views_different += 1;
-        if self.sync.must_wait(from, (own, digest), now) {
-            return;
-        }
-        // Prefer a member with which no sync was tried, or with which the last sync helped.
-        let ineffective =
-            |member: &NodeId, theirs| self.sync.ineffective_syncs(member, (own, theirs));
-        let is_better = |(candidate, theirs): &(NodeId, u64)| {
-            ineffective(candidate, *theirs) < ineffective(from, digest)
-        };
-        let is_near = |(candidate, theirs): &(NodeId, u64)| {
-            ineffective(candidate, *theirs) == 0 && self.is_nearer(candidate, from)
-        };
-        let keeps = |candidate: &(NodeId, u64)| is_better(candidate) || is_near(candidate);
-        if !self.sync.candidate.as_ref().is_some_and(keeps) {
-            self.sync.candidate = Some((from.clone(), digest));
-        }
-        self.start_waiting(now);
-        if std::mem::take(&mut self.sync.views_requested) && self.sync.running.is_none() {
-            self.arm_sync_at(now);
-        }
-    }
-
-    /// Records that a ping or ack of a member had no digest, even if the member has sent digests before.
-    ///
-    /// The process may have restarted. It then sends no digest to members that it does not list yet. Until it sends
-    /// one, this node does not request its view, and exchanges whole states with it.
-    pub(crate) fn note_missing_digest(&mut self, from: &NodeId) {
-        if let Some(record) = self.members.get_mut(from.as_str()) {
-            record.sends_digest = Some(false);
-        }
-    }
-
-    /// Checks whether this node's view has changed. If so, other members have to confirm it.
-    pub(crate) fn watch_view(&mut self, now: Instant) {
-        if self.sync.seen != self.members.view() {
-            self.sync.seen = self.members.view();
-            self.sync.changes = self.sync.changes.saturating_add(1);
-            self.sync.changed_at = now;
-            self.sync.burst_confirmations.clear();
-            self.start_waiting(now);
-        }
-    }
-
-    /// Starts to wait for a confirmation of this node's view, unless the node already waits for one.
-    fn start_waiting(&mut self, now: Instant) {
-        if self.sync.differs_since.is_none() && self.uses_delta_sync() {
-            self.sync.differs_since = Some(now);
-            self.sync.pause = self.gossip_time();
-            if self.sync.running.is_none() {
-                self.arm_sync(self.sync.pause, now);
-            }
-        }
+        self.seen = view;
+        self.changes = self.changes.saturating_add(1);
+        self.changed_at = now;
+        self.burst_confirmations.clear();
+        true
     }
 
     /// Processes the digest of a member that has the same view as this node.
     ///
     /// The digest is ignored if this member was the last one to confirm the view, and another member shows a different
     /// view.
-    fn receive_equal_digest(&mut self, from: &NodeId, now: Instant) {
-        if self.sync.candidate.is_some() && self.sync.last_confirming.as_ref() == Some(from) {
+    fn receive_equal_digest(
+        &mut self,
+        from: &NodeId,
+        live_members: usize,
+        gossip_time: Duration,
+        timers: &mut Timers,
+        now: Instant,
+    ) {
+        if self.candidate.is_some() && self.last_confirming.as_ref() == Some(from) {
             return;
         }
-        if !self.count_confirmation(from, now) {
+        if !self.count_confirmation(from, live_members, gossip_time, now) {
             return;
         }
-        self.sync.last_confirming = Some(from.clone());
-        self.sync.changes = 0;
-        self.sync.burst_confirmations.clear();
-        self.sync.differs_since = None;
-        self.sync.candidate = None;
-        self.sync.views_requested = false;
-        self.sync.syncs_at_that_view = 0;
-        self.sync.short_pauses_left = MAX_SHORT_PAUSES;
-        if self.sync.running.is_none() {
-            self.sync.timer.take().into_iter().for_each(|key| self.timers.cancel(key));
+        self.last_confirming = Some(from.clone());
+        self.changes = 0;
+        self.burst_confirmations.clear();
+        self.differs_since = None;
+        self.candidate = None;
+        self.views_requested = false;
+        self.syncs_at_that_view = 0;
+        self.short_backoffs_left = MAX_SHORT_BACKOFFS;
+        if self.running.is_none() {
+            timers.clear(&mut self.timer);
         }
     }
 
@@ -304,76 +236,40 @@ impl Membership {
     ///
     /// In a join burst, several members must confirm the view. After the burst, one member is enough. In a mixed
     /// cluster, it may be the only member that sends digests.
-    fn count_confirmation(&mut self, from: &NodeId, now: Instant) -> bool {
-        let unchanged_for = now.saturating_duration_since(self.sync.changed_at);
-        let is_join_burst = self.sync.changes >= BURST_CHANGES
-            && unchanged_for <= BURST_ENDS_AFTER * self.gossip_time();
+    fn count_confirmation(
+        &mut self,
+        from: &NodeId,
+        live_members: usize,
+        gossip_time: Duration,
+        now: Instant,
+    ) -> bool {
+        let unchanged_for = now.saturating_duration_since(self.changed_at);
+        let is_join_burst =
+            self.changes >= BURST_CHANGES && unchanged_for <= BURST_ENDS_AFTER * gossip_time;
         if !is_join_burst {
             return true;
         }
-        if !self.sync.burst_confirmations.contains(from) {
-            self.sync.burst_confirmations.push(from.clone());
+        if !self.burst_confirmations.contains(from) {
+            self.burst_confirmations.push(from.clone());
         }
-        let wanted = CONFIRMATIONS_IN_BURST.min(self.members.live().saturating_sub(1));
-        self.sync.burst_confirmations.len() >= wanted
-    }
-
-    /// Schedules the next attempt after `pause`, plus a random time of up to half of it.
-    fn arm_sync(&mut self, pause: Duration, now: Instant) {
-        let jitter = 1.0 + 0.5 * self.rng.random::<f64>();
-        self.arm_sync_at(now + pause.mul_f64(jitter));
-    }
-
-    pub(crate) fn arm_sync_at(&mut self, at: Instant) {
-        self.sync.timer.take().into_iter().for_each(|key| self.timers.cancel(key));
-        self.sync.timer = Some(self.timers.arm(at, Timer::SyncDue));
-    }
-
-    /// Handles the timer of delta sync. Either a running sync got no answer in time, or the next sync is due.
-    pub(crate) fn sync_due(&mut self, now: Instant) {
-        self.sync.timer = None;
-        if let Some(running) = self.sync.running.take() {
-            return self.unanswered(running, now);
-        }
-        if !self.uses_delta_sync() || self.sync.differs_since.is_none() {
-            self.sync.differs_since = None;
-            return;
-        }
-        let Some((peer, theirs)) = self.take_candidate() else {
-            return self.request_views(now);
-        };
-        if !self.sync.started.allows(MAX_STARTED.0, now) {
-            return self.arm_sync(self.sync.pause, now);
-        }
-        let views = (self.members.view().to_u64(), theirs);
-        self.begin_sync(peer, views, true, now);
-    }
-
-    /// Ends a sync. Another one follows if the views still differ.
-    pub(crate) fn sync_ended(&mut self, running: Running, answered: bool, now: Instant) {
-        if let Some(member) = running.peer.name {
-            self.count_sync(member, running.views, answered, now);
-        }
-        if answered && running.found_much && self.sync.short_pauses_left > 0 {
-            self.sync.short_pauses_left -= 1;
-            return self.arm_sync(self.gossip_time() / 4, now);
-        }
-        self.pause_sync(now);
-    }
-
-    /// Schedules the next attempt after the current pause, and doubles the pause after that one.
-    fn pause_sync(&mut self, now: Instant) {
-        self.arm_sync(self.sync.pause, now);
-        let longest = self.gossip_time().saturating_mul(1 << MAX_DOUBLINGS);
-        self.sync.pause = self.sync.pause.saturating_mul(2).min(longest);
+        let wanted = CONFIRMATIONS_IN_BURST.min(live_members.saturating_sub(1));
+        self.burst_confirmations.len() >= wanted
     }
 
     /// Counts a sync that has ended. `views` are the digests of both members before it.
     ///
     /// If both digests are still those from before the previous sync with this member, the previous sync had no effect.
-    fn count_sync(&mut self, member: NodeId, views: (u64, u64), answered: bool, now: Instant) {
-        let position = self.sync.recent.iter().position(|recent| recent.member == member);
-        let known = position.and_then(|position| self.sync.recent.remove(position));
+    /// Returns the event to report, if any.
+    fn count_sync(
+        &mut self,
+        member: NodeId,
+        views: (u64, u64),
+        answered: bool,
+        gossip_time: Duration,
+        now: Instant,
+    ) -> Option<Event> {
+        let position = self.recent.iter().position(|recent| recent.member == member);
+        let known = position.and_then(|position| self.recent.remove(position));
         let mut recent = known.unwrap_or(RecentSyncs {
             member,
             views,
@@ -398,38 +294,176 @@ impl Membership {
             1 => 0,
             count => 1 << (count - 1).min(MAX_DOUBLINGS),
         };
-        recent.wait_until = now + self.gossip_time().saturating_mul(wait);
-        self.sync.syncs_at_that_view = match self.sync.last_synced_view == views.0 {
-            true => self.sync.syncs_at_that_view.saturating_add(1),
+        recent.wait_until = now + gossip_time.saturating_mul(wait);
+        self.syncs_at_that_view = match self.last_synced_view == views.0 {
+            true => self.syncs_at_that_view.saturating_add(1),
             false => 1,
         };
-        self.sync.last_synced_view = views.0;
-        self.report_disagreement(&recent);
-        if self.sync.recent.len() == MAX_RECENT {
-            self.sync.recent.pop_front();
+        self.last_synced_view = views.0;
+        let disagreement = self.disagreement(&recent);
+        if self.recent.len() == MAX_RECENT {
+            self.recent.pop_front();
         }
-        self.sync.recent.push_back(recent);
+        self.recent.push_back(recent);
+        disagreement
     }
 
-    /// Reports a disagreement after many syncs without effect, with this member or with any members.
-    fn report_disagreement(&mut self, recent: &RecentSyncs) {
+    /// Returns a disagreement after many syncs without effect, with this member or with any members.
+    fn disagreement(&self, recent: &RecentSyncs) -> Option<Event> {
         let is_due = |count: u32| count == FIRST_REPORT_AFTER || count % REPORT_EVERY == 0;
-        if is_due(recent.count) || is_due(self.sync.syncs_at_that_view) {
-            self.stats.disagreements += 1;
-            let since = self.sync.differs_since.map_or(recent.since, |at| at.min(recent.since));
-            let member = recent.member.clone();
-            self.events.push_back(Event::Disagreement { member, since });
+        let since = self.differs_since.map_or(recent.since, |at| at.min(recent.since));
+        (is_due(recent.count) || is_due(self.syncs_at_that_view))
+            .then(|| Event::Disagreement { member: recent.member.clone(), since })
+    }
+
+    /// Sets the time of the next attempt, or the end of the running one.
+    pub(super) fn arm(&mut self, at: Instant, timers: &mut Timers) {
+        timers.replace(&mut self.timer, at, Timer::SyncDue);
+    }
+}
+
+impl Membership {
+    /// Returns whether this node uses delta sync. Go's format does not support it.
+    pub(crate) fn uses_delta_sync(&self) -> bool {
+        let reads_native = self.config.wire_format.reads(Dialect::Native);
+        self.config.delta_sync && reads_native && !self.local.has_left()
+    }
+
+    fn gossip_time(&self) -> Duration {
+        gossip_time(&self.config, self.members.len())
+    }
+
+    /// Processes the digest of a member's view.
+    pub(crate) fn receive_digest(&mut self, from: &NodeId, digest: u64, now: Instant) {
+        if !self.uses_delta_sync() {
+            return;
+        }
+        let Some(record) = self.members.get_mut(from.as_str()) else { return };
+        if !record.state().is_live() {
+            return;
+        }
+        record.sends_digest = Some(true);
+        let own = self.members.view().to_u64();
+        if let Some(after) =
+            self.local.count_confirmation(from, digest == own, self.members.live(), now)
+        {
+            self.io.push_event(Event::Converged { after });
+        }
+        if digest == own {
+            self.stats.views_equal += 1;
+            let (live, gossip_time) = (self.members.live(), self.gossip_time());
+            return self.sync.delta.receive_equal_digest(
+                from,
+                live,
+                gossip_time,
+                &mut self.timers,
+                now,
+            );
+        }
+        self.stats.views_different += 1;
+        if self.sync.delta.must_wait(from, (own, digest), now) {
+            return;
+        }
+        // Prefer a member with which no sync was tried, or with which the last sync helped.
+        let ineffective =
+            |member: &NodeId, theirs| self.sync.delta.ineffective_syncs(member, (own, theirs));
+        let is_better = |(candidate, theirs): &(NodeId, u64)| {
+            ineffective(candidate, *theirs) < ineffective(from, digest)
+        };
+        let is_near = |(candidate, theirs): &(NodeId, u64)| {
+            ineffective(candidate, *theirs) == 0 && self.is_nearer(candidate, from)
+        };
+        let keeps = |candidate: &(NodeId, u64)| is_better(candidate) || is_near(candidate);
+        if !self.sync.delta.candidate.as_ref().is_some_and(keeps) {
+            self.sync.delta.candidate = Some((from.clone(), digest));
+        }
+        self.start_waiting(now);
+        if std::mem::take(&mut self.sync.delta.views_requested) && self.sync.delta.running.is_none()
+        {
+            self.sync.delta.arm(now, &mut self.timers);
         }
     }
 
-    pub(crate) fn is_live(&self, peer: &Peer) -> bool {
-        let record = peer.name.as_ref().and_then(|name| self.members.get(name.as_str()));
-        record.is_some_and(|record| record.state().is_live())
+    /// Records that a ping or ack of a member had no digest, even if the member has sent digests before.
+    ///
+    /// The process may have restarted. It then sends no digest to members that it does not list yet. Until it sends
+    /// one, this node does not request its view, and exchanges whole states with it.
+    pub(crate) fn note_missing_digest(&mut self, from: &NodeId) {
+        if let Some(record) = self.members.get_mut(from.as_str()) {
+            record.sends_digest = Some(false);
+        }
+    }
+
+    /// Checks whether this node's view has changed. If so, other members have to confirm it.
+    pub(crate) fn watch_view(&mut self, now: Instant) {
+        if self.sync.delta.note_view(self.members.view(), now) {
+            self.start_waiting(now);
+        }
+    }
+
+    /// Starts to wait for a confirmation of this node's view, unless the node already waits for one.
+    fn start_waiting(&mut self, now: Instant) {
+        if self.sync.delta.differs_since.is_none() && self.uses_delta_sync() {
+            self.sync.delta.differs_since = Some(now);
+            self.sync.delta.backoff = self.gossip_time();
+            if self.sync.delta.running.is_none() {
+                self.arm_sync(self.sync.delta.backoff, now);
+            }
+        }
+    }
+
+    /// Schedules the next attempt after `backoff`, plus a random time of up to half of it.
+    fn arm_sync(&mut self, backoff: Duration, now: Instant) {
+        let jitter = 1.0 + 0.5 * self.rng.random::<f64>();
+        self.sync.delta.arm(now + backoff.mul_f64(jitter), &mut self.timers);
+    }
+
+    /// Handles the timer of delta sync. Either a running sync got no answer in time, or the next sync is due.
+    pub(crate) fn sync_due(&mut self, now: Instant) {
+        self.sync.delta.timer = None;
+        if let Some(running) = self.sync.delta.running.take() {
+            return self.unanswered(running, now);
+        }
+        if !self.uses_delta_sync() || self.sync.delta.differs_since.is_none() {
+            self.sync.delta.differs_since = None;
+            return;
+        }
+        let Some((peer, theirs)) = self.take_candidate() else {
+            return self.request_views(now);
+        };
+        if !self.sync.delta.started.allows(MAX_STARTED.0, now) {
+            return self.arm_sync(self.sync.delta.backoff, now);
+        }
+        let views = (self.members.view().to_u64(), theirs);
+        self.begin_sync(peer, views, true, now);
+    }
+
+    /// Ends a sync. Another one follows if the views still differ.
+    pub(super) fn sync_ended(&mut self, running: Running, answered: bool, now: Instant) {
+        let gossip_time = self.gossip_time();
+        let count =
+            |member| self.sync.delta.count_sync(member, running.views, answered, gossip_time, now);
+        if let Some(disagreement) = running.peer.name.and_then(count) {
+            self.stats.disagreements += 1;
+            self.io.push_event(disagreement);
+        }
+        if answered && running.found_much && self.sync.delta.short_backoffs_left > 0 {
+            self.sync.delta.short_backoffs_left -= 1;
+            return self.arm_sync(gossip_time / 4, now);
+        }
+        self.back_off_sync(now);
+    }
+
+    /// Schedules the next attempt after the current backoff, and doubles the backoff after that one.
+    fn back_off_sync(&mut self, now: Instant) {
+        self.arm_sync(self.sync.delta.backoff, now);
+        let longest = self.gossip_time().saturating_mul(1 << MAX_DOUBLINGS);
+        self.sync.delta.backoff = self.sync.delta.backoff.saturating_mul(2).min(longest);
     }
 
     /// Removes and returns the candidate for the next sync, if it is still live, and its digest.
     fn take_candidate(&mut self) -> Option<(Peer, u64)> {
-        let (candidate, theirs) = self.sync.candidate.take()?;
+        let (candidate, theirs) = self.sync.delta.candidate.take()?;
         let record = self.members.get(candidate.as_str())?;
         let peer = Peer::named(record.node.addr, record.node.id.clone());
         record.state().is_live().then_some((peer, theirs))
@@ -438,7 +472,7 @@ impl Membership {
     /// Requests the views of some members. This node's view is not confirmed, but there is no candidate for a sync.
     fn request_views(&mut self, now: Instant) {
         let is_mixed = self.config.wire_format == WireFormat::Mixed;
-        let count = match self.sync.changes < BURST_CHANGES {
+        let count = match self.sync.delta.changes < BURST_CHANGES {
             true => VIEW_REQUESTS,
             false => VIEW_REQUESTS_IN_BURST,
         };
@@ -449,7 +483,7 @@ impl Membership {
         });
         if chosen.is_empty() {
             // No member can show its view. If one joins later, its digest starts a new check.
-            self.sync.differs_since = None;
+            self.sync.delta.differs_since = None;
             return;
         }
         for position in chosen {
@@ -457,8 +491,8 @@ impl Membership {
             let to = Peer::named(node.addr, node.id.clone());
             self.send_later(Outgoing::View { to, ask: true });
         }
-        self.sync.views_requested = true;
-        self.pause_sync(now);
+        self.sync.delta.views_requested = true;
+        self.back_off_sync(now);
     }
 
     /// Counts a periodic exchange with this member. Returns whether it is a push/pull of whole states.
@@ -466,13 +500,48 @@ impl Membership {
     /// The first periodic exchange of a node is a push/pull, and so is every tenth one after it. They repair a
     /// difference that digests cannot show: two runs of a process may send different announcements with the same
     /// incarnation.
-    pub(crate) fn next_exchange_is_push_pull(&mut self, position: usize) -> bool {
-        self.sync.periodic_exchanges = self.sync.periodic_exchanges.wrapping_add(1);
+    pub(super) fn next_exchange_is_push_pull(&mut self, position: usize) -> bool {
+        self.sync.delta.periodic_exchanges = self.sync.delta.periodic_exchanges.wrapping_add(1);
         let record = self.members.at(position);
         let peer = Peer::named(record.node.addr, record.node.id.clone());
         !self.config.delta_sync
             || record.sends_digest == Some(false)
             || self.dialect_for(&peer) == Dialect::Hashicorp
-            || self.sync.periodic_exchanges % EXCHANGES_PER_PUSH_PULL == 1
+            || self.sync.delta.periodic_exchanges % EXCHANGES_PER_PUSH_PULL == 1
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GOSSIP_TIME: Duration = Duration::from_millis(300);
+
+    #[test]
+    fn syncs_without_effect_back_off_and_are_reported() {
+        let now = Instant::now();
+        let mut sync = DeltaSync::new(now);
+        let member = NodeId::new("b").unwrap();
+        for count in 1..=FIRST_REPORT_AFTER {
+            let report = sync.count_sync(member.clone(), (1, 2), true, GOSSIP_TIME, now);
+            assert_eq!(report.is_some(), count == FIRST_REPORT_AFTER);
+            assert_eq!(sync.must_wait(&member, (1, 2), now), count > 1);
+        }
+        assert!(!sync.must_wait(&member, (1, 3), now));
+        assert!(!sync.must_wait(&member, (1, 2), now + GOSSIP_TIME * 16));
+    }
+
+    #[test]
+    fn a_join_burst_needs_three_confirmations() {
+        let now = Instant::now();
+        let mut sync = DeltaSync::new(now);
+        let mut view = ViewDigest::default();
+        for incarnation in 0..BURST_CHANGES {
+            view.add("a", incarnation);
+            assert!(sync.note_view(view, now));
+        }
+        let confirm =
+            |name| sync.count_confirmation(&NodeId::new(name).unwrap(), 10, GOSSIP_TIME, now);
+        assert_eq!(["b", "b", "c", "d"].map(confirm), [false, false, false, true]);
     }
 }

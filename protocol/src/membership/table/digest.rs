@@ -14,6 +14,8 @@
 //! 2^64 comparisons. This only delays the comparison, since whole states are also exchanged from time to time. The key
 //! is public, because all nodes need the same one. So a member could search for names that collide, but it could also
 //! simply send a false digest. The comparison itself uses a new key each time.
+//!
+//! A digest adds 10 bytes to a ping or ack, and 12 bytes and the node's name to a gossip packet.
 
 use std::hash::Hasher;
 

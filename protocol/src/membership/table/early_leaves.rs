@@ -1,12 +1,12 @@
 //! Leave messages about members that this node has never listed.
 //!
-//! A node that joins after a leave can still receive the leave message, which names no address. If the member restarts and
-//! joins this node, the message would apply to the new process. So the new process must first refute it.
+//! A node that joins after a leave can still receive the leave message, which names no address. If the member restarts
+//! and joins this node, the message would apply to the new process. So the new process must first refute it.
 
 use std::collections::VecDeque;
 use std::time::Instant;
 
-use crate::membership::probe::relay::Purpose;
+use crate::membership::probe::pings::Purpose;
 use crate::membership::{MAX_INCARNATION_JUMP, Membership};
 use crate::message::{Alive, Dead};
 use crate::node::{NodeId, Peer, canonical};
@@ -27,7 +27,7 @@ pub(crate) struct EarlyLeaves(VecDeque<EarlyLeave>);
 
 impl Membership {
     /// Stores a leave message if its member is unknown, for as long as gossip may repeat it.
-    pub(crate) fn note_early_leave(&mut self, leave: &Dead<'_>, now: Instant) {
+    pub(super) fn note_early_leave(&mut self, leave: &Dead<'_>, now: Instant) {
         // A new process could not refute a higher incarnation.
         let is_refutable = leave.incarnation < MAX_INCARNATION_JUMP;
         if !is_refutable || self.members.known(leave.node).is_some() {
@@ -47,7 +47,7 @@ impl Membership {
     }
 
     /// Returns whether a stored leave message beats an announcement. The announced process is then asked to refute it.
-    pub(crate) fn has_left_early(&mut self, alive: &Alive<'_>, now: Instant) -> bool {
+    pub(super) fn has_left_early(&mut self, alive: &Alive<'_>, now: Instant) -> bool {
         let beats = |early: &&EarlyLeave| {
             early.name.as_str() == alive.node
                 && early.incarnation >= alive.incarnation
@@ -59,9 +59,9 @@ impl Membership {
     }
 
     /// Sends the process at an announced address the incarnation at which its name has left.
-    pub(crate) fn ask_to_refute_leave(&mut self, alive: &Alive<'_>, left_at: u32, now: Instant) {
+    pub(super) fn ask_to_refute_leave(&mut self, alive: &Alive<'_>, left_at: u32, now: Instant) {
         let Ok(name) = NodeId::new(alive.node) else { return };
-        if !self.leaving && self.refutations.count_answer(now) {
+        if !self.local.has_left() && self.local.allows_answer(now) {
             let peer = Peer::named(canonical(alive.addr), name);
             self.ask_whether_back(peer, left_at, Purpose::AskToRefute, now);
         }

@@ -41,7 +41,7 @@ pub(crate) fn are_own(own: &Node, extensions: &[u8]) -> bool {
 impl Membership {
     /// Reads the extensions of an announcement. Malformed ones are dropped and counted, and the rest of the
     /// announcement is accepted.
-    pub(crate) fn read_extensions(&mut self, extensions: &[u8]) -> Extensions {
+    pub(super) fn read_extensions(&mut self, extensions: &[u8]) -> Extensions {
         Extensions::from_bytes(extensions).unwrap_or_else(|error| {
             self.count_drop(error.reason());
             Extensions::default()
@@ -63,7 +63,7 @@ impl Membership {
         self.members.set_node(position, Arc::clone(&node));
         self.stats.alives_accepted += 1;
         self.queue_announcement(node, alive.incarnation, now);
-        self.members_changed(now);
+        self.crash.members_changed(&mut self.timers, now);
         self.topology.extensions_changed();
     }
 }

@@ -129,7 +129,7 @@ impl Record {
     }
 }
 
-/// Whether a member still answers at its address. See `claim`.
+/// Whether a member still answers at its address. See `admission`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Tenancy {
     Unchecked,
@@ -172,8 +172,8 @@ impl<'a> From<&'a Tombstone> for Known<'a> {
 #[derive(Debug)]
 pub(crate) struct Members {
     ring: Vec<Record>,
-    pub(crate) tombstones: Tombstones,
-    pub(crate) early_leaves: EarlyLeaves,
+    pub(super) tombstones: Tombstones,
+    pub(super) early_leaves: EarlyLeaves,
     /// Positions in the ring, by the hash of the name. The names are in the records.
     by_name: HashTable<u32>,
     /// Positions in the ring, by the hash of the address. Two names can have one address.
@@ -184,7 +184,7 @@ pub(crate) struct Members {
     zones: Zones,
     view: ViewDigest,
     /// The position of the next probe.
-    pub(crate) probe_index: usize,
+    probe_index: usize,
     /// The position of the next gossip target.
     gossip_index: usize,
 }
@@ -222,6 +222,10 @@ impl Members {
     /// Returns the number of suspect members.
     pub(crate) fn suspects(&self) -> usize {
         self.suspects
+    }
+
+    pub(crate) fn tombstones(&self) -> &Tombstones {
+        &self.tombstones
     }
 
     /// Returns the zones of the members.
@@ -464,6 +468,26 @@ impl Members {
     pub(crate) fn shuffle(&mut self, rng: &mut StdRng) {
         self.ring.shuffle(rng);
         self.reindex();
+    }
+
+    /// Returns the next position of the round robin, or `None` at the end of its round.
+    pub(crate) fn advance_round_robin(&mut self) -> Option<usize> {
+        let position = Some(self.probe_index).filter(|position| *position < self.len())?;
+        self.probe_index += 1;
+        Some(position)
+    }
+
+    /// Starts the next round of the round robin, in a new random order.
+    pub(crate) fn restart_round_robin(&mut self, rng: &mut StdRng) {
+        self.shuffle(rng);
+        self.probe_index = 0;
+    }
+
+    /// Stores the time of a member's last packet. The mesh and the contact check select peers by this time.
+    pub(crate) fn note_received(&mut self, name: &str, now: Instant) {
+        if let Some(record) = self.get_mut(name) {
+            record.received_at = Some(now.into());
+        }
     }
 
     /// Returns the positions of up to `k` different random records that `wanted` accepts (Go `kRandomNodes`).

@@ -156,7 +156,7 @@ impl Membership {
             return self.confirm_suspicion(position, suspect, probe, now);
         }
         // A node that has left receives refutations only by chance, so it suspects no member.
-        if record.state() != NodeState::Alive || self.leaving {
+        if record.state() != NodeState::Alive || self.local.has_left() {
             return;
         }
         if self.is_self(suspect.node) {
@@ -205,7 +205,7 @@ impl Membership {
             probe,
         }));
         self.members.set_state(position, NodeState::Suspect, now);
-        self.events.push_back(Event::Suspected(self.members.at(position).to_member()));
+        self.io.push_event(Event::Suspected(self.members.at(position).to_member()));
     }
 
     /// Suspects a member, and sends the suspicion only to this member. It is not gossiped, since the other members may
@@ -216,7 +216,7 @@ impl Membership {
         if record.state() != NodeState::Alive || self.is_self(id.as_str()) {
             return;
         }
-        let (incarnation, own) = (record.incarnation(), self.id.clone());
+        let (incarnation, own) = (record.incarnation(), self.local.id().clone());
         let to = Peer::named(record.node.addr, id.clone());
         self.stats.suspicions += 1;
         self.begin_suspicion(position, incarnation, own.clone(), None, now);
@@ -224,7 +224,7 @@ impl Membership {
     }
 
     /// Sends a suspicion to the suspected member at once. This extends the buddy system of Lifeguard.
-    pub(crate) fn send_suspicion_to_member(&mut self, position: usize) {
+    pub(super) fn send_suspicion_to_member(&mut self, position: usize) {
         let record = self.members.at(position);
         let Some(suspicion) = &record.suspicion else { return };
         let to = Peer::named(record.node.addr, record.node.id.clone());
@@ -285,18 +285,19 @@ impl Membership {
         for position in 0..self.members.len() {
             let suspicion = self.members.at(position).suspicion.as_ref();
             // Probes on the ring skip a member that they have already failed at.
-            if self.probes_on_ring() && suspicion.is_some_and(|s| s.probe.is_some()) {
+            if self.config.probes_on_ring() && suspicion.is_some_and(|s| s.probe.is_some()) {
                 self.send_suspicion_to_member(position);
             }
         }
         let unconfirmed: Vec<(NodeId, u32)> = (self.members.iter())
             .filter(|record| {
                 let suspicion = record.suspicion.as_ref();
-                suspicion.is_some_and(|s| s.confirmations() == 0 && s.suspecting[0] == self.id)
+                suspicion
+                    .is_some_and(|s| s.confirmations() == 0 && s.suspecting[0] == *self.local.id())
             })
             .map(|record| (record.node.id.clone(), record.incarnation()))
             .collect();
-        let own = self.id.clone();
+        let own = self.local.id().clone();
         for (id, incarnation) in unconfirmed {
             let node = id.clone();
             let (node, from) = (node.as_str(), own.as_str());

@@ -68,7 +68,7 @@ impl Membership {
                     return self.count_drop(DropReason::BadName);
                 };
                 node.extensions = self.read_extensions(extensions);
-                if !self.take_admission(&node) && self.app.admit_alive(&node).is_err() {
+                if !self.joins.take_admission(&node) && self.app.admit_alive(&node).is_err() {
                     return self.count_drop(DropReason::NotAdmitted);
                 }
                 self.end_replaced_run(alive, extensions, now);
@@ -84,7 +84,7 @@ impl Membership {
         now: Instant,
     ) -> Result<Verdict, DropReason> {
         let own = self.is_self(alive.node);
-        if own && self.leaving {
+        if own && self.local.has_left() {
             return Ok(Verdict::Ignore);
         }
         check_versions(alive.versions)?;
@@ -105,7 +105,7 @@ impl Membership {
             return Ok(Verdict::Ignore);
         }
         // An earlier run at a former address may have had the current incarnation.
-        let is_former = own && self.was_at(alive.addr);
+        let is_former = own && self.local.was_at(alive.addr);
         if moved && !own && record.state() == NodeState::Left && alive.incarnation <= known {
             // Go nodes accept the move. They would apply this node's old record to the new process.
             self.ask_to_refute_leave(alive, known, now);
@@ -115,7 +115,7 @@ impl Membership {
             return Ok(Verdict::Conflict);
         }
         match own {
-            true => self.check_own_jump(alive.incarnation, now)?,
+            true => self.local.check_jump(alive.incarnation, now)?,
             false => check_jump(known, alive.incarnation)?,
         }
         let Some(record) = self.members.get(alive.node) else {
@@ -168,7 +168,7 @@ impl Membership {
                 Ok(extension::has_moved(record, alive.incarnation, extensions))
             }
             // A higher incarnation shows that a member has admitted the new process, after it found the old address
-            // vacant (see `claim`). At the same incarnation, a forged death must not free the name.
+            // vacant (see `admission`). At the same incarnation, a forged death must not free the name.
             _ if alive.incarnation > record.incarnation() => Ok(true),
             NodeState::Dead if self.is_reclaimable(record, now) => Ok(true),
             NodeState::Dead | NodeState::Left => Err(DropReason::NameTaken),
@@ -215,9 +215,7 @@ impl Membership {
             self.members.set_node(position, share(&mut *self.app, node));
         }
         let node = Arc::clone(&self.members.at(position).node);
-        if let Some(sessions) = &mut self.sessions {
-            sessions.note_announcement(node.addr);
-        }
+        self.io.note_announcement(node.addr);
         self.check_announced(&node.id, node.addr, known.is_some() && was.is_gone());
         if was != NodeState::Alive {
             self.members.set_state(position, NodeState::Alive, now);
@@ -239,21 +237,21 @@ impl Membership {
             NodeState::Left => false,
         };
         if refutes {
-            self.mark_refutation(member.id());
+            self.gossip.mark_refutation(member.id());
         }
         if was.is_gone() {
             self.probe_former_owner(member.id(), member.addr());
-            self.events.push_back(Event::Joined(member));
+            self.io.push_event(Event::Joined(member));
             return;
         }
         if was == NodeState::Suspect {
             self.stats.suspicions_refuted += 1;
-            self.events.push_back(Event::Cleared(member.clone()));
+            self.io.push_event(Event::Cleared(member.clone()));
         }
         if changed {
-            self.events.push_back(Event::Updated(member));
+            self.io.push_event(Event::Updated(member));
         } else if was == NodeState::Alive {
-            self.events.push_back(Event::Renewed(member));
+            self.io.push_event(Event::Renewed(member));
         }
     }
 
@@ -294,7 +292,7 @@ impl Membership {
         if self.members.at(position).state().is_gone() {
             return None;
         }
-        if self.is_self(dead.node) && !self.leaving {
+        if self.is_self(dead.node) && !self.local.has_left() {
             let state = match self.is_self(dead.from) {
                 true => NodeState::Left,
                 false => NodeState::Dead,
@@ -353,13 +351,13 @@ impl Membership {
         record.death = Some(Arc::new(death));
         let state = if left { NodeState::Left } else { NodeState::Dead };
         self.members.set_state(position, state, now);
-        self.events.push_back(Event::Gone(self.members.at(position).to_member()));
+        self.io.push_event(Event::Gone(self.members.at(position).to_member()));
         self.arm_reconnect(now);
         true
     }
 
     /// Returns the position of the reported member, unless the incarnation is outdated or out of range.
-    pub(crate) fn reported_member(
+    pub(super) fn reported_member(
         &mut self,
         name: &str,
         incarnation: u32,
@@ -372,7 +370,7 @@ impl Membership {
         }
         let in_reach = check_range(incarnation).and_then(|()| match self.is_self(name) {
             // A node that has left does not refute.
-            true if !self.leaving => self.check_own_jump(incarnation, now),
+            true if !self.local.has_left() => self.local.check_jump(incarnation, now),
             _ => check_jump(known, incarnation),
         });
         match in_reach {

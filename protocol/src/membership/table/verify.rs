@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use super::extension;
 use super::members::Record;
 use crate::membership::Membership;
-use crate::membership::probe::relay::Purpose;
+use crate::membership::probe::pings::Purpose;
 use crate::membership::timer::Timer;
 use crate::message::{Alive, Dead, Suspect};
 use crate::node::{NodeId, Peer, canonical};
@@ -46,7 +46,7 @@ pub(crate) fn is_replaced_run(record: &Record, alive: &Alive<'_>) -> bool {
 
 impl Membership {
     pub(crate) fn verifies_deaths(&self) -> bool {
-        self.config.verify_deaths && !self.leaving
+        self.config.verify_deaths && !self.local.has_left()
     }
 
     /// Returns how long each ping waits, in a suspicion with this minimum timeout.
@@ -55,12 +55,12 @@ impl Membership {
     }
 
     /// Returns the duration of the verification, in a suspicion with this minimum timeout.
-    pub(crate) fn verification_time(&self, min: Duration) -> Duration {
+    pub(super) fn verification_time(&self, min: Duration) -> Duration {
         if self.verifies_deaths() { self.verification_step(min) * PINGS } else { Duration::ZERO }
     }
 
     /// Moves the end of a suspicion to an earlier time, but leaves the time for its verification.
-    pub(crate) fn shorten_suspicion(&mut self, position: usize, timeout: Duration, now: Instant) {
+    pub(super) fn shorten_suspicion(&mut self, position: usize, timeout: Duration, now: Instant) {
         let Some(suspicion) = &self.members.at(position).suspicion else { return };
         let verification = self.verification_time(suspicion.min);
         let starts_at = (suspicion.began + timeout.saturating_sub(verification)).max(now);
@@ -78,7 +78,7 @@ impl Membership {
     }
 
     /// Returns whether a reported death has to wait for a verification, and schedules the verification.
-    pub(crate) fn defer_death(&mut self, position: usize, dead: &Dead<'_>, now: Instant) -> bool {
+    pub(super) fn defer_death(&mut self, position: usize, dead: &Dead<'_>, now: Instant) -> bool {
         let Some(reporter) = NodeId::new(dead.from).ok().filter(|_| self.verifies_deaths()) else {
             return false;
         };
@@ -107,7 +107,7 @@ impl Membership {
     }
 
     /// Sends the next ping of a verification. Returns `false` if none is needed, so that the member is dead.
-    pub(crate) fn continue_verification(&mut self, position: usize, now: Instant) -> bool {
+    pub(super) fn continue_verification(&mut self, position: usize, now: Instant) -> bool {
         if !self.verifies_deaths() || self.is_verified(position, now) {
             return false;
         }
@@ -123,8 +123,8 @@ impl Membership {
         let min = suspicion.min;
         let step = self.verification_step(min);
         self.rearm_suspicion(position, now + step, now + step * (PINGS + 1 - unanswered));
-        if let Some(expired) = ping.and_then(|sequence| self.pending_pings.remove(&sequence)) {
-            self.timers.cancel(expired.expiry);
+        if let Some(expired) = ping {
+            self.prober.remove_ping(expired, &mut self.timers);
         }
         let ping =
             self.send_ping(self.peer_at(position), Some(incarnation), now + step, Purpose::Verify);
@@ -149,17 +149,18 @@ impl Membership {
     }
 
     /// Marks a suspected member as dead, in the name of the member that has reported the death first.
-    pub(crate) fn declare_dead(&mut self, position: usize, now: Instant) {
+    pub(super) fn declare_dead(&mut self, position: usize, now: Instant) {
         let record = self.members.at(position);
         let reported = record.suspicion.as_ref().and_then(|s| s.verification.reported.clone());
-        let (from, incarnation) = reported.unwrap_or((self.id.clone(), record.incarnation()));
+        let (from, incarnation) =
+            reported.unwrap_or((self.local.id().clone(), record.incarnation()));
         let node = record.id.clone();
         let dead = Dead { incarnation, node: node.as_str(), from: from.as_str() };
         self.accept_dead(position, &dead, None, now);
     }
 
-    /// Applies a reported death at once if a member has already admitted a new process with this name (see `claim`).
-    pub(crate) fn end_replaced_run(&mut self, alive: &Alive<'_>, extensions: &[u8], now: Instant) {
+    /// Applies a reported death at once if a member has already admitted a new process with this name (see `admission`).
+    pub(super) fn end_replaced_run(&mut self, alive: &Alive<'_>, extensions: &[u8], now: Instant) {
         let Some(position) = self.members.position(alive.node) else { return };
         let record = self.members.at(position);
         if is_replaced_run(record, alive)

@@ -142,7 +142,7 @@ fn updates_of_an_unknown_sender_change_nothing() {
     one.receive(1, &[]);
     let is_known = one.machine.member("n71").is_some();
     assert_eq!((is_known, one.drops(DropReason::NotAMember)), (false, 1));
-    assert_eq!(one.machine.sources.waiting_bytes(), 0);
+    assert_eq!(one.machine.joins.held_bytes(), 0);
 }
 
 #[test]
@@ -182,7 +182,7 @@ fn waiting_packets_have_a_limit() {
     for i in 100..1100 {
         let name = name(i);
         one.receive(i, &[Message::Alive(Alive { meta: &meta, ..alive(&name, i, 1) })]);
-        assert!(one.machine.sources.waiting_bytes() <= 256 * 1024);
+        assert!(one.machine.joins.held_bytes() <= 256 * 1024);
     }
     assert!(one.drops(DropReason::NotAMember) > 400);
     assert_eq!(one.machine.known_members(), 2);

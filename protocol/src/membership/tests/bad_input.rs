@@ -297,7 +297,7 @@ fn packets_and_relays_that_wait_have_a_limit() {
     }
     assert_eq!(one.machine.pending().pings, 8);
     assert!(one.drops(DropReason::SendQueueFull) > 0);
-    assert!(one.machine.outbox.len() <= 8192);
+    assert!(one.machine.pending().packets <= 8192);
     one.drain();
 }
 

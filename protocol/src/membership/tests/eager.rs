@@ -66,7 +66,7 @@ fn rounds_and_ticks_together_keep_to_the_retransmit_limit() {
         let eager = counted.iter().filter(|sent| sent.at - began < ms(90)).count() as u32;
         // One transmission may have gone with a ping.
         assert!(eager >= limit - limit / 4 - 1, "{eager} of {limit} at once");
-        assert!(one.machine.updates.is_empty());
+        assert!(one.machine.gossip.updates().is_empty());
     }
 }
 

@@ -45,15 +45,15 @@ fn no_tick_runs_while_nothing_is_queued() {
     let mut one = SingleNode::with_members(quiet(), 5);
     one.healthy = true;
     one.advance(secs(5));
-    assert!(one.machine.gossip_timer.is_none());
+    assert!(!one.machine.gossip.is_ticking());
     assert_eq!(one.machine.pending().timers, 1, "the next probe alone");
     assert_eq!(one.sent_first(MessageKind::Ping).len(), one.sent.len() + 5);
 
     one.receive(1, &[suspect("n2", 1, "n1")]);
-    assert!(one.machine.gossip_timer.is_some());
+    assert!(one.machine.gossip.is_ticking());
     one.receive(1, &[Message::Alive(alive("n2", 2, 2))]);
     one.advance(secs(10));
-    assert!(one.machine.gossip_timer.is_none());
+    assert!(!one.machine.gossip.is_ticking());
     assert_eq!(one.queued().len(), 0);
 }
 
@@ -65,7 +65,7 @@ fn without_gossip_only_pings_and_acks_carry_updates() {
         let mut one = SingleNode::with_members(config, 3);
         one.healthy = true;
         one.receive(1, &[dead("n2", 1, "n1")]);
-        assert!(one.machine.gossip_timer.is_none());
+        assert!(!one.machine.gossip.is_ticking());
         one.advance(secs(3));
         let sent = one.sent();
         assert!(sent.iter().all(|sent| sent.kinds() == [MessageKind::Ping, MessageKind::Dead]));
@@ -153,7 +153,7 @@ fn gossip_reaches_members_that_died_recently_but_not_those_that_left() {
     assert_eq!(reached(&mut one), ["n1"], "after {:?}", one.elapsed());
     one.advance(secs(2));
     assert_eq!(reached(&mut one), [""; 0], "after {:?}", one.elapsed());
-    assert!(one.machine.gossip_timer.is_none(), "without receivers there is no tick");
+    assert!(!one.machine.gossip.is_ticking(), "without receivers there is no tick");
     // The next new member receives the waiting updates.
     one.receive(1, &[Message::Alive(alive("n3", 3, 1))]);
     one.advance(secs(1));
@@ -227,7 +227,7 @@ fn without_a_share_user_broadcasts_get_the_remaining_space() {
         saturate(&mut one, round);
         assert_eq!(measure(&one_packet(&mut one).unwrap()).user, 0);
     }
-    one.machine.updates.prune(1, |_| {});
+    one.machine.gossip.testing_prune(1);
     assert!(measure(&one_packet(&mut one).unwrap()).user > 300);
 }
 
@@ -282,7 +282,7 @@ fn broadcasts_without_a_receiver_are_not_queued() {
     let mut one = among_go_nodes();
     one.advance(secs(5));
     assert_eq!(one.machine.user.len(), 0);
-    assert!(one.machine.gossip_timer.is_none());
+    assert!(!one.machine.gossip.is_ticking());
 }
 
 /// In a mixed cluster, the original sender sends a broadcast to every member. If every receiver forwarded it as well,
@@ -484,7 +484,7 @@ fn the_applications_own_broadcasts_fill_the_remaining_space() {
     one.add_members([1]);
     one.healthy = true;
     one.advance(secs(1));
-    assert!(one.machine.gossip_timer.is_none());
+    assert!(!one.machine.gossip.is_ticking());
     left.store(2, Ordering::Relaxed);
     one.machine.user_broadcasts_available(one.now);
     one.sent();
@@ -494,7 +494,7 @@ fn the_applications_own_broadcasts_fill_the_remaining_space() {
     let full = sent.iter().filter(|s| s.kinds().last() == Some(&MessageKind::User)).count();
     assert_eq!(full, 2);
     assert_eq!(one.drops(DropReason::TooLargeToSend), 2);
-    assert!(one.machine.gossip_timer.is_none());
+    assert!(!one.machine.gossip.is_ticking());
 }
 
 /// An application that fills its room once, with short broadcasts.

@@ -5,7 +5,7 @@ use super::*;
 
 /// Reports that timers of the last second were this late.
 fn overload(one: &mut SingleNode, late: Duration) {
-    (0..20).for_each(|_| one.machine.load.note(one.now - late, one.now));
+    (0..20).for_each(|_| one.machine.prober.note_timer(one.now - late, one.now));
 }
 
 /// Returns how long a node waits for an ack before it asks relays.

@@ -40,6 +40,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
+use super::probe::pings::Purpose;
 use super::{Application, Event, Membership};
 use crate::message::{Ack, Alive, Dead, Message, MessageKind, Nack, Ping, PingSource, Suspect};
 use crate::node::{NodeId, NodeState, Peer, Versions};
@@ -229,12 +230,12 @@ fn check_invariants(machine: &Membership) {
         assert!(machine.tombstone(name).is_none(), "{name} is both a member and reaped");
     }
     assert!(machine.tombstones().count() <= machine.config.max_tombstones);
-    assert_eq!(machine.own().incarnation, machine.incarnation);
-    let own = if machine.leaving { NodeState::Left } else { NodeState::Alive };
+    assert_eq!(machine.own().incarnation, machine.local.incarnation());
+    let own = if machine.has_left() { NodeState::Left } else { NodeState::Alive };
     assert_eq!(machine.own().state, own);
     assert!(machine.health_score() < machine.config.awareness_max_multiplier);
-    assert!(machine.relays <= machine.config.max_relays);
-    assert!(machine.relays <= machine.pending_pings.len());
+    assert!(machine.pending().relays <= machine.config.max_relays);
+    assert!(machine.pending().relays <= machine.pending().pings);
     assert!(machine.user.len() <= machine.config.max_user_broadcasts);
 }
 
@@ -302,8 +303,9 @@ impl SingleNode {
         for packet in sent {
             // A member that does not refute its suspicion does not answer the verification either.
             let is_silent = packet.kinds()[0] == MessageKind::Ping
-                && (self.machine.pending_pings.get(&packet.sequence()))
-                    .is_some_and(|ping| matches!(ping.purpose, super::probe::relay::Purpose::Verify));
+                && self.machine.prober.ping_purposes().any(|(sequence, purpose)| {
+                    sequence == packet.sequence() && matches!(purpose, Purpose::Verify)
+                });
             if let (Message::Ping(ping), true) = (packet.messages()[0], self.healthy && !is_silent)
             {
                 let answer = self::packet(&[ack(ping.sequence)]);

@@ -201,7 +201,7 @@ fn a_failed_member_is_pinged_until_the_reconnect_timeout() {
     one.advance(secs(300));
     let last = questions(&mut one);
     assert!(last.len() <= 1);
-    assert!(one.machine.reconnect_timer.is_none());
+    assert!(!one.machine.joins.is_reconnecting());
     assert_eq!(one.machine.stats().reconnects, (asked.len() + last.len()) as u64);
 }
 
@@ -223,7 +223,7 @@ fn a_member_that_left_is_never_pinged_to_reconnect() {
     one.machine.testing_clear();
     one.advance(secs(600));
     assert_eq!((one.sent().len(), one.machine.stats().reconnects), (0, 0));
-    assert!(one.machine.reconnect_timer.is_none());
+    assert!(!one.machine.joins.is_reconnecting());
 }
 
 #[test]
@@ -265,7 +265,7 @@ fn a_failed_member_that_answers_gets_a_push_pull() {
     // Without failed members the timer stops.
     one.healthy = true;
     one.advance(secs(60));
-    assert!(one.machine.reconnect_timer.is_none());
+    assert!(!one.machine.joins.is_reconnecting());
 }
 
 #[test]

@@ -59,11 +59,11 @@ fn members_of_earlier_releases_need_no_stamps() {
 #[test]
 fn a_full_guard_is_replaced_without_accepting_old_packets() {
     let mut one = SingleNode::with_app(quiet(), WithKeys);
-    let first = one.machine.own_session().unwrap();
+    let first = one.machine.io.own_session().unwrap();
     let stamp = |sender: u64| ReplayGuard::new(SessionId::new(sender << 32)).stamp(first);
     (1..20_000).for_each(|sender| receive(&mut one, stamp(sender), &[]));
-    assert_ne!(one.machine.own_session(), Some(first));
-    assert_eq!(one.machine.own().node.extensions.session(), one.machine.own_session());
+    assert_ne!(one.machine.io.own_session(), Some(first));
+    assert_eq!(one.machine.own().node.extensions.session(), one.machine.io.own_session());
     one.events();
     receive(&mut one, stamp(1), &[Message::User(b"again")]);
     assert!(one.events().is_empty());

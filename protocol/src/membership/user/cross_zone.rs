@@ -23,7 +23,7 @@ impl Membership {
         if self.config.zone.is_empty() {
             return;
         }
-        let received = &mut self.zones.received.0;
+        let received = &mut self.user.received.0;
         if received.len() == MAX_RECEIVED {
             received.pop_front();
         }
@@ -31,11 +31,11 @@ impl Membership {
     }
 
     /// Sends a broadcast that the application has supplied for a member of the own zone to other zones, too.
-    pub(crate) fn send_supplied_across_zones(&mut self, payload: &Bytes) {
+    pub(super) fn send_supplied_across_zones(&mut self, payload: &Bytes) {
         if self.config.zone.is_empty() {
             return;
         }
-        let is_author = !self.zones.received.0.contains(&self.members.hash(payload));
+        let is_author = !self.user.received.0.contains(&self.members.hash(payload));
         let limit = scale::update_limit(self.config.retransmit_mult, self.members.len());
         for position in self.select(self.clock).broadcast_across_zones(is_author, limit) {
             let to = self.peer_at(position);

@@ -1,7 +1,55 @@
-//! User broadcasts.
+//! User broadcasts and user messages.
+//!
+//! [`UserBroadcasts`] owns the waiting broadcasts, their rounds and budgets, and the numbers of received broadcasts.
+//! Invariant: the application gets each broadcast at most once, and this node's own broadcasts are numbered without
+//! gaps.
+//!
+//! | module | content |
+//! |---|---|
+//! | `queue` | waiting broadcasts by priority, and their share of a packet |
+//! | `rounds` | the first transmissions of a broadcast, and their budget |
+//! | `receive`, `seen` | delivery and forwarding, and the detection of repetitions |
+//! | `cross_zone` | broadcasts that the application supplies itself, in a cluster with zones |
 
-pub(crate) mod cross_zone;
+mod cross_zone;
 pub(crate) mod queue;
-pub(crate) mod receive;
-pub(crate) mod rounds;
-pub(crate) mod seen;
+mod receive;
+mod rounds;
+mod seen;
+
+use std::sync::Arc;
+
+use self::cross_zone::ReceivedMessages;
+use self::queue::Queued;
+use self::rounds::UserRounds;
+use self::seen::SeenBroadcasts;
+use super::gossip::queue::BroadcastQueue;
+
+/// The state of user broadcasts.
+#[derive(Debug)]
+pub(crate) struct UserBroadcasts {
+    /// One queue for each priority.
+    queues: [BroadcastQueue<Arc<str>, Queued>; 3],
+    /// The bytes of packets that updates must leave for broadcasts.
+    credit_bytes: usize,
+    rounds: UserRounds,
+    /// A random number that identifies this run. Together with its sequence number, it identifies a broadcast.
+    epoch: u32,
+    last_sequence: u64,
+    seen: SeenBroadcasts,
+    received: ReceivedMessages,
+}
+
+impl UserBroadcasts {
+    pub(crate) fn new(queue_seed: u64, epoch: u32, seen_seed: u64) -> Self {
+        Self {
+            queues: [0, 1, 2].map(|priority| BroadcastQueue::new(queue_seed ^ priority)),
+            credit_bytes: 0,
+            rounds: UserRounds::default(),
+            epoch,
+            last_sequence: 0,
+            seen: SeenBroadcasts::new(seen_seed),
+            received: ReceivedMessages::default(),
+        }
+    }
+}

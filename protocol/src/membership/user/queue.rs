@@ -6,18 +6,19 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use super::rounds::{REPEATED_INTERVALS, UserRounds};
+use super::UserBroadcasts;
+use super::rounds::REPEATED_INTERVALS;
 use crate::error::BroadcastError;
-use crate::membership::gossip::queue::{BroadcastQueue, Encoded, Relation};
+use crate::membership::gossip::queue::{BroadcastQueue, Encoded, Part, Relation, Space};
 use crate::membership::io::outgoing::Outgoing;
 use crate::membership::{Membership, scale};
-use crate::message::{Broadcast, Message};
+use crate::message::{Broadcast, Message, MessageKind};
 use crate::node::Peer;
-use crate::stats::DropReason;
+use crate::stats::{DropReason, Stats};
 use crate::wire::{Dialect, PacketWriter, WireFormat};
 
 /// The number of broadcasts in each queue that are checked when a packet is shared. The limit keeps the work per packet
@@ -40,30 +41,24 @@ pub enum Priority {
 #[derive(Clone, Debug)]
 pub(crate) struct Queued {
     at: Instant,
-    /// When the round of the broadcast started, or `None` before that. See `user_rounds`.
-    pub(crate) sent_at: Option<Instant>,
+    /// When the round of the broadcast started, or `None` before that. See `rounds`.
+    pub(super) sent_at: Option<Instant>,
     /// The sender of the received copy. `None` for this node's own broadcasts.
-    pub(crate) from: Option<SocketAddr>,
+    pub(super) from: Option<SocketAddr>,
     /// The sequence number, if it is this node's own broadcast.
     sequence: u64,
     /// Whether no other member was alive when the broadcast was made.
-    pub(crate) alone: bool,
+    pub(super) alone: bool,
 }
 
-/// A queue of user broadcasts for each priority, and their credit.
-#[derive(Debug)]
-pub(crate) struct UserQueues {
-    pub(crate) queues: [BroadcastQueue<Arc<str>, Queued>; 3],
-    pub(crate) credit_bytes: usize,
-    pub(crate) rounds: UserRounds,
-}
-
-impl UserQueues {
-    pub(crate) fn new(seed: u64) -> Self {
-        let queues = [0, 1, 2].map(|i| BroadcastQueue::new(seed ^ i));
-        Self { queues, credit_bytes: 0, rounds: UserRounds::default() }
+impl Queued {
+    /// Returns whether a round has sent the broadcast.
+    pub(crate) fn has_had_round(&self) -> bool {
+        self.sent_at.is_some()
     }
+}
 
+impl UserBroadcasts {
     pub(crate) fn len(&self) -> usize {
         self.queues.iter().map(BroadcastQueue::len).sum()
     }
@@ -78,7 +73,7 @@ impl UserQueues {
     }
 
     /// Returns the encoded bytes of broadcasts that were never sent.
-    pub(crate) fn fresh_bytes(&self) -> usize {
+    pub(super) fn fresh_bytes(&self) -> usize {
         self.queues.iter().map(|queue| queue.fresh().1).sum()
     }
 
@@ -124,6 +119,44 @@ impl UserQueues {
         }
     }
 
+    /// Returns the sequence number of the next broadcast.
+    ///
+    /// A broadcast that replaces an unsent one takes over its number. This avoids missing numbers, which cost receivers
+    /// memory.
+    fn next_sequence(&mut self, relation: &Relation<Arc<str>>, priority: Priority) -> u64 {
+        if let Relation::Named(name) = relation {
+            if let Some(replaced) = self.queues[priority as usize].fresh_named(name) {
+                return replaced.sequence;
+            }
+        }
+        self.last_sequence += 1;
+        self.last_sequence
+    }
+
+    /// Removes broadcasts whose round is [`REPEATED_INTERVALS`] gossip intervals ago. Gossip ticks and pings have
+    /// repeated them since, as far as packets had space.
+    pub(crate) fn drop_repeated(&mut self, gossip_interval: Duration, now: Instant) {
+        let kept = gossip_interval * REPEATED_INTERVALS;
+        let is_over = |sent: Instant| now.saturating_duration_since(sent) >= kept;
+        for queue in &mut self.queues {
+            queue.remove_sent(|queued| queued.sent_at.is_some_and(is_over));
+        }
+    }
+
+    /// Drops the broadcasts with more than `most` bytes, and returns their number.
+    pub(crate) fn drop_longer_than(&mut self, most: usize) -> usize {
+        let queues = self.queues.iter_mut();
+        queues.map(|queue| queue.remove_if(|_, encoded| encoded.len() > most, |_| {})).sum()
+    }
+
+    /// Returns the next `count` broadcasts of each priority.
+    pub(crate) fn next_broadcasts(&self, count: usize) -> impl Iterator<Item = &Encoded> {
+        self.queues
+            .iter()
+            .flat_map(move |queue| queue.iter().take(count))
+            .map(|(encoded, _)| encoded)
+    }
+
     /// Adds the share of one packet to the credit. Returns how many of the packet's `free` bytes are reserved for user
     /// broadcasts.
     pub(crate) fn earn(
@@ -160,6 +193,32 @@ impl UserQueues {
         }
         reserve
     }
+
+    /// Fills the rest of a packet, of which [`earn`](Self::earn) has reserved `reserve` bytes.
+    ///
+    /// It takes the broadcasts with fewer than `below` transmissions that `wanted` accepts. `limit` returns the
+    /// transmission limit of a broadcast, or `None` if this transmission does not count.
+    pub(crate) fn fill(
+        &mut self,
+        writer: &mut PacketWriter<'_>,
+        reserve: usize,
+        (below, wanted): (u32, impl Fn(&Queued) -> bool),
+        limit: impl Fn(&Encoded) -> Option<u32>,
+        stats: &mut Stats,
+    ) {
+        let (dialect, overhead) = (writer.dialect(), writer.part_overhead());
+        let free = writer.remaining();
+        let mut used = 0;
+        for queue in &mut self.queues {
+            let space = Space { dialect, overhead, budget: writer.remaining() };
+            let write =
+                |part: Part<'_>, _: &Queued| part.write(MessageKind::Broadcast, writer, stats);
+            used += queue.take(space, (below, &wanted), &limit, write, |_| {});
+        }
+        // Broadcasts use no credit for space that updates have left unused.
+        let charged = used.saturating_sub(free.saturating_sub(reserve));
+        self.credit_bytes = self.credit_bytes.saturating_sub(charged);
+    }
 }
 
 impl Membership {
@@ -184,7 +243,7 @@ impl Membership {
         priority: Priority,
         now: Instant,
     ) -> Result<(), BroadcastError> {
-        if self.leaving {
+        if self.local.has_left() {
             return Err(BroadcastError::Left);
         }
         if self.config.max_user_broadcasts == 0 {
@@ -197,11 +256,11 @@ impl Membership {
         if let Some(retry_after) = self.broadcast_delay(now) {
             return Err(BroadcastError::Busy { retry_after });
         }
-        let sequence = self.broadcast_number(&relation, priority);
-        let origin = self.id.clone();
-        let encoded = self.encode(&Message::Broadcast(Broadcast {
+        let sequence = self.user.next_sequence(&relation, priority);
+        let origin = self.local.id().clone();
+        let encoded = self.io.encode(&Message::Broadcast(Broadcast {
             origin: origin.as_str(),
-            epoch: self.broadcast_epoch,
+            epoch: self.user.epoch,
             sequence,
             hops: 0,
             priority: priority as u8,
@@ -218,22 +277,8 @@ impl Membership {
         Ok(())
     }
 
-    /// Returns the sequence number of the next broadcast.
-    ///
-    /// A broadcast that replaces an unsent one takes over its number. This avoids missing numbers, which cost receivers
-    /// memory.
-    fn broadcast_number(&mut self, relation: &Relation<Arc<str>>, priority: Priority) -> u64 {
-        if let Relation::Named(name) = relation {
-            if let Some(replaced) = self.user.queues[priority as usize].fresh_named(name) {
-                return replaced.sequence;
-            }
-        }
-        self.broadcasts_made += 1;
-        self.broadcasts_made
-    }
-
     /// Queues another member's broadcast, to forward it.
-    pub(crate) fn forward_broadcast(
+    pub(super) fn forward_broadcast(
         &mut self,
         encoded: Encoded,
         priority: Priority,
@@ -252,13 +297,11 @@ impl Membership {
         queued: Queued,
     ) {
         let now = queued.at;
-        if encoded.len() > self.largest_part_bytes() {
+        if encoded.len() > self.io.largest_part_bytes() {
             return self.count_drop(DropReason::TooLargeToSend);
         }
         self.user.queues[priority as usize].push(encoded, relation, queued, |_| {});
-        for _ in 0..self.user.prune(self.config.max_user_broadcasts) {
-            self.count_drop(DropReason::BroadcastQueueFull);
-        }
+        self.limit_user_broadcasts();
         self.arm_gossip(now);
         match self.has_user_rounds() {
             true => self.arm_user_round(now),
@@ -266,14 +309,10 @@ impl Membership {
         }
     }
 
-    /// Removes broadcasts whose round is [`REPEATED_INTERVALS`] gossip intervals ago. Gossip ticks and pings have
-    /// repeated them since, as far as packets had space.
-    pub(crate) fn drop_repeated_broadcasts(&mut self, now: Instant) {
-        let kept = self.config.gossip_interval * REPEATED_INTERVALS;
-        let is_over = |sent: Instant| now.saturating_duration_since(sent) >= kept;
-        for queue in &mut self.user.queues {
-            queue.remove_sent(|queued| queued.sent_at.is_some_and(is_over));
-        }
+    /// Drops the broadcasts above `max_user_broadcasts`.
+    pub(crate) fn limit_user_broadcasts(&mut self) {
+        let never_sent = self.user.prune(self.config.max_user_broadcasts);
+        self.count_drops(DropReason::BroadcastQueueFull, never_sent);
     }
 
     /// Returns the transmission limits for user broadcasts: first the general limit, then the limit for broadcasts that
@@ -295,7 +334,7 @@ impl Membership {
         if self.config.wire_format != WireFormat::Mixed || self.user.len() == 0 {
             return;
         }
-        let mut others = self.members.iter().filter(|record| record.id != self.id);
+        let mut others = self.members.iter().filter(|record| record.id != *self.local.id());
         if !others.any(|record| record.native && record.state().is_live()) {
             self.user.drop_all_only_in(Dialect::Native);
         }
@@ -334,7 +373,7 @@ impl Membership {
         Ok(())
     }
 
-    /// Reports that [`Application::has_user_broadcasts`](super::Application::has_user_broadcasts) now returns `true`.
+    /// Reports that [`Application::has_user_broadcasts`](crate::Application::has_user_broadcasts) now returns `true`.
     pub fn user_broadcasts_available(&mut self, now: Instant) {
         self.arm_gossip(now);
     }
@@ -342,14 +381,14 @@ impl Membership {
     /// Returns the maximum length in bytes of a user message.
     pub fn max_user_message_bytes(&self) -> usize {
         // In the native format, a user message has one byte for its kind and up to three bytes for its length.
-        self.largest_part_bytes().saturating_sub(4)
+        self.io.largest_part_bytes().saturating_sub(4)
     }
 
     /// Returns the maximum length in bytes of a user broadcast.
     pub fn max_broadcast_bytes(&self) -> usize {
         // Epoch, sequence number, hops, priority, the length of the name, and the length of the payload.
         const HEAD_BYTES: usize = 5 + 9 + 1 + 1 + 3 + 3;
-        self.max_user_message_bytes().saturating_sub(HEAD_BYTES + self.id.as_str().len())
+        self.max_user_message_bytes().saturating_sub(HEAD_BYTES + self.local.id().as_str().len())
     }
 
     fn check_user_bytes(&self, len: usize) -> Result<(), BroadcastError> {
@@ -372,5 +411,37 @@ fn on_payload(relation: Relation<Arc<str>>, format: WireFormat) -> Relation<Arc<
             })
         })),
         other => other,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn push(user: &mut UserBroadcasts, relation: Relation<Arc<str>>, priority: Priority) -> u64 {
+        let sequence = user.next_sequence(&relation, priority);
+        let queued =
+            Queued { at: Instant::now(), sent_at: None, from: None, sequence, alone: false };
+        let encoded = Encoded::new(Dialect::Native, &[priority as u8]);
+        user.queues[priority as usize].push(encoded, relation, queued, |_| {});
+        sequence
+    }
+
+    #[test]
+    fn a_replacement_of_an_unsent_broadcast_leaves_no_gap() {
+        let mut user = UserBroadcasts::new(1, 2, 3);
+        let numbers = ["a", "b", "a", "c"]
+            .map(|name| push(&mut user, Relation::Named(name.into()), Priority::Normal));
+        assert_eq!((numbers, user.len()), ([1, 2, 1, 3], 3));
+    }
+
+    #[test]
+    fn the_lowest_priority_is_dropped_first() {
+        let mut user = UserBroadcasts::new(1, 2, 3);
+        for priority in [Priority::Low, Priority::High, Priority::Normal] {
+            push(&mut user, Relation::Unique, priority);
+        }
+        assert_eq!(user.prune(2), 1);
+        assert_eq!(user.queues.each_ref().map(BroadcastQueue::len), [1, 1, 0]);
     }
 }

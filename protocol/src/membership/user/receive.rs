@@ -10,7 +10,6 @@ use std::net::SocketAddr;
 use std::time::Instant;
 
 use super::queue::Priority;
-pub(crate) use super::seen::SeenBroadcasts;
 use crate::membership::Membership;
 use crate::message::{Broadcast, Message};
 use crate::node::NodeId;
@@ -32,13 +31,13 @@ impl Membership {
         let Ok(id) = NodeId::new(origin) else { return self.count_drop(DropReason::BadName) };
         let members = &self.members;
         let is_member = |name: &NodeId| members.position(name.as_str()).is_some();
-        if self.is_self(origin) || !self.seen_broadcasts.insert(&id, epoch, sequence, is_member) {
+        if self.is_self(origin) || !self.user.seen.insert(&id, epoch, sequence, is_member) {
             self.stats.broadcasts_repeated += 1;
             return;
         }
         self.deliver(from, Some(id), payload);
         // A member that has left does not forward broadcasts.
-        if hops >= MAX_HOPS || self.config.max_user_broadcasts == 0 || self.leaving {
+        if hops >= MAX_HOPS || self.config.max_user_broadcasts == 0 || self.local.has_left() {
             return;
         }
         let priority = match broadcast.priority {
@@ -47,7 +46,7 @@ impl Membership {
             _ => Priority::Low,
         };
         let next = Broadcast { hops: hops + 1, ..*broadcast };
-        let encoded = self.encode(&Message::Broadcast(next));
+        let encoded = self.io.encode(&Message::Broadcast(next));
         self.forward_broadcast(encoded, priority, from, now);
     }
 }

@@ -5,12 +5,14 @@
 //! next two live members in the order of names:
 //!
 //! - Random members alone are not enough. On average, one in `e^gossip_nodes` members would miss a broadcast.
-//! - All nodes sort the names in the same way. So each member also receives each broadcast from the two members before
+//! - All nodes compute the same order. So each member also receives each broadcast from the two members before
 //!   it.
 //! - Gossip to random members alone would need about three times as many transmissions.
 //!
 //! After the round, gossip ticks and pings repeat a broadcast in the space that membership updates leave. This ends at
 //! the transmission limit, or after [`REPEATED_INTERVALS`].
+//!
+//! With a mesh, the receivers are partners: the next two on the first ring, and `gossip_nodes` others in turn.
 //!
 //! In Go's format, members do not forward broadcasts, so a round sends them to every member.
 //!
@@ -109,6 +111,25 @@ impl UserRounds {
     pub(crate) fn release_memory(&mut self) {
         self.running.shrink_to_fit();
     }
+
+    /// Stores broadcasts that were made while no other member was alive. The newest [`FOR_JOINERS_BYTES`] are kept.
+    fn keep_for_joiners(&mut self, mut broadcasts: Vec<Sendable>, now: Instant) {
+        if broadcasts.is_empty() {
+            return;
+        }
+        let known = self.for_joiners.take();
+        let until = known.as_ref().map_or(now + JOINERS_WITHIN, |known| known.until);
+        if let Some(known) = known {
+            broadcasts.splice(0..0, known.broadcasts.iter().cloned());
+        }
+        let mut bytes = 0;
+        let newest = broadcasts.iter().rev().take_while(|broadcast| {
+            bytes += broadcast.encoded.len();
+            bytes <= FOR_JOINERS_BYTES
+        });
+        let broadcasts = broadcasts.split_off(broadcasts.len() - newest.count()).into();
+        self.for_joiners = Some(ForJoiners { broadcasts, until, sent_at: now });
+    }
 }
 
 impl Round {
@@ -123,8 +144,7 @@ impl Membership {
     /// Returns whether user broadcasts are sent in rounds. Otherwise they use the space that updates leave in other
     /// packets.
     pub(crate) fn has_user_rounds(&self) -> bool {
-        let gossips = !self.config.gossip_interval.is_zero() && self.config.gossip_nodes > 0;
-        gossips && self.config.user_broadcast_bytes_per_second > 0
+        self.config.gossips() && self.config.user_broadcast_bytes_per_second > 0
     }
 
     /// Returns the time in which the budget earns that many bytes.
@@ -135,12 +155,12 @@ impl Membership {
     }
 
     fn has_alive_peers(&self) -> bool {
-        let is_other = |record: &Record| record.id != self.id;
+        let is_other = |record: &Record| record.id != *self.local.id();
         self.members.iter().any(|record| record.state() == NodeState::Alive && is_other(record))
     }
 
     /// Returns whether a new broadcast has to wait for a member to join.
-    pub(crate) fn waits_for_joiners(&self) -> bool {
+    pub(super) fn waits_for_joiners(&self) -> bool {
         self.has_user_rounds() && !self.has_alive_peers()
     }
 
@@ -149,7 +169,7 @@ impl Membership {
     /// Until then, [`broadcast`](Self::broadcast) fails with [`BroadcastError::Busy`](crate::BroadcastError::Busy).
     pub fn broadcast_delay(&self, now: Instant) -> Option<Duration> {
         let is_idle = self.user.fresh() == 0 && self.user.rounds.running.is_empty();
-        if self.leaving || is_idle || !self.has_user_rounds() || !self.has_alive_peers() {
+        if self.local.has_left() || is_idle || !self.has_user_rounds() || !self.has_alive_peers() {
             return None;
         }
         let others = scale::others(self.members.len()) as usize;
@@ -204,7 +224,7 @@ impl Membership {
 
     /// Restarts the timer after a change of settings.
     pub(crate) fn restart_user_rounds(&mut self, now: Instant) {
-        self.user.rounds.timer.take().into_iter().for_each(|key| self.timers.cancel(key));
+        self.timers.clear(&mut self.user.rounds.timer);
         if !self.has_user_rounds() {
             // There is no budget any more, so send the running rounds at once.
             self.send_user_rounds(now);
@@ -283,7 +303,7 @@ impl Membership {
         if taken.is_empty() {
             return;
         }
-        self.keep_for_joiners(for_joiners, now);
+        self.user.rounds.keep_for_joiners(for_joiners, now);
         let mut to: VecDeque<Peer> = chosen.into_iter().map(|at| self.peer_at(at)).collect();
         if audience == Audience::Few {
             let is_author = taken.iter().any(|broadcast| broadcast.from.is_none());
@@ -328,7 +348,7 @@ impl Membership {
                 self.count_drop(DropReason::TooLargeToSend);
             } else {
                 let (to, broadcasts) = (to.clone(), Arc::clone(broadcasts));
-                self.outbox.push_front(Outgoing::Broadcasts { to, broadcasts, next: at });
+                self.io.send_next(Outgoing::Broadcasts { to, broadcasts, next: at });
                 break;
             }
         }
@@ -337,31 +357,12 @@ impl Membership {
 
     // ---- joining members ----------------------------------------------------------------------
 
-    /// Stores broadcasts that were made while no other member was alive. The newest [`FOR_JOINERS_BYTES`] are kept.
-    fn keep_for_joiners(&mut self, mut broadcasts: Vec<Sendable>, now: Instant) {
-        if broadcasts.is_empty() {
-            return;
-        }
-        let known = self.user.rounds.for_joiners.take();
-        let until = known.as_ref().map_or(now + JOINERS_WITHIN, |known| known.until);
-        if let Some(known) = known {
-            broadcasts.splice(0..0, known.broadcasts.iter().cloned());
-        }
-        let mut bytes = 0;
-        let newest = broadcasts.iter().rev().take_while(|broadcast| {
-            bytes += broadcast.encoded.len();
-            bytes <= FOR_JOINERS_BYTES
-        });
-        let broadcasts = broadcasts.split_off(broadcasts.len() - newest.count()).into();
-        self.user.rounds.for_joiners = Some(ForJoiners { broadcasts, until, sent_at: now });
-    }
-
     /// Sends the stored broadcasts to members that have joined since the last transmission.
     fn send_to_joiners(&mut self, now: Instant) {
         let Some(kept) = &mut self.user.rounds.for_joiners else { return };
         let since = std::mem::replace(&mut kept.sent_at, now);
         let broadcasts = Arc::clone(&kept.broadcasts);
-        if now > kept.until || self.leaving {
+        if now > kept.until || self.local.has_left() {
             self.user.rounds.for_joiners = None;
         }
         let joined = self.select(now).any_alive(JOINERS, |record| record.since > since);

@@ -37,7 +37,7 @@ fn rank(transmits: u32, len: usize, id: u64) -> Rank {
 }
 
 /// An item's place in the order. It repeats the rank, since a search would otherwise read many items, and most of them
-/// are not in the processor's cache.
+/// are not in the CPU cache.
 #[derive(Clone, Copy, Debug)]
 struct Place {
     transmits: u16,

@@ -1,0 +1,101 @@
+//! Which updates a packet carries (Go `getBroadcasts`).
+//!
+//! Pings, acks, indirect pings and gossip packets carry updates. Each node sends an update as often as the retransmit
+//! limit says. Updates and user broadcasts share the space of a packet, so neither can displace the other completely.
+
+use super::QueuedUpdate;
+use super::queue::{Encoded, Part, Space};
+use crate::membership::io::outgoing::Carrier;
+use crate::membership::user::queue::Queued;
+use crate::membership::{Membership, scale};
+use crate::message::{Message, MessageKind};
+use crate::node::Peer;
+use crate::stats::Stats;
+use crate::wire::{Dialect, PacketWriter};
+
+impl Membership {
+    /// Fills the rest of a packet with queued updates and user broadcasts.
+    ///
+    /// Some transmissions do not count towards the retransmit limit:
+    ///
+    /// - transmissions to a member that is not alive (`is_alive` is false), since it may never receive them;
+    /// - transmissions with pings and acks, if the limit equals the number of other members. Each member should then
+    ///   get the update once, and only gossip reaches all members in order;
+    /// - transmissions to another zone. See `peers/own_zone.rs`.
+    pub(crate) fn fill(
+        &mut self,
+        writer: &mut PacketWriter<'_>,
+        to: &Peer,
+        is_alive: bool,
+        carrier: Carrier,
+    ) {
+        let (dialect, overhead) = (writer.dialect(), writer.part_overhead());
+        let n = self.members.len();
+        let limit = scale::update_limit(self.config.retransmit_mult, n);
+        let (user_limit, forward_limit) = self.user_broadcast_limits(limit, n);
+        let share_percent = self.config.user_broadcast_share_percent;
+        let max_packet_bytes = self.config.max_packet_bytes;
+        let others = scale::others(n);
+        let has_gossip = self.config.gossips();
+        let crosses_zones = self.active_zone().is_some() && self.is_in_other_zone(to);
+        // Returns the limit if this transmission counts towards it.
+        let counted = |limit: u32| {
+            let is_in_order = carrier != Carrier::Piggyback || !has_gossip || limit != others;
+            (is_alive && !crosses_zones && is_in_order).then_some(limit)
+        };
+        let counted_user = |encoded: &Encoded| match encoded.is_only_in(Dialect::Native) {
+            true => counted(forward_limit),
+            false => counted(user_limit),
+        };
+        let is_eager = carrier == Carrier::Eager;
+        let all = (u32::MAX, u32::MAX);
+        let (updates_below, user_below) = if is_eager { self.fresh_below() } else { all };
+        let free = writer.remaining();
+        let has_rounds = self.has_user_rounds();
+        // The bytes that updates leave for user broadcasts.
+        let reserve = match has_rounds {
+            true => 0,
+            false => self.user.earn((dialect, overhead), free, share_percent, max_packet_bytes),
+        };
+        // The first transmission of a broadcast belongs to its round. Eager packets do not repeat broadcasts.
+        let is_repeated = |queued: &Queued| !has_rounds || !is_eager && queued.has_had_round();
+
+        self.gossip.updates.take(
+            Space { dialect, overhead, budget: free - reserve },
+            (updates_below, |update: &QueuedUpdate| !(is_eager && update.waits_for_tick)),
+            |_| counted(limit),
+            |part, update| part.write(update.kind, writer, &mut self.stats),
+            |update| self.io.report_sent(update.done),
+        );
+
+        if crosses_zones && has_rounds {
+            // Rounds send the broadcasts to other zones. The first transmissions there need no repetition.
+            return;
+        }
+        self.user.fill(writer, reserve, (user_below, is_repeated), counted_user, &mut self.stats);
+        // The application limits the transmissions of its own broadcasts, as in Go. Go has no eager rounds, so these
+        // carry none.
+        if !is_eager {
+            self.fill_from_application(writer, to);
+        }
+    }
+}
+
+impl Part<'_> {
+    /// Appends a queued message and counts it. Returns `false`, without a change, if it does not fit.
+    pub(crate) fn write(
+        self,
+        kind: MessageKind,
+        writer: &mut PacketWriter<'_>,
+        stats: &mut Stats,
+    ) -> bool {
+        let fits = match self {
+            Part::Encoded(bytes) => writer.push_encoded(bytes),
+            Part::Alive(node, incarnation) => writer.push(&Message::announcing(node, incarnation)),
+        };
+        if fits {
+            stats.count_sent(kind);
+        }
+        fits
+    }
+}

@@ -1,0 +1,78 @@
+//! The queue of events for the application.
+
+use std::collections::VecDeque;
+
+use super::Io;
+use crate::membership::{Event, OperationId};
+
+/// The maximum number of user messages that wait for `poll_event`. No normal burst of packets reaches it.
+/// Further messages are dropped and counted.
+const MAX_WAITING_MESSAGES: usize = 4096;
+
+/// The number of events for which an empty event queue keeps memory.
+const KEPT_EVENTS: usize = 8;
+
+/// The events that the caller has not taken yet.
+#[derive(Debug, Default)]
+pub(super) struct Events {
+    queue: VecDeque<Event>,
+    /// The number of user messages among them.
+    messages: usize,
+}
+
+impl Io {
+    pub(crate) fn push_event(&mut self, event: Event) {
+        self.events.messages += usize::from(matches!(event, Event::UserMessage { .. }));
+        self.events.queue.push_back(event);
+    }
+
+    pub(crate) fn push_events(&mut self, events: impl IntoIterator<Item = Event>) {
+        events.into_iter().for_each(|event| self.push_event(event));
+    }
+
+    /// Ends the operation that waits for an update, if there is one.
+    pub(crate) fn report_sent(&mut self, operation: Option<OperationId>) {
+        self.push_events(operation.map(Event::BroadcastDone));
+    }
+
+    pub(super) fn has_room_for_message(&self) -> bool {
+        self.events.messages < MAX_WAITING_MESSAGES
+    }
+
+    pub(crate) fn poll_event(&mut self) -> Option<Event> {
+        let event = self.events.queue.pop_front()?;
+        self.events.messages -= usize::from(matches!(event, Event::UserMessage { .. }));
+        if self.events.queue.is_empty() {
+            // Frees the memory of a burst.
+            self.events.queue.shrink_to(KEPT_EVENTS);
+        }
+        Some(event)
+    }
+
+    pub(crate) fn peek_event(&self) -> Option<&Event> {
+        self.events.queue.front()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::config::Config;
+
+    #[test]
+    fn only_user_messages_count_towards_the_limit() {
+        let mut io = Io::new(&Config::lan(), None);
+        let from = ([10, 0, 0, 1], 7946).into();
+        io.push_event(Event::HealthChanged(1));
+        for _ in 0..MAX_WAITING_MESSAGES {
+            assert!(io.has_room_for_message());
+            io.push_event(Event::UserMessage { from, origin: None, payload: Bytes::new() });
+        }
+        assert!(matches!(io.poll_event(), Some(Event::HealthChanged(1))));
+        assert!(!io.has_room_for_message());
+        io.poll_event();
+        assert!(io.has_room_for_message());
+    }
+}

@@ -1,0 +1,89 @@
+//! Joining: the first exchange of states with a cluster (Go `Join`).
+//!
+//! A join is a push/pull with a seed. The seed adds this node to its table and gossips the announcement. This node
+//! receives the table of the seed. Callers may join several seeds at the same time, and each join has its own result. A
+//! busy seed answers with a retry delay, see `backoff`. A node that has left rejects joins.
+//!
+//! A node that has left can join again, and is then alive. In Go, the process must restart. The member table of a
+//! returning node is outdated, so the seed's state has priority. Members that the seed does not list may have failed
+//! long ago, or the seed may itself be new. So these members become suspect, but only at the returning node.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Instant;
+
+use crate::membership::event::Death;
+use crate::membership::io::exchange::Purpose;
+use crate::membership::table::members::Record;
+use crate::membership::{Event, Membership, OperationId, StreamRequestKind};
+use crate::node::{Node, NodeId, NodeState, Peer, canonical};
+use crate::wire::stream::{RemoteRecord, RemoteState};
+
+impl Membership {
+    /// Joins the cluster of a seed. [`Event::JoinDone`] reports the result.
+    ///
+    /// A node that has left becomes alive again when the join succeeds, unless it has left again by then.
+    ///
+    /// If the seed is busy, this node joins again after the retry delay, through the seed or through a member that the
+    /// seed names. There are at most ten attempts. The last one starts at most three
+    /// [`stream_timeout`](crate::Config::stream_timeout) after the first busy answer. The join then fails with
+    /// [`ExchangeError::Busy`](crate::ExchangeError::Busy).
+    pub fn join(&mut self, seed: Peer) -> OperationId {
+        self.local.begin_return();
+        self.start_exchange(seed, StreamRequestKind::PushPull { join: true }, Purpose::Join)
+    }
+
+    /// Makes a node that has left alive again, at its next incarnation.
+    pub(crate) fn rejoin(&mut self, now: Instant) {
+        if !self.local.has_left() {
+            return;
+        }
+        self.local.end_leave();
+        let node = Node::clone(&self.own_record().node);
+        self.announce_self(node, None, now);
+        if self.members.iter().any(|record| record.state().is_gone()) {
+            self.arm_reconnect(now);
+        }
+    }
+
+    /// Returns to the cluster after a seed has answered. The seed's state has priority.
+    pub(crate) fn adopt_seed_state(&mut self, seed: &RemoteState, now: Instant) {
+        let known: HashMap<&NodeId, &RemoteRecord> =
+            seed.nodes.iter().map(|record| (&record.node.id, record)).collect();
+        for position in 0..self.members.len() {
+            let ours = self.members.at(position);
+            if known.get(&ours.node.id).is_some_and(|theirs| has_restarted(ours, theirs)) {
+                self.end_former_run(position, now);
+            }
+        }
+        let own = self.local.id().clone();
+        let is_gone = |record: &Record| record.state().is_gone() && record.node.id != own;
+        let reaped = self.members.discard(is_gone);
+        self.io.push_events(reaped.into_iter().map(Event::Reaped));
+        let unconfirmed: Vec<NodeId> = (self.members.iter())
+            .filter(|ours| !known.contains_key(&ours.node.id))
+            .map(|ours| ours.node.id.clone())
+            .collect();
+        self.rejoin(now);
+        for id in unconfirmed {
+            self.suspect_quietly(&id, now);
+        }
+    }
+
+    /// Marks a member as dead, because the seed lists another run of it. The seed's record then replaces it.
+    fn end_former_run(&mut self, position: usize, now: Instant) {
+        let declared_by = self.local.id().clone();
+        let (probe, suspicion, evidence) = (None, None, None);
+        let death = Death { declared_by, at: now, left: false, probe, suspicion, evidence };
+        self.members.at_mut(position).death = Some(Arc::new(death));
+        self.members.set_state(position, NodeState::Dead, now);
+        self.io.push_event(Event::Gone(self.members.at(position).to_member()));
+    }
+}
+
+/// Returns whether the seed lists another run of this member: at another address, or at a lower incarnation.
+fn has_restarted(ours: &Record, theirs: &RemoteRecord) -> bool {
+    ours.state().is_live()
+        && (ours.node.addr != canonical(theirs.node.addr)
+            || ours.incarnation() > theirs.incarnation)
+}

@@ -1,0 +1,101 @@
+//! Announcements of this node.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use bytes::Bytes;
+
+use crate::config::ALIVE_FIXED_BYTES;
+use crate::error::MetaError;
+use crate::membership::table::members::Record;
+use crate::membership::{Event, Membership, OperationId};
+use crate::message::Message;
+use crate::node::{Node, NodeState};
+
+impl Membership {
+    /// Changes this node's meta and announces it.
+    ///
+    /// [`Event::BroadcastDone`] reports when the announcement has been sent. The event comes at once if there is no
+    /// other member.
+    ///
+    /// # Errors
+    /// Fails if the meta exceeds [`max_meta_bytes`](crate::Config::max_meta_bytes), or does not fit a packet together
+    /// with the outer layers.
+    pub fn update_meta(&mut self, meta: Bytes, now: Instant) -> Result<OperationId, MetaError> {
+        let room = self.io.room_beside(self.local.id.as_str().len() + ALIVE_FIXED_BYTES);
+        let (len, limit) = (meta.len(), self.config.max_meta_bytes.min(room));
+        if len > limit {
+            return Err(MetaError { len, limit });
+        }
+        let done = self.next_operation();
+        let mut node = Node::clone(&self.own_record().node);
+        node.meta = meta;
+        if self.local.has_left() {
+            // A node that has left announces nothing now. The meta applies to a later join.
+            self.set_own_node(node);
+            self.io.push_event(Event::BroadcastDone(done));
+            return Ok(done);
+        }
+        let waiting = self.can_gossip().then_some(done);
+        self.announce_self(node, waiting, now);
+        if waiting.is_none() {
+            self.io.push_event(Event::BroadcastDone(done));
+        }
+        Ok(done)
+    }
+
+    /// Makes this node alive at its next incarnation, and announces it.
+    pub(crate) fn announce_self(&mut self, node: Node, done: Option<OperationId>, now: Instant) {
+        self.local.incarnation += 1;
+        let node = Arc::new(node);
+        let position = match self.members.position(self.local.id.as_str()) {
+            Some(position) => position,
+            None => {
+                let record = Record::new(Arc::clone(&node), 0, NodeState::Dead, now);
+                self.members.insert(record, &mut self.rng)
+            }
+        };
+        self.members.set_incarnation(position, self.local.incarnation);
+        let record = self.members.at(position);
+        let was = record.state();
+        let changed = record.node != node;
+        self.members.set_node(position, node);
+        if was != NodeState::Alive {
+            self.members.at_mut(position).death = None;
+            self.members.set_state(position, NodeState::Alive, now);
+        }
+        self.queue_own_alive(done, now);
+        let member = self.members.at(position).to_member();
+        if was.is_gone() {
+            self.io.push_event(Event::Joined(member));
+        } else if changed {
+            self.io.push_event(Event::Updated(member));
+        }
+    }
+
+    /// Queues this node's announcement for all members. The operation `done` ends when the announcement has been sent.
+    pub(super) fn queue_own_alive(&mut self, done: Option<OperationId>, now: Instant) {
+        match self.uses_delta_sync() {
+            true => self.local.track_update(now),
+            false => self.local.stop_tracking_update(),
+        }
+        let record = self.own_record();
+        let node = Arc::clone(&record.node);
+        let incarnation = record.incarnation();
+        let message = Message::announcing(&node, incarnation);
+        self.queue_update(node.id.clone(), &message, done, now);
+    }
+
+    pub(crate) fn set_own_node(&mut self, node: Node) {
+        if let Some(position) = self.members.position(self.local.id.as_str()) {
+            self.members.set_node(position, Arc::new(node));
+        }
+    }
+
+    /// Copies this node's incarnation to its record.
+    pub(crate) fn store_own_incarnation(&mut self) {
+        if let Some(position) = self.members.position(self.local.id.as_str()) {
+            self.members.set_incarnation(position, self.local.incarnation);
+        }
+    }
+}

@@ -1,0 +1,305 @@
+//! Pings outside of the probes, and the acks and nacks of all pings.
+//!
+//! An ack counts only for a waiting ping, and only from the pinged node.
+
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+
+use super::Prober;
+use crate::membership::io::outgoing::Outgoing;
+use crate::membership::timer::{Timer, TimerKey, Timers};
+use crate::membership::{Event, Membership, OperationId};
+use crate::message::{Ack, Nack};
+use crate::node::{Node, NodeId, Peer};
+use crate::stats::DropReason;
+use crate::wire::Dialect;
+
+/// A ping that waits for its ack. The ping of the running probe is stored elsewhere.
+#[derive(Debug)]
+pub(crate) struct PendingPing {
+    target: Peer,
+    expiry: TimerKey,
+    purpose: Purpose,
+}
+
+/// Why a ping was sent.
+#[derive(Debug)]
+pub(crate) enum Purpose {
+    /// Another node asked for it. That node gets an ack, or a nack if the ack is late.
+    Relay { requester: Peer, sequence: u32, nack: Option<TimerKey>, dialect: Dialect },
+    /// The caller requested it.
+    Manual { id: OperationId, sent_at: Instant },
+    /// It checks whether a failed member has returned. If so, states are exchanged.
+    Reconnect { member: NodeId },
+    /// It lets a reaped member refute. The refutation comes with the ack.
+    AskToRefute,
+    /// It checks a suspected member before its death. See `verify`.
+    Verify,
+    /// It checks whether any member answers this node. See `isolation`.
+    Contact,
+    /// It checks whether a former member is back at the address of a seed. See `seeds`.
+    Seed,
+    /// It checks whether a member is alive whose stream was closed. The answer goes to the member that asked, with the
+    /// incarnation. `left` is the number of repetitions.
+    LifeSign { asker: Option<(Peer, u32)>, left: u32 },
+    /// It checks whether the owner of a claimed name answers. `left` is the number of pings that may follow.
+    Owner { claim: Option<Box<Node>>, left: u32 },
+}
+
+/// Returns the reason to drop an answer that does not come from the pinged node.
+pub(crate) fn not_from(from: &Peer, asked: SocketAddr) -> DropReason {
+    match from.addr == asked && from.name.is_some() {
+        true => DropReason::IdentityMismatch,
+        false => DropReason::AckFromStranger,
+    }
+}
+
+impl PendingPing {
+    fn is_relayed(&self) -> bool {
+        matches!(self.purpose, Purpose::Relay { .. })
+    }
+}
+
+impl Prober {
+    pub(super) fn take_sequence(&mut self) -> u32 {
+        let sequence = self.next_sequence;
+        self.next_sequence = sequence.wrapping_add(1);
+        sequence
+    }
+
+    /// Stores a ping until its ack or its expiry, and returns its sequence number.
+    fn add_ping(
+        &mut self,
+        target: Peer,
+        purpose: Purpose,
+        expiry: Instant,
+        timers: &mut Timers,
+    ) -> u32 {
+        let sequence = self.take_sequence();
+        let expiry = timers.arm(expiry, Timer::PingExpiry(sequence));
+        let ping = PendingPing { target, expiry, purpose };
+        self.relays += usize::from(ping.is_relayed());
+        self.pending_pings.insert(sequence, ping);
+        sequence
+    }
+
+    /// Removes a waiting ping, and cancels its timers.
+    pub(crate) fn remove_ping(
+        &mut self,
+        sequence: u32,
+        timers: &mut Timers,
+    ) -> Option<PendingPing> {
+        let mut ping = self.pending_pings.remove(&sequence)?;
+        timers.cancel(ping.expiry);
+        if let Purpose::Relay { nack, .. } = &mut ping.purpose {
+            self.relays -= 1;
+            timers.clear(nack);
+        }
+        Some(ping)
+    }
+
+    /// Returns the purposes of the waiting pings, by sequence number.
+    pub(crate) fn ping_purposes(&self) -> impl ExactSizeIterator<Item = (u32, &Purpose)> {
+        self.pending_pings.iter().map(|(sequence, ping)| (*sequence, &ping.purpose))
+    }
+
+    /// Returns the number of waiting pings that were sent for other nodes.
+    pub(crate) fn relays(&self) -> usize {
+        self.relays
+    }
+
+    /// Returns the target of the probe or ping with this sequence number.
+    fn pinged(&self, sequence: u32) -> Option<Peer> {
+        let pending = || self.pending_pings.get(&sequence).map(|ping| ping.target.clone());
+        self.probed(sequence).or_else(pending)
+    }
+
+    /// Returns the member that this node pinged at this address with that sequence number.
+    pub(crate) fn asked_member(&self, from: &Peer, sequence: u32) -> Option<NodeId> {
+        let asked = self.pinged(sequence).filter(|asked| asked.addr == from.addr)?;
+        let name = asked.name?;
+        from.name.as_ref().is_none_or(|verified| *verified == name).then_some(name)
+    }
+
+    /// Counts a repetition of a request for a life sign. Returns its target, unless no repetition is left.
+    pub(crate) fn repeat_ping(&mut self, sequence: u32) -> Option<Peer> {
+        let ping = self.pending_pings.get_mut(&sequence)?;
+        let Purpose::LifeSign { left, .. } = &mut ping.purpose else { return None };
+        *left = left.checked_sub(1)?;
+        Some(ping.target.clone())
+    }
+
+    /// Returns the nack for a late relayed ping. The ping still waits until it expires.
+    pub(super) fn take_nack(&mut self, sequence: u32) -> Option<Outgoing> {
+        let ping = self.pending_pings.get_mut(&sequence)?;
+        let Purpose::Relay { requester, sequence, nack, dialect } = &mut ping.purpose else {
+            return None;
+        };
+        *nack = None;
+        Some(Outgoing::Nack { to: requester.clone(), dialect: *dialect, sequence: *sequence })
+    }
+}
+
+impl Membership {
+    /// Sends a ping outside of the running probe, and returns its sequence number. `suspected_at` is the incarnation
+    /// that the target should refute.
+    pub(crate) fn send_ping(
+        &mut self,
+        to: Peer,
+        suspected_at: Option<u32>,
+        expiry: Instant,
+        purpose: Purpose,
+    ) -> u32 {
+        let is_check = matches!(
+            purpose,
+            Purpose::Relay { .. } | Purpose::LifeSign { .. } | Purpose::Contact | Purpose::Seed
+        );
+        let sequence = self.prober.add_ping(to.clone(), purpose, expiry, &mut self.timers);
+        // Such a ping carries no updates. Otherwise one target could use up many transmissions of an update.
+        let piggyback = suspected_at.is_none() && !is_check;
+        // A member that may have returned may read either format. A ping is sent in each, since no second attempt
+        // follows.
+        let dialect = self.dialect_for(&to);
+        let other = suspected_at.and_then(|_| self.other_dialect(dialect));
+        let ping = |to, dialect| Outgoing::Ping { to, dialect, sequence, suspected_at, piggyback };
+        self.send_later(ping(to.clone(), Some(dialect)));
+        if other.is_some() {
+            self.send_later(ping(to, other));
+        }
+        sequence
+    }
+
+    /// Pings a node. [`Event::PingDone`] reports the result.
+    ///
+    /// An empty name accepts an answer from any node at that address. The ping has no other effect.
+    pub fn ping(&mut self, to: Peer, now: Instant) -> OperationId {
+        let id = self.next_operation();
+        let expiry = now + self.config.probe_timeout.max(Duration::from_millis(1));
+        self.send_ping(to, None, expiry, Purpose::Manual { id, sent_at: now });
+        id
+    }
+
+    pub(crate) fn handle_ack(&mut self, from: &Peer, ack: &Ack<'_>, now: Instant) {
+        if self.probe_acked(from, ack, now) {
+            return;
+        }
+        let Some(pending) = self.prober.pending_pings.get(&ack.sequence) else {
+            return self.count_drop(DropReason::UnexpectedAck);
+        };
+        if !self.is_from(from, &pending.target) {
+            let reason = not_from(from, pending.target.addr);
+            return self.count_drop(reason);
+        }
+        let Some(pending) = self.prober.remove_ping(ack.sequence, &mut self.timers) else {
+            return;
+        };
+
+        self.note_answer(now);
+        self.accept_source(from.addr);
+        if let Some(name) = &pending.target.name {
+            self.learn_dialect(name.as_str(), from, ack.native);
+        }
+        match pending.purpose {
+            Purpose::Relay { requester, sequence, dialect, .. } => {
+                let payload = Bytes::new();
+                let to = requester;
+                let ack = Outgoing::Ack { to, dialect, sequence, payload, piggyback: false };
+                self.send_later(ack);
+            }
+            Purpose::Manual { id, sent_at } => {
+                let rtt = Some(now.saturating_duration_since(sent_at));
+                self.io.push_event(Event::PingDone { id, rtt });
+            }
+            Purpose::Reconnect { member } => self.reconnect_answered(member, from),
+            Purpose::AskToRefute => {}
+            Purpose::Verify => self.verification_answered(&pending.target),
+            Purpose::Contact => self.prober.isolation.note_check_answered(now),
+            Purpose::Seed => self.join_seed(pending.target),
+            Purpose::LifeSign { asker, .. } => self.life_sign_received(&pending.target, asker),
+            Purpose::Owner { claim, .. } => self.owner_answered(&pending.target, claim),
+        }
+    }
+
+    pub(crate) fn handle_nack(&mut self, from: &Peer, nack: Nack, now: Instant) {
+        match self.prober.pinged(nack.sequence).filter(|target| target.addr == from.addr) {
+            // A relay is never asked to ping itself, so this nack is about the target.
+            Some(target) => {
+                self.end_refused_ping(nack.sequence, now);
+                self.replaced(&target, now);
+            }
+            None => self.probe_nacked(from, nack.sequence, now),
+        }
+    }
+
+    /// Ends a ping because another member has answered at the pinged address.
+    fn end_refused_ping(&mut self, sequence: u32, now: Instant) {
+        self.probe_refused(sequence, now);
+
+        // The requesting node waits for the nack of this relay.
+        if self.prober.pending_pings.get(&sequence).is_none_or(PendingPing::is_relayed) {
+            return;
+        }
+        let Some(pending) = self.prober.remove_ping(sequence, &mut self.timers) else { return };
+
+        if let Purpose::Manual { id, .. } = pending.purpose {
+            self.io.push_event(Event::PingDone { id, rtt: None });
+        }
+    }
+
+    pub(crate) fn ping_expired(&mut self, sequence: u32, now: Instant) {
+        let Some(pending) = self.prober.remove_ping(sequence, &mut self.timers) else {
+            return;
+        };
+        match pending.purpose {
+            Purpose::Manual { id, .. } => {
+                self.io.push_event(Event::PingDone { id, rtt: None });
+            }
+            Purpose::Relay { .. }
+            | Purpose::Reconnect { .. }
+            | Purpose::AskToRefute
+            | Purpose::Verify
+            | Purpose::Contact
+            | Purpose::Seed
+            | Purpose::LifeSign { .. } => {}
+            Purpose::Owner { claim, left } => {
+                self.owner_silent(pending.target, claim, left, now);
+            }
+        }
+    }
+
+    /// Returns whether a packet comes from the expected peer.
+    ///
+    /// If the transport has verified the sender's name, the name decides. Otherwise the address decides, unless
+    /// [`verify_ack_source`](crate::Config::verify_ack_source) is off.
+    pub(super) fn is_from(&self, from: &Peer, asked: &Peer) -> bool {
+        match (&from.name, &asked.name) {
+            (Some(verified), Some(asked)) => verified == asked,
+            _ => !self.config.verify_ack_source || from.addr == asked.addr,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_removed_relay_leaves_no_timer_and_no_count() {
+        let now = Instant::now();
+        let mut prober = Prober::new(8, u32::MAX);
+        let mut timers = Timers::default();
+        let peer = Peer::from(SocketAddr::from(([10, 0, 0, 1], 7946)));
+        let nack = Some(timers.arm(now, Timer::RelayNack(u32::MAX)));
+        let relay =
+            Purpose::Relay { requester: peer.clone(), sequence: 5, nack, dialect: Dialect::Native };
+        let relayed = prober.add_ping(peer.clone(), relay, now, &mut timers);
+        let own = prober.add_ping(peer, Purpose::Verify, now, &mut timers);
+        assert_eq!((relayed, own, prober.relays(), timers.len()), (u32::MAX, 0, 1, 3));
+
+        assert!(prober.remove_ping(relayed, &mut timers).is_some());
+        assert!(prober.remove_ping(relayed, &mut timers).is_none());
+        assert_eq!((prober.relays(), timers.len()), (0, 1));
+    }
+}
