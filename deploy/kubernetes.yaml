@@ -44,7 +44,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: agent
-          image: memberlist-agent:0.1.0
+          image: memberlist-agent:0.1.2
           imagePullPolicy: IfNotPresent
           args:
             - --name=$(POD_NAME)
