@@ -40,7 +40,7 @@ pub struct Sizes {
     pub joins: Vec<(usize, usize)>,
     /// Shares of lost packets.
     pub losses: Vec<f64>,
-    /// Whether eager gossip, view digests and delta sync are off.
+    /// Whether eager gossip, view digests, delta sync, crash detection and ring probes are disabled.
     pub ticks_only: bool,
     /// Whether packets need connections.
     pub connections: bool,

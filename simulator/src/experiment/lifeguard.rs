@@ -77,7 +77,7 @@ pub struct Tuning {
     pub alpha: u32,
     /// `suspicion_max_timeout_mult`.
     pub beta: u32,
-    /// Whether eager gossip, view digests and delta sync are off.
+    /// Whether eager gossip, view digests, delta sync, crash detection and ring probes are disabled.
     pub ticks_only: bool,
     /// Whether closed streams show crashes. The paper measures how soon probes find a failure.
     pub crash_detection: bool,

@@ -1,7 +1,7 @@
 //! How long changes may take when no fault interferes. The bounds follow from the settings, and not from
 //! measurements.
 //!
-//! `docs/SIMULATOR.md` derives each formula. For random delays, the bound is the time that is exceeded with a
+//! Each function derives its formula. For random delays, the bound is the time that is exceeded with a
 //! probability below [`EPSILON`].
 
 use std::time::Duration;

@@ -146,7 +146,7 @@ pub struct Scenario {
     pub actions: u32,
     /// The wire format of the processes; see [`Scenario::speaking`].
     pub wire: WireFormat,
-    /// Whether eager gossip, view digests and delta sync are off.
+    /// Whether eager gossip, view digests, delta sync, crash detection and ring probes are disabled.
     pub ticks_only: bool,
     /// Whether packets need connections.
     pub connections: bool,

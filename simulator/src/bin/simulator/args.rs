@@ -48,7 +48,7 @@ pub(crate) enum Command {
         /// The number of runs of each combination, instead of that of the grid
         #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
         runs: Option<u16>,
-        /// Switch off eager gossip, view digests and delta sync
+        /// Disable eager gossip, view digests, delta sync, crash detection and ring probes
         #[arg(long)]
         ticks_only: bool,
         /// Detect crashes by closed streams, too. The paper measures how soon probes find them
@@ -79,7 +79,7 @@ pub(crate) enum Command {
         /// The number of runs for each size, with --nodes
         #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u16).range(1..))]
         runs: u16,
-        /// Switch off eager gossip, view digests and delta sync
+        /// Disable eager gossip, view digests, delta sync, crash detection and ring probes
         #[arg(long)]
         ticks_only: bool,
         /// Use a network whose packets need connections
@@ -184,7 +184,7 @@ pub(crate) struct ExploreArgs {
     /// Use this wire format in every run; in a mixed cluster, half of the processes read Go's format only
     #[arg(long, value_enum)]
     pub(crate) wire: Option<Wire>,
-    /// Switch off eager gossip, view digests and delta sync
+    /// Disable eager gossip, view digests, delta sync, crash detection and ring probes
     #[arg(long)]
     pub(crate) ticks_only: bool,
     /// Use a network whose packets need connections in every run
