@@ -5,3 +5,4 @@ pub mod bare;
 pub mod cluster;
 pub mod ours;
 pub mod packets;
+pub mod page;

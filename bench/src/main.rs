@@ -6,7 +6,7 @@
 //! ```
 
 use std::io::Write;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -18,6 +18,7 @@ use memberlist_bench::cluster::report::Report;
 use memberlist_bench::cluster::scenario::{Part, Scenario};
 use memberlist_bench::cluster::{Plan, plot};
 use memberlist_bench::ours::{Ours, use_ca};
+use memberlist_bench::page::{self, Page};
 use memberlist_bench_fleet::serve;
 
 /// Compares membership libraries
@@ -37,6 +38,8 @@ enum Command {
         #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u16).range(1..))]
         rounds: u16,
     },
+    /// Measure everything on docs/PERFORMANCE.md, and write that page and its plot. Needs root and about 20 minutes
+    Page,
     /// Run nodes of this library that read commands from standard input. `cluster` starts this
     #[command(hide = true)]
     Fleet {
@@ -135,7 +138,7 @@ impl Secured {
 enum PartFlag {
     /// Only the mass join
     None,
-    /// The processor time, traffic and memory of idle nodes
+    /// The CPU time, traffic and memory of idle nodes
     Idle,
     /// A broadcast to all nodes
     Broadcast,
@@ -174,6 +177,7 @@ fn main() -> ExitCode {
     match Flags::parse().command {
         Command::Cluster(flags) => ended(cluster(&flags)),
         Command::Packets { rounds } => ended(packets(rounds)),
+        Command::Page => ended(write_page()),
         Command::Fleet { library, crash_window_ms, ca } => {
             if let [cert, key] = &ca[..]
                 && let Err(error) = use_ca(cert, key)
@@ -205,6 +209,17 @@ fn ended(outcome: Result<(), String>) -> ExitCode {
 fn packets(rounds: u16) -> Result<(), String> {
     let table = memberlist_bench::packets::compare(rounds)?;
     write!(std::io::stdout(), "{table}").map_err(|error| error.to_string())
+}
+
+fn write_page() -> Result<(), String> {
+    let Page { markdown, plot } = page::measure()?;
+    let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs");
+    write_file(&docs.join("PERFORMANCE.md"), markdown)?;
+    write_file(&docs.join(page::PLOT_FILE), plot)
+}
+
+fn write_file(path: &Path, content: String) -> Result<(), String> {
+    std::fs::write(path, content).map_err(|error| format!("{}: {error}", path.display()))
 }
 
 fn cluster(flags: &ClusterFlags) -> Result<(), String> {
@@ -278,14 +293,11 @@ impl Outputs {
 
     /// Writes all results so far.
     fn save(&self, report: &Report) -> Result<(), String> {
-        let write = |path: &PathBuf, text: String| {
-            std::fs::write(path, text).map_err(|error| format!("{}: {error}", path.display()))
-        };
         let json = self.json.as_ref().map_or(Ok(()), |path| {
             let json = serde_json::to_string_pretty(report).map_err(|error| error.to_string())?;
-            write(path, json)
+            write_file(path, json)
         });
-        let plot = self.plot.as_ref().map_or(Ok(()), |path| write(path, plot::draw(report)?));
+        let plot = self.plot.as_ref().map_or(Ok(()), |path| write_file(path, plot::draw(report)?));
         json.and(plot)
     }
 }

@@ -13,7 +13,7 @@ fn text(bytes: &[u8]) -> String {
 
 #[test]
 fn a_complete_scenario_is_measured_and_saved() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let (json, plot) = (dir.path().join("all.json"), dir.path().join("all.svg"));
     let output = bench()
         .args(["cluster", "--nodes", "4", "--runs", "1", "--only", "net,quic", "--secured", "both"])
@@ -83,7 +83,7 @@ fn a_report_that_cannot_be_saved_is_still_printed() {
 
 #[test]
 fn an_existing_report_stays_until_there_are_new_results() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("all.json");
     std::fs::write(&path, "figures").expect("a report");
     let run = |args: &[&str]| {

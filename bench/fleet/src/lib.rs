@@ -1,7 +1,7 @@
 //! Runs many nodes of one membership library in one process, for the benchmark that compares libraries.
 //!
 //! Each library has a program that implements the [`protocol`]. It reads one [`Command`] a line, executes it on its
-//! nodes, and writes one [`Answer`] a line. The program measures only times. The benchmark reads the processor time,
+//! nodes, and writes one [`Answer`] a line. The program measures only times. The benchmark reads the CPU time,
 //! memory and traffic of the process from the system.
 //!
 //! For a library in Rust, implement [`Implementation`] and [`Node`], and call [`serve`]. `tests/go-peer/fleet.go` is

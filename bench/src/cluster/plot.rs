@@ -13,7 +13,11 @@ const DRAWN: &[Drawn] = &[
     ("Mass join until all views are complete", "seconds", |run| {
         vec![run.join.and_then(|step| step.took_s)]
     }),
-    ("Idle: processor time of a node", "% of a core", |run| {
+    ("Memory of a node after the join", "kB", |run| {
+        let is_complete = run.join.is_some_and(|step| step.took_s.is_some());
+        vec![run.node_bytes_joined.filter(|_| is_complete).map(|bytes| bytes / 1e3)]
+    }),
+    ("Idle: CPU time of a node", "% of a core", |run| {
         run.idle.map(|idle| Some(idle.processor_percent)).into_iter().collect()
     }),
     ("Idle: memory of a node", "kB", |run| {

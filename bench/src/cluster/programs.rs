@@ -61,12 +61,12 @@ impl fmt::Display for Library {
     }
 }
 
-/// The folders for the programs.
+/// The directories for the programs.
 #[derive(Debug)]
 pub struct Programs {
     /// The workspace.
     root: PathBuf,
-    /// The folder for builds.
+    /// The directory for builds.
     target: PathBuf,
 }
 
@@ -77,7 +77,7 @@ impl Programs {
         let root = bench.parent().unwrap_or(bench).to_owned();
         let target =
             std::env::var_os("CARGO_TARGET_DIR").map_or(root.join("target"), PathBuf::from);
-        // The builds run in other folders, so they need an absolute path.
+        // The builds run in other directories, so they need an absolute path.
         let target = std::path::absolute(&target).unwrap_or(target);
         Self { target: target.join("bench-peers"), root }
     }

@@ -44,7 +44,7 @@ pub struct Case {
 /// The machine of a comparison. Unknown fields are empty.
 #[derive(Debug, Serialize)]
 pub struct Machine {
-    /// The processor's name.
+    /// The name of the CPU.
     pub processor: String,
     /// Cores that this process may use.
     pub cores: usize,
@@ -93,9 +93,9 @@ struct Row {
 
 const ROWS: &[Row] = &[
     row("mass join", "s", 2, |run| joined(run, run.join.and_then(|step| step.took_s))),
-    row("its processor time", "s", 2, |run| joined(run, run.join_processor_s)),
-    row("memory of a node then", "kB", 0, |run| joined(run, run.node_bytes_joined.map(kilo))),
-    row("idle: processor time of a node", "% of a core", 4, |run| {
+    row("mass join: CPU time", "s", 2, |run| joined(run, run.join_processor_s)),
+    row("mass join: memory of a node", "kB", 0, |run| joined(run, run.node_bytes_joined.map(kilo))),
+    row("idle: CPU time of a node", "% of a core", 4, |run| {
         idle(run, |idle| idle.processor_percent)
     }),
     row("idle: datagrams of a node", "1/s", 1, |run| idle(run, |idle| idle.datagrams_per_s)),
@@ -171,8 +171,17 @@ pub(crate) fn median(sorted: &[f64]) -> Option<f64> {
 }
 
 impl Report {
-    /// Returns the tables in Markdown: one for each size, with a column for each library.
+    /// Returns the tables in Markdown: one for each size, with a column for each library. The versions follow.
     pub fn tables(&self) -> String {
+        let mut text = self.figures();
+        for (library, version) in &self.versions {
+            let _ = writeln!(text, "{library}: {version}");
+        }
+        text
+    }
+
+    /// Returns the tables without the versions.
+    pub fn figures(&self) -> String {
         let mut text = String::new();
         for (library, why) in &self.absent {
             let _ = writeln!(text, "{library}: NOT MEASURED, {why}");
@@ -190,12 +199,7 @@ impl Report {
             if let Some(case) = of_size.first() {
                 let secured = if case.encrypted { "encrypted" } else { "plain" };
                 let _ = writeln!(text, "\n{} nodes, {secured}\n", case.nodes);
-                self.table(&mut text, of_size);
-            }
-        }
-        for (library, version) in &self.versions {
-            let _ = writeln!(text, "{library}: {version}");
-        }
+                self.table(&mut text, of_size); } }
         text
     }
 
@@ -346,7 +350,7 @@ mod tests {
             case(Library::Kinship, &[None, None, Some(3.0)]),
         ]);
         let tables = report.tables();
-        let join = tables.lines().find(|line| line.contains("mass join")).expect("a row");
+        let join = tables.lines().find(|line| line.contains("mass join ")).expect("a row");
         assert!(join.contains("1.00 (0.50 to 2.00)"), "{join}");
         assert!(join.contains("4.00 (3.00 to never)"), "{join}");
         assert!(join.contains("never (3.00 to never)"), "{join}");
@@ -355,7 +359,7 @@ mod tests {
         assert!(!tables.contains("broadcast"), "a part that was not requested has no row");
         let mut broken = case(Library::Net, &[Some(1.0)]);
         broken.runs.push(Run { not_reached: vec![Part::Idle], ..Run::default() });
-        for what in ["mass join", "its processor time", "idle: bytes of a node"] {
+        for what in ["mass join", "mass join: CPU time", "idle: bytes of a node"] {
             let row = ROWS.iter().find(|row| row.what == what).expect("a row");
             assert!(sorted(row, &broken).contains(&f64::INFINITY), "{what} was not reached");
         }

@@ -80,7 +80,7 @@ pub struct Run {
     pub false_deaths: usize,
     /// The mass join.
     pub join: Option<Step>,
-    /// The processor time of the whole process for the mass join, in seconds. If the join was not completed, this and
+    /// The CPU time of the whole process for the mass join, in seconds. If the join was not completed, this and
     /// the following figures end at the limit.
     pub join_processor_s: Option<f64>,
     /// The resident bytes for each node after the mass join, without those of the process before it had nodes.
@@ -115,7 +115,7 @@ pub struct Step {
 /// The resources of idle nodes.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub struct Idle {
-    /// Processor time of a node, in percent of one core.
+    /// CPU time of a node, in percent of one core.
     pub processor_percent: f64,
     /// Datagrams that a node sends a second.
     pub datagrams_per_s: f64,
@@ -187,7 +187,7 @@ impl Scenario {
         let joined = worker.usage()?;
         run.false_deaths = answer.false_deaths;
         run.join = Some(step(&answer));
-        run.join_processor_s = Some((joined.processor - created.processor).as_secs_f64());
+        run.join_processor_s = Some((joined.cpu_time - created.cpu_time).as_secs_f64());
         run.node_bytes_joined = Some(bytes_a_node(&empty, &joined, nodes));
         if answer.took_ms.is_none() {
             // The following parts would measure another cluster than for the other libraries.
@@ -285,7 +285,7 @@ impl Scenario {
         let (after, seconds) = (worker.usage()?, began.elapsed().as_secs_f64());
         let of_each = |total: f64| total / seconds / nodes as f64;
         Ok(Idle {
-            processor_percent: of_each((after.processor - before.processor).as_secs_f64()) * 100.0,
+            processor_percent: of_each((after.cpu_time - before.cpu_time).as_secs_f64()) * 100.0,
             datagrams_per_s: of_each((after.datagrams - before.datagrams) as f64),
             bytes_per_s: of_each((after.bytes - before.bytes) as f64),
             node_bytes: bytes_a_node(empty, &after, nodes),

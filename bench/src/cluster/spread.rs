@@ -53,7 +53,7 @@ impl Scenario {
         let answer = sum(&answers);
         run.false_deaths = answer.false_deaths;
         run.join = Some(step(&answer));
-        run.join_processor_s = Some((joined.processor - created.processor).as_secs_f64());
+        run.join_processor_s = Some((joined.cpu_time - created.cpu_time).as_secs_f64());
         run.node_bytes_joined = Some(bytes_a_node(&empty, &joined, nodes));
         match answer.took_ms {
             Some(_) => Ok(()),
@@ -93,7 +93,7 @@ fn total(workers: &[Worker]) -> Result<Usage, String> {
     let mut total = Usage::default();
     for worker in workers {
         let usage = worker.usage()?;
-        total.processor += usage.processor;
+        total.cpu_time += usage.cpu_time;
         total.resident += usage.resident;
     }
     Ok(total)

@@ -43,7 +43,7 @@ pub struct Worker {
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Usage {
     /// User and system time. Linux counts it in hundredths of a second.
-    pub processor: Duration,
+    pub cpu_time: Duration,
     /// Resident memory now, in bytes.
     pub resident: u64,
     /// Datagrams that left a UDP socket in the network of the process.
@@ -209,8 +209,8 @@ fn parse(stat: &str, status: &str, snmp: &str, dev: &str) -> Option<Usage> {
     let loopback = dev.lines().find_map(|line| line.trim_start().strip_prefix("lo:"))?;
     // The first eight columns are for received data, the others for sent data.
     let bytes = loopback.split_whitespace().nth(8)?.parse().ok()?;
-    let processor = Duration::from_millis(ticks * 10);
-    Some(Usage { processor, resident: resident_kib * 1024, datagrams, bytes })
+    let cpu_time = Duration::from_millis(ticks * 10);
+    Some(Usage { cpu_time, resident: resident_kib * 1024, datagrams, bytes })
 }
 
 #[cfg(test)]
@@ -224,8 +224,8 @@ mod tests {
         let snmp = "Udp: InDatagrams NoPorts OutDatagrams\nUdp: 7 0 9\nUdpLite: InDatagrams\n";
         let dev = "Inter-|   Receive\n    lo: 100 5 0 0 0 0 0 0 333 5 0 0 0 0 0 0\n  eth0: 1 2\n";
         let usage = parse(stat, status, snmp, dev);
-        let processor = Duration::from_secs(2);
-        let expected = Usage { processor, resident: 2 << 20, datagrams: 9, bytes: 333 };
+        let cpu_time = Duration::from_secs(2);
+        let expected = Usage { cpu_time, resident: 2 << 20, datagrams: 9, bytes: 333 };
         assert_eq!(usage, Some(expected));
         assert_eq!(parse("", status, snmp, dev), None);
         assert_eq!(parse(stat, "", snmp, dev), None);
