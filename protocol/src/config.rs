@@ -1,4 +1,7 @@
 //! All settings of the protocol, with their presets and rules.
+//!
+//! A new setting needs a field in [`Config`], a value in the presets, its rule in `validate`, a row in `config_serde.rs`,
+//! and a row in the manual's page about tuning. If it cannot change at run time, list it in `membership/reconfigure.rs`.
 
 use std::time::Duration;
 

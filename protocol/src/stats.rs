@@ -1,4 +1,6 @@
 //! Counters. Each dropped packet, stream or message counts in one of them.
+//!
+//! A row in `memberlist/src/metrics/catalogue.rs` exports a counter as a metric.
 
 pub use crate::drop_reason::DropReason;
 use crate::message::MessageKind;
