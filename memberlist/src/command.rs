@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use memberlist_protocol::wire::Dialect;
-use memberlist_protocol::wire::stream::{Busy, RemoteState};
+use memberlist_protocol::wire::stream::{Busy, RemoteState, SnapshotRecord};
 use memberlist_protocol::wire::sync::SyncBody;
 use memberlist_protocol::{
     BroadcastError, Config, DropReason, ExchangeError, Explanation, Health, MetaError, NodeId,
@@ -16,7 +16,8 @@ use memberlist_protocol::{
 };
 use tokio::sync::{oneshot, watch};
 
-use crate::push_pull_queue::QueuedPushPull;
+#[cfg(feature = "encryption")]
+use crate::layers::KnownMember;
 
 /// Completes when the caller stops waiting and drops the other end.
 pub(crate) type Cancelled = oneshot::Receiver<()>;
@@ -34,6 +35,31 @@ pub(crate) struct Answered {
     pub(crate) by: Option<NodeId>,
     /// The number of members that the node reported.
     pub(crate) records: usize,
+}
+
+/// This node's state, and the state that the peer has sent.
+pub(crate) type Served = (Vec<SnapshotRecord>, RemoteState);
+
+/// A peer that has sent its state and requests this node's.
+pub(crate) struct QueuedPushPull {
+    pub(crate) peer: Peer,
+    pub(crate) state: RemoteState,
+    /// Signals the end of the wait in the queue. The other end is closed when the stream's task stops waiting.
+    pub(crate) started: oneshot::Sender<()>,
+    pub(crate) reply: oneshot::Sender<Result<Served, ExchangeError>>,
+}
+
+/// A peer that used another key than this node's primary key in an exchange of states.
+#[cfg(feature = "encryption")]
+pub(crate) struct Newcomer {
+    pub(crate) peer: Peer,
+    /// The key that the peer used.
+    pub(crate) key: memberlist_security::Fingerprint,
+    /// The keys of this node when the exchange began. The key of the peer may be removed before the peer is
+    /// dialled.
+    pub(crate) keys_at_start: crate::layers::StreamKeys,
+    /// Whether the peer joined with this exchange.
+    pub(crate) joins: bool,
 }
 
 /// A command to the node's task. Commands are boxed in the queue, because a new channel allocates room for 32 entries.
@@ -156,7 +182,7 @@ pub(crate) enum Command {
     },
     /// Requests that the primary key is sent to a peer that used another key.
     #[cfg(feature = "encryption")]
-    SendPrimaryKey(crate::keys::newcomer::Newcomer),
+    SendPrimaryKey(Newcomer),
     /// The idle stream of another member has ended.
     WatcherEnded {
         watcher: NodeId,
@@ -188,14 +214,4 @@ pub(crate) async fn join_cancelled(watched: Option<watch::Receiver<()>>) {
 
 pub(crate) async fn wait_for_drop(mut watched: watch::Receiver<()>) {
     while watched.changed().await.is_ok() {}
-}
-
-/// A member in any state.
-#[cfg(feature = "encryption")]
-pub(crate) struct KnownMember {
-    pub(crate) name: NodeId,
-    pub(crate) addr: std::net::SocketAddr,
-    pub(crate) state: memberlist_protocol::NodeState,
-    /// Whether the member has failed, and is not reaped yet or within its `reconnect_timeout`.
-    pub(crate) may_return: bool,
 }

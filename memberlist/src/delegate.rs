@@ -8,7 +8,7 @@ use bytes::Bytes;
 use memberlist_protocol::wire::stream::RemoteRecord;
 use memberlist_protocol::{Member, Node, NodeId, Peer, Refusal};
 
-use crate::event::Event;
+use crate::events::Event;
 
 /// A message from the application of another node.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -34,59 +34,40 @@
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
-mod accept;
 pub mod address;
 #[cfg(any(feature = "net", feature = "tcp", feature = "quic"))]
 pub mod any_transport;
-mod bootstrap;
+mod backoff;
 mod builder;
-mod check;
 mod clock;
 mod command;
 mod config;
-#[cfg(feature = "serde")]
-mod config_serde;
 mod delegate;
-mod detached;
-#[cfg(feature = "dns")]
-mod dns;
 mod driver;
 mod error;
-mod event;
 mod events;
 #[cfg(any(doc, doctest, test))]
 pub mod guide;
 mod handle;
-mod idle_streams;
 mod join;
 #[cfg(feature = "encryption")]
 mod keys;
 mod large_packets;
 mod layers;
-mod limit;
 mod log;
-mod log_macros;
-mod member_watch;
 mod messages;
 mod meter;
 #[cfg(feature = "metrics")]
 pub mod metrics;
-mod observe;
-mod own_address;
-mod packets;
-mod push_pull_queue;
 mod reliable;
-mod resolve;
 mod seeds;
 mod shared;
 mod stream;
-mod target;
 #[doc(hidden)]
 pub mod testing;
 #[cfg(feature = "typed")]
 pub mod typed;
 mod user_state;
-mod view;
 
 #[cfg(any(feature = "net", feature = "tcp", feature = "quic"))]
 pub use any_transport::{AnyTransport, TransportConfig, TransportKind};
@@ -96,21 +77,19 @@ pub use bytes::Bytes;
 pub use config::Encryption;
 pub use config::{Config, InboundLabel};
 pub use delegate::{Delegate, UserMessage};
-#[cfg(feature = "dns")]
-pub use dns::settings::Dns;
 pub use error::{
     Attempt, Closed, JoinError, LeaveError, PingError, ReconfigureError, SeedError, SeedResult,
     SendError, StartError, UpdateError, WaitError,
 };
-pub use event::Event;
-pub use events::Subscription;
+pub use events::Event;
+pub use events::subscription::Subscription;
+pub use handle::member_watch::MemberWatch;
 pub use handle::{Drops, Memberlist};
 #[cfg(feature = "encryption")]
 pub use keys::{HeldKey, KeyAnswer, KeyFailure, KeyReport, KeyUse, Keys, KeysError};
 pub use layers::LayerError;
 #[cfg(feature = "encryption")]
 pub use layers::status::KeyringStatus;
-pub use member_watch::MemberWatch;
 pub use memberlist_protocol as protocol;
 pub use memberlist_protocol::{
     BroadcastError, Death, EcoString, ExchangeError, Explanation, Finding, Health, Member, Node,
@@ -122,6 +101,8 @@ pub use memberlist_transport::{self as transport, Transport, memory};
 pub use messages::Messages;
 pub use reliable::MessageId;
 pub use seeds::Seeds;
+#[cfg(feature = "dns")]
+pub use seeds::dns::settings::Dns;
 
 /// UDP and TCP on one port.
 #[cfg(feature = "net")]

@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicU32, AtomicU64};
 use memberlist_protocol::{NodeId, Peer};
 use memberlist_transport::{Destination, Source};
 
-use crate::events::Hub;
-use crate::idle_streams::Watchers;
+use crate::events::subscription::Hub;
 use crate::meter::Meter;
+use crate::stream::idle::Watchers;
 
 /// The counters and the published view of a node. The node's tasks write them, and the handle reads them.
 pub(crate) struct Shared {

@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use memberlist_protocol::Member;
 
-use crate::check::layers;
+use crate::builder::check::layers;
 use crate::config::Config;
 use crate::error::StartError;
-use crate::event::{Event, Notice};
-use crate::events::Hub;
+use crate::events::subscription::Hub;
+use crate::events::{Event, Notice};
 use crate::layers::{LayerError, Layers};
 use crate::meter::Meter;
 

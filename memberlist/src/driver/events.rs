@@ -10,8 +10,8 @@ use super::Driver;
 use crate::clock::now;
 use crate::command::Answered;
 use crate::delegate::UserMessage;
-use crate::event::{Event, Notice, StateSource};
-use crate::log_macros::debug;
+use crate::events::{Event, Notice, StateSource};
+use crate::log::macros::debug;
 use crate::messages::Delivery;
 
 impl<T: Transport> Driver<T> {

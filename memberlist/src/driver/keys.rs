@@ -8,9 +8,9 @@ use memberlist_transport::Transport;
 use tracing::Instrument;
 
 use super::Driver;
-use crate::command::{Command, KnownMember};
-use crate::keys::newcomer::Newcomer;
+use crate::command::{Command, Newcomer};
 use crate::keys::roster::Roster;
+use crate::layers::KnownMember;
 
 impl<T: Transport> Driver<T> {
     fn roster(&self) -> Roster {

@@ -5,7 +5,6 @@
 //! could no longer decrypt messages. A member also rejects a step if the key has changed since it was listed: see
 //! [`Rotation`]. Go memberlist changes the local keyring only.
 
-pub(crate) mod newcomer;
 mod repair;
 mod report;
 pub(crate) mod roster;
@@ -36,7 +35,7 @@ use self::roster::Roster;
 use crate::handle::{Inner, Memberlist};
 use crate::layers::status::KeyringStatus;
 use crate::layers::{Keys as LocalKeys, Rotating};
-use crate::log_macros::warn;
+use crate::log::macros::warn;
 use crate::stream::context::StreamContext;
 
 /// A request to a member.

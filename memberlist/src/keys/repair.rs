@@ -16,14 +16,13 @@ use memberlist_security::KeyInfo;
 use memberlist_transport::Transport;
 use tokio::time::sleep;
 
-use super::newcomer::Newcomer;
 use super::roster::Roster;
 use super::serve::{apply, newer_primary, succeeds_primary};
 use super::{KeyFailure, KeyRequest, status};
-use crate::command::Command;
+use crate::command::{Command, Newcomer};
 use crate::layers::Keys;
 use crate::layers::mismatches::Mismatch;
-use crate::log_macros::{debug, info};
+use crate::log::macros::{debug, info};
 use crate::stream::context::StreamContext;
 
 const CONCURRENCY: usize = 4;

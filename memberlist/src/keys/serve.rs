@@ -15,9 +15,9 @@ use memberlist_transport::{Transport, lock};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::{HeldKey, KeyFailure, KeyRequest, TOPIC};
-use crate::keys::newcomer::Newcomer;
+use crate::command::Newcomer;
 use crate::layers::{Changes, Keys, StreamKeys, fingerprints};
-use crate::log_macros::{info, warn};
+use crate::log::macros::{info, warn};
 use crate::stream::challenge::random_nonce;
 use crate::stream::channel::Channel;
 use crate::stream::context::StreamContext;

@@ -13,14 +13,13 @@ use memberlist_security::Fingerprint;
 use memberlist_transport::Transport;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::newcomer::Newcomer;
 use super::roster::Roster;
 use super::serve::{exchange, succeeds_primary};
 use super::{HeldKey, KeyFailure};
-use crate::command::Command;
+use crate::command::{Command, Newcomer};
 use crate::layers::Keys;
 use crate::layers::mismatches::Mismatch;
-use crate::log_macros::{debug, warn};
+use crate::log::macros::{debug, warn};
 use crate::stream::channel::Channel;
 use crate::stream::context::StreamContext;
 use crate::stream::exchange::{DONE, open};

@@ -21,7 +21,7 @@ use super::roster::Roster;
 use super::serve::{Origin, ask, change_keyring};
 use super::{CONCURRENCY, HeldKey, KeyRequest, status};
 use crate::layers::{Keys, fingerprints};
-use crate::log_macros::{info, warn};
+use crate::log::macros::{info, warn};
 use crate::stream::context::StreamContext;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -155,7 +155,7 @@ impl<T: Transport> Watcher<'_, T> {
         others.retain(|known| known.state.is_live() && known.name != *own);
         others.sort_by_key(|known| (known.name < *own, known.name.clone()));
         let stride = others.len().div_ceil(MAX_ASKED).max(1);
-        let list = |known: crate::command::KnownMember| async move {
+        let list = |known: crate::layers::KnownMember| async move {
             let peer = Peer::named(known.addr, known.name.clone());
             self.roster.is_native(&peer).await.then_some(())?;
             let primary = self.keys.keyring.primary();

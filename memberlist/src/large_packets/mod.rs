@@ -19,7 +19,7 @@ use memberlist_transport::Transport;
 use tokio::time::sleep;
 
 use crate::large_packets::paths::Place;
-use crate::log_macros::debug;
+use crate::log::macros::debug;
 use crate::stream::context::StreamContext;
 use crate::stream::exchange::{open, unexpected};
 use crate::stream::fault::StreamFault;

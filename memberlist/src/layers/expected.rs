@@ -6,14 +6,23 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 use std::{fs, io};
 
-use memberlist_protocol::NodeId;
+use memberlist_protocol::{NodeId, NodeState};
 
-use crate::command::KnownMember;
-use crate::log_macros::warn;
+use crate::log::macros::warn;
+
+/// A member in any state.
+pub(crate) struct KnownMember {
+    pub(crate) name: NodeId,
+    pub(crate) addr: SocketAddr,
+    pub(crate) state: NodeState,
+    /// Whether the member has failed, and is not reaped yet or within its `reconnect_timeout`.
+    pub(crate) may_return: bool,
+}
 
 /// The members that have not left. An absent member has the Unix time at which its absence began.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
@@ -97,8 +106,6 @@ fn path(keyring_file: &Path, suffix: &str) -> PathBuf {
 
 #[cfg(test)]
 mod tests {
-    use memberlist_protocol::NodeState;
-
     use super::*;
 
     const TIMEOUT: Duration = Duration::from_secs(100);

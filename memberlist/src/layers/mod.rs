@@ -32,6 +32,8 @@ use memberlist_protocol::DropReason;
 use memberlist_protocol::wire::{Room, WireFormat};
 use memberlist_security::{Label, LabelError};
 
+#[cfg(feature = "encryption")]
+pub(crate) use expected::KnownMember;
 #[cfg(all(test, feature = "encryption"))]
 pub(crate) use sealing::KEY_LINES;
 #[cfg(feature = "encryption")]
@@ -41,8 +43,8 @@ use sealing::{Place, StreamName, name_of};
 pub(crate) use stream::{StreamReader, StreamWriter};
 
 use crate::config::InboundLabel;
-use crate::limit::RateLimit;
-use crate::log_macros::warn;
+use crate::log::macros::warn;
+use crate::log::rate_limit::RateLimit;
 
 /// The reason why the label or encryption layer rejected a packet or stream, or could not create one.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]

@@ -26,8 +26,8 @@ use super::status::KeyringStatus;
 use super::successors::Successors;
 use super::{LayerError, is_sealed};
 use crate::config::Encryption;
-use crate::limit::SharedLimit;
-use crate::log_macros::warn;
+use crate::log::macros::warn;
+use crate::log::rate_limit::SharedLimit;
 use crate::meter::KeyCounts;
 
 pub(crate) type KeyName = Fingerprint;

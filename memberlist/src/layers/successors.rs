@@ -12,7 +12,7 @@ use std::{fs, io};
 
 use memberlist_security::{Fingerprint, KeyInfo};
 
-use crate::log_macros::warn;
+use crate::log::macros::warn;
 
 /// The state of unfinished rotations.
 #[derive(Clone, Default)]

@@ -11,7 +11,7 @@ use memberlist_protocol::wire::sync::SyncLimits;
 use crate::delegate::Delegate;
 use crate::large_packets::paths::LargePackets;
 use crate::layers::Layers;
-use crate::limit::SharedLimit;
+use crate::log::rate_limit::SharedLimit;
 use crate::meter::Meter;
 use crate::reliable::state::Reliable;
 use crate::stream::memory::StreamMemory;

@@ -18,7 +18,7 @@ use memberlist_transport::{Destination, OpenError, Transport};
 use tokio::time::{Instant, timeout};
 
 use crate::layers::KeyName;
-use crate::log_macros::error;
+use crate::log::macros::error;
 use crate::stream::channel::Channel;
 use crate::stream::context::StreamContext;
 use crate::stream::fault::StreamFault;

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use memberlist_protocol::NodeId;
 use memberlist_protocol::user_state::{Digest, MergedStates, Pending};
 
-use crate::event::{Notice, StateSource};
-use crate::events::Hub;
+use crate::events::subscription::Hub;
+use crate::events::{Notice, StateSource};
 
 /// Passes the application states of peers to the delegate, and remembers the last state of each peer.
 #[derive(Debug)]

@@ -1,4 +1,10 @@
-//! The events that a node reports to subscribers and to the delegate.
+//! The events that a node reports, and their way to subscribers and to the delegate.
+//!
+//! [`Event`] lists the events. [`subscription`] queues them for each subscriber. [`view`] is the published copy of the member
+//! table, which `members()` and similar methods read.
+
+pub(crate) mod subscription;
+pub(crate) mod view;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -11,7 +11,7 @@ use memberlist_transport::Transport;
 use tokio::time::timeout;
 
 use crate::error::WaitError;
-use crate::events::{Capacity, Hub, Subscription};
+use crate::events::subscription::{Capacity, Hub, Subscription};
 use crate::handle::Memberlist;
 
 /// The current live members, and each change of them: see [`Memberlist::watch_members`].

@@ -1,4 +1,9 @@
 //! The handle of a node, for applications.
+//!
+//! A method of [`Memberlist`] either reads the published view, or sends a `Command` to the driver. The methods for seeds are in
+//! `join`, those for keys in `keys`, and those that wait for members in [`member_watch`].
+
+pub(crate) mod member_watch;
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -21,11 +26,11 @@ use crate::config::Config;
 use crate::error::{
     Closed, JoinError, LeaveError, PingError, ReconfigureError, SeedResult, SendError, UpdateError,
 };
-use crate::events::{Capacity, Subscription};
+use crate::events::subscription::{Capacity, Subscription};
 use crate::reliable::MessageId;
 use crate::reliable::lanes::Lanes;
-use crate::resolve::Resolver;
 use crate::seeds::Seeds;
+use crate::seeds::resolve::Resolver;
 use crate::shared::Shared;
 use crate::stream::context::StreamContext;
 
@@ -88,7 +93,7 @@ pub(crate) struct Inner<T: Transport> {
     pub(crate) resolver: Arc<Resolver>,
     /// The results of the latest attempt at [`Config::seeds`].
     pub(crate) seed_results: watch::Sender<Option<Vec<SeedResult>>>,
-    pub(crate) seed_tasks: std::sync::Mutex<crate::bootstrap::SeedTasks>,
+    pub(crate) seed_tasks: std::sync::Mutex<crate::seeds::tasks::SeedTasks>,
 }
 
 impl<T: Transport> Inner<T> {

@@ -2,6 +2,12 @@
 //!
 //! A healthy cluster logs joins and leaves at `info`, and everything else at `debug`. `warn` needs the operator's
 //! attention. `error` reports a panic of the application.
+//!
+//! [`RateLimitedLog`] has the driver's lines. Other modules use [`macros`], and a [`rate_limit`] for each kind of line that
+//! peers can cause.
+
+pub(crate) mod macros;
+pub(crate) mod rate_limit;
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -10,8 +16,8 @@ use memberlist_protocol::wire::PacketError;
 use memberlist_protocol::{AddressFault, DropReason, Member, Node, NodeId, Peer, Rejection, Shown};
 use memberlist_transport::{RecvError, SendError};
 
-use crate::limit::RateLimit;
-use crate::log_macros::{debug, info, warn};
+use self::macros::{debug, info, warn};
+use self::rate_limit::RateLimit;
 
 /// Lines about joins and leaves within one interval. A cluster of a thousand nodes may join at once.
 const MEMBER_LINES: u64 = 1000;

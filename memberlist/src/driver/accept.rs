@@ -17,17 +17,19 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tracing::{Instrument, debug_span};
 
-use crate::command::Command;
+use crate::backoff::Backoff;
 #[cfg(feature = "encryption")]
-use crate::keys::{newcomer::Newcomer, roster::Roster};
+use crate::command::Newcomer;
+use crate::command::{Command, QueuedPushPull, Served};
+#[cfg(feature = "encryption")]
+use crate::keys::roster::Roster;
 use crate::large_packets;
 use crate::layers::LayerError;
 #[cfg(feature = "encryption")]
 use crate::layers::{KeyName, StreamKeys};
-use crate::limit::{Backoff, RateLimit};
-use crate::log_macros::{debug, warn};
+use crate::log::macros::{debug, warn};
+use crate::log::rate_limit::RateLimit;
 use crate::messages::Delivery;
-use crate::push_pull_queue::{QueuedPushPull, Served};
 use crate::reliable::{self, MessageSlots};
 use crate::shared::{Shared, peer_of};
 use crate::stream::channel::Channel;

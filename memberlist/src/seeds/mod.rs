@@ -1,4 +1,14 @@
-//! The forms in which callers pass seeds to a join.
+//! Seeds, and their resolution to addresses. `join` contacts the addresses.
+//!
+//! [`Seeds`] has the forms in which callers pass seeds. [`resolve`] looks up host names, with the system's resolver or with `dns`.
+//! Blocking lookups run on [`detached`] threads.
+
+mod detached;
+#[cfg(feature = "dns")]
+pub(crate) mod dns;
+pub(crate) mod resolve;
+pub(crate) mod target;
+pub(crate) mod tasks;
 
 use std::net::SocketAddr;
 

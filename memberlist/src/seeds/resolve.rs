@@ -9,7 +9,7 @@ use rand::rngs::{StdRng, SysRng};
 use rand::{RngExt, SeedableRng};
 
 use crate::address::JoinAddress;
-use crate::target::{Target, Weighted};
+use crate::seeds::target::{Target, Weighted};
 
 /// The number of addresses that are used for one group of targets. A name may have thousands.
 const MAX_ADDRESSES: usize = 256;
@@ -17,7 +17,7 @@ const MAX_ADDRESSES: usize = 256;
 /// Resolves host names.
 pub(crate) struct Resolver {
     #[cfg(feature = "dns")]
-    dns: crate::dns::Lookup,
+    dns: crate::seeds::dns::Lookup,
 }
 
 /// Returns the reason if a text can be neither an IP address nor a host name.
@@ -30,7 +30,7 @@ impl Resolver {
     pub(crate) fn new(#[cfg(feature = "dns")] settings: crate::Dns) -> Self {
         Self {
             #[cfg(feature = "dns")]
-            dns: crate::dns::Lookup::new(settings),
+            dns: crate::seeds::dns::Lookup::new(settings),
         }
     }
 
@@ -81,7 +81,7 @@ impl Resolver {
         for target in group {
             let Target { host, port, weight } = target.clone();
             let lookup = move || (host.as_str(), port).to_socket_addrs();
-            let addrs = crate::detached::run(lookup).await.and_then(|looked_up| looked_up);
+            let addrs = crate::seeds::detached::run(lookup).await.and_then(|looked_up| looked_up);
             found.extend(addrs.map_err(|error| error.to_string())?.map(|addr| (addr, weight)));
         }
         Ok(found)

@@ -14,8 +14,8 @@ use siphasher::sip::SipHasher13;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
-use crate::limit::SharedLimit;
-use crate::log_macros::warn;
+use crate::log::macros::warn;
+use crate::log::rate_limit::SharedLimit;
 
 #[cfg(test)]
 mod tests;

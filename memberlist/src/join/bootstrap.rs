@@ -15,7 +15,6 @@ use memberlist_protocol::{NodeState, Peer, SeedSchedule, Shown};
 use memberlist_transport::{Transport, lock};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tracing::{Instrument, error_span};
@@ -24,9 +23,10 @@ use crate::command::Command;
 use crate::error::{Closed, JoinError, SeedError, SeedResult};
 use crate::handle::{Inner, Memberlist};
 use crate::join::parse_seed;
-use crate::log_macros::{debug, info, warn};
-use crate::resolve::Resolver;
+use crate::log::macros::{debug, info, warn};
 use crate::seeds::Seeds;
+use crate::seeds::resolve::Resolver;
+use crate::seeds::tasks::SeedTasks;
 
 /// The pause after the first attempt. Each further pause is twice as long.
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
@@ -34,26 +34,6 @@ const FIRST_PAUSE: Duration = Duration::from_secs(1);
 const HANDLE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The number of handles that this task has during an attempt.
 const OWN_HANDLES: usize = 2;
-
-/// The tasks for the current seeds.
-pub(crate) struct SeedTasks {
-    current: Vec<String>,
-    tasks: JoinSet<()>,
-    /// Varies the delays, so that nodes that start together do not retry together.
-    rng: StdRng,
-    runtime: Handle,
-}
-
-impl SeedTasks {
-    pub(crate) fn new(random: u64) -> Self {
-        Self {
-            current: Vec::new(),
-            tasks: JoinSet::new(),
-            rng: StdRng::seed_from_u64(random),
-            runtime: Handle::current(),
-        }
-    }
-}
 
 /// Resolves the seeds from time to time. The state machine decides which addresses to contact.
 async fn check_periodically<T: Transport>(

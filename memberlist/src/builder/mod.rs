@@ -1,4 +1,9 @@
 //! Starts a node from its settings.
+//!
+//! [`Builder`] creates the state machine and the shared state, and spawns the tasks of `driver`. Before that, [`check`] rejects
+//! settings that conflict with each other or do not fit the transport.
+
+pub(crate) mod check;
 
 #[cfg(feature = "net")]
 use std::net::ToSocketAddrs;
@@ -16,25 +21,26 @@ use rand::TryRng;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tracing::{Instrument, Span, error_span};
 
-use crate::accept::accept_streams;
-use crate::check::{Checked, check, stream_limits};
+use self::check::{Checked, check};
 use crate::config::Config;
+use crate::config::validate::stream_limits;
 use crate::delegate::Delegate;
 use crate::driver::Driver;
+use crate::driver::accept::accept_streams;
+use crate::driver::notify::{drop_messages, notify_messages, notify_rest};
+use crate::driver::own_address::follow_address;
 use crate::error::StartError;
-use crate::events::{Capacity, Hub, OtherLimits};
+use crate::events::subscription::{Capacity, Hub, OtherLimits};
 use crate::handle::{Inner, Memberlist};
 use crate::large_packets::paths::LargePackets;
 use crate::layers::Layers;
-use crate::limit::RateLimit;
-use crate::log_macros::error;
+use crate::log::macros::error;
+use crate::log::rate_limit::RateLimit;
 use crate::messages::{Delivery, Messages};
 use crate::meter::{Meter, transport_labels};
-use crate::observe::{drop_messages, notify_messages, notify_rest};
-use crate::own_address::follow_address;
 use crate::reliable::lanes::Lanes;
 use crate::reliable::state::Reliable;
-use crate::resolve::Resolver;
+use crate::seeds::resolve::Resolver;
 use crate::shared::Shared;
 use crate::stream::context::StreamContext;
 use crate::stream::memory::StreamMemory;
@@ -179,7 +185,7 @@ impl Builder {
             broadcast_turn: Default::default(),
             resolver,
             seed_results: watch::Sender::new(None),
-            seed_tasks: crate::bootstrap::SeedTasks::new(random_number()?).into(),
+            seed_tasks: crate::seeds::tasks::SeedTasks::new(random_number()?).into(),
         });
         inner.use_seeds(inner.config.seeds.clone());
         Ok(Memberlist::of(inner))

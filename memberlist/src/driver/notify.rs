@@ -13,11 +13,11 @@ use tokio::task::spawn_blocking;
 
 use crate::delegate::Delegate;
 use crate::error::Closed;
-use crate::event::{Notice, StateSource};
-use crate::events::NoticeStream;
+use crate::events::subscription::NoticeStream;
+use crate::events::{Notice, StateSource};
 use crate::handle::Memberlist;
-use crate::limit::SharedLimit;
-use crate::log_macros::error;
+use crate::log::macros::error;
+use crate::log::rate_limit::SharedLimit;
 use crate::messages::Delivery;
 use crate::user_state::merged::UserStates;
 

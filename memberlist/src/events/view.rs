@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use memberlist_protocol::Member;
 
-use crate::event::Event;
+use crate::events::Event;
 
 /// All known members.
 #[derive(Debug, Default)]

@@ -1,8 +1,28 @@
-//! The node's task, which owns the state machine.
+//! The tasks of a running node.
 //!
-//! The task waits for a packet, a command or the next timeout of the state machine. It passes them to the state machine
-//! and handles the outputs. Streams and the notifications of the application have their own tasks, so that they cannot
-//! delay the node's task.
+//! The *driver* is the node's task, and the only one that calls the state machine. It waits for a packet, a command or the
+//! next timeout, passes them to the state machine, and handles the outputs. It also calls the decision methods of the
+//! `Delegate`, such as `admit_alive`, so these must be fast.
+//!
+//! Slow work runs on other tasks, so that it delays no probe:
+//!
+//! | task | module |
+//! |---|---|
+//! | one for each stream that this node opens | [`open`] |
+//! | one that accepts streams, and one for each accepted stream | [`accept`] |
+//! | two that notify the `Delegate`: one of messages, one of everything else | [`notify`] |
+//! | one that follows changes of the node's address | [`own_address`] |
+
+pub(crate) mod accept;
+mod diagnosis;
+mod events;
+#[cfg(feature = "encryption")]
+mod keys;
+pub(crate) mod notify;
+mod open;
+pub(crate) mod own_address;
+mod packets;
+mod push_pull_queue;
 
 use std::cell::Cell;
 use std::collections::HashMap;
@@ -18,36 +38,29 @@ use bytes::Bytes;
 use memberlist_protocol::wire::Dialect;
 use memberlist_protocol::{
     BroadcastError, ExchangeError, Membership, MetaError, OperationId, Peer, Priority, Relation,
-    StreamRequest, StreamRequestKind, StreamResponse, Tombstone,
+    StreamResponse, Tombstone,
 };
 use memberlist_transport::{RecvError, SendError, Transport};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::coop::unconstrained;
 use tokio::task::{JoinHandle, JoinSet};
-use tracing::{Instrument, debug_span};
+use tracing::Instrument;
 
+use self::packets::{receive, send_within, take_packet};
+use self::push_pull_queue::PushPullQueue;
+use crate::backoff::Backoff;
 use crate::clock::now;
-use crate::command::{Answered, Broadcasted, Cancelled, Command, join_cancelled, wait_for_drop};
-use crate::idle_streams::{Watches, watch};
+use crate::command::{Answered, Broadcasted, Cancelled, Command, wait_for_drop};
 use crate::large_packets;
 use crate::large_packets::paths::Route;
 use crate::layers::Wrapping;
-use crate::limit::Backoff;
 use crate::log::RateLimitedLog;
-use crate::log_macros::debug;
+use crate::log::macros::debug;
 use crate::messages::Delivery;
 use crate::meter::Sample;
-use crate::packets::{receive, send_within, take_packet};
-use crate::push_pull_queue::PushPullQueue;
 use crate::shared::{Shared, destination};
 use crate::stream::context::StreamContext;
-use crate::stream::exchange::{catch_panic, check_process, push_pull, stream_ping, sync};
-use crate::user_state;
-
-mod diagnosis;
-mod events;
-#[cfg(feature = "encryption")]
-mod keys;
+use crate::stream::idle::Watches;
 
 /// The maximum number of commands that are handled before the next packets.
 const COMMANDS_PER_TURN: usize = 64;
@@ -597,78 +610,6 @@ impl<T: Transport> Driver<T> {
         self.streams.spawn(sending.in_current_span());
         is_also_sent_as_packet
     }
-
-    /// Opens an idle stream. Its task uses less memory than that of an exchange.
-    fn open_watch(&mut self, id: OperationId, peer: Peer) {
-        let sender = self.sender.clone();
-        let (transport, context) = (Arc::clone(&self.transport), self.context.clone());
-        let (stop, stopped) = oneshot::channel();
-        self.watches.insert(id, stop);
-        let task = async move {
-            let result = watch(transport, context, peer, stopped).await;
-            let response = result.unwrap_or_else(StreamResponse::Failed);
-            if let Some(sender) = sender.upgrade() {
-                // An error means that the node is shut down.
-                let _ = sender.send(Command::StreamDone { id, response }.into()).await;
-            }
-        };
-        self.streams.spawn(task.in_current_span());
-    }
-
-    fn open_stream(&mut self, request: StreamRequest) {
-        if request.kind == StreamRequestKind::Watch {
-            return self.open_watch(request.id, request.to);
-        }
-        // The reference is weak, so that an exchange with a silent peer does not keep the node alive after its last
-        // handle was dropped.
-        let sender = self.sender.clone();
-        let cancelled = self.waiting.running_joins.get(&request.id).map(watch::Sender::subscribe);
-        let transport = Arc::clone(&self.transport);
-        let context = self.context.clone();
-        let (id, peer, dialect) = (request.id, request.to.clone(), request.dialect);
-        let records = match request.kind {
-            StreamRequestKind::PushPull { .. } => self.machine.local_state(),
-            _ => Vec::new(),
-        };
-        let span = debug_span!("exchange", kind = kind_of(&request.kind), %peer);
-        let task = async move {
-            let exchange = async {
-                match request.kind {
-                    StreamRequestKind::PushPull { join } => {
-                        push_pull(&*transport, &context, &peer, dialect, join, records).await
-                    }
-                    StreamRequestKind::Ping { sequence, timeout } => {
-                        let source = transport.advertise_addr();
-                        let to = (&peer, dialect);
-                        stream_ping(&*transport, &context, to, sequence, source, timeout).await
-                    }
-                    StreamRequestKind::Sync { body } => {
-                        sync(&*transport, &context, &peer, dialect, body).await
-                    }
-                    StreamRequestKind::Dial => {
-                        check_process(&*transport, &peer, request.timeout).await
-                    }
-                    StreamRequestKind::UserState => {
-                        user_state::exchange(&*transport, &context, &peer).await
-                    }
-                    _ => Err(ExchangeError::Cancelled),
-                }
-            };
-            let exchange = catch_panic(exchange, |fault| fault.into_exchange_error(peer.clone()));
-            let result = tokio::select! {
-                result = exchange => result,
-                () = join_cancelled(cancelled) => Err(ExchangeError::Cancelled),
-            };
-            let response = result.unwrap_or_else(StreamResponse::Failed);
-            if let Some(sender) = sender.upgrade() {
-                // An error means that the node is shut down.
-                let _ = sender.send(Command::StreamDone { id, response }.into()).await;
-            }
-        };
-        // If the log level disables `span`, the task would lose the parent spans as well. So the task also gets the
-        // current span.
-        self.streams.spawn(task.instrument(span).in_current_span());
-    }
 }
 
 /// Ends all subscriptions when the node's task ends, even if a panic of the delegate ended it.
@@ -677,18 +618,5 @@ impl<T: Transport> Drop for Driver<T> {
         self.accepting.abort();
         self.shared.watchers.abort();
         self.shared.hub.close();
-    }
-}
-
-/// Returns the name of the exchange for the log.
-fn kind_of(request: &StreamRequestKind) -> &'static str {
-    match request {
-        StreamRequestKind::PushPull { join: true } => "join",
-        StreamRequestKind::PushPull { join: false } => "push_pull",
-        StreamRequestKind::Ping { .. } => "ping",
-        StreamRequestKind::Sync { .. } => "sync",
-        StreamRequestKind::UserState => "user_state",
-        StreamRequestKind::Dial => "crash_check",
-        _ => "other",
     }
 }

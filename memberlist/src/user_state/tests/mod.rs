@@ -10,8 +10,8 @@ use tokio::io::duplex;
 
 use super::*;
 use crate::delegate::Delegate;
-use crate::event::{Notice, StateSource};
-use crate::events::{Capacity, Hub, NoticeStream, OtherLimits};
+use crate::events::subscription::{Capacity, Hub, NoticeStream, OtherLimits};
+use crate::events::{Notice, StateSource};
 use crate::user_state::merged::UserStates;
 
 mod exchanges;
@@ -128,7 +128,11 @@ async fn a_state_is_sent_again_after_the_delegate_panicked() {
     let digest = Digest::of(&state).unwrap();
     assert!(states.merge(&peer, digest, state));
     assert_eq!(states.held(&peer), Some(digest));
-    tokio::spawn(crate::observe::notify_rest(notices, Arc::new(Panics), Arc::clone(&states)));
+    tokio::spawn(crate::driver::notify::notify_rest(
+        notices,
+        Arc::new(Panics),
+        Arc::clone(&states),
+    ));
     let forgotten = async {
         while states.held(&peer).is_some() {
             tokio::time::sleep(Duration::from_millis(1)).await;

@@ -1,4 +1,11 @@
-//! The settings of a node.
+//! The settings of a node. Those of the protocol are in [`memberlist_protocol::Config`].
+//!
+//! A new setting needs a field in [`Config`] with its default, its limits in [`validate`], and a row in `serde`, which reads
+//! and writes settings files.
+
+#[cfg(feature = "serde")]
+mod serde;
+pub(crate) mod validate;
 
 #[cfg(feature = "encryption")]
 use std::path::PathBuf;
@@ -9,7 +16,7 @@ use bytes::Bytes;
 use memberlist_security::{KeyError, Keyring, KeyringFile, KeyringFileError, SecretKey};
 
 #[cfg(feature = "encryption")]
-use crate::log_macros::{debug, info, warn};
+use crate::log::macros::{debug, info, warn};
 
 /// The settings of one [`Memberlist`](crate::Memberlist).
 ///
@@ -50,7 +57,7 @@ pub struct Config {
     pub seed_check_interval: Duration,
     /// The settings for resolving the host names of seeds.
     #[cfg(feature = "dns")]
-    pub dns: crate::dns::settings::Dns,
+    pub dns: crate::seeds::dns::settings::Dns,
     /// The port of seeds without a port. Default: 7946, as in Go.
     pub default_port: u16,
     /// The number of join exchanges that run at the same time. Default: 16.

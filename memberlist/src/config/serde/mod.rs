@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::address::JoinAddress;
 use crate::config::{Config, InboundLabel};
-use crate::resolve::host_fault;
+use crate::seeds::resolve::host_fault;
 
 // Fields that are read and written by the macro.
 human_fields!(Config {
@@ -200,7 +200,7 @@ mod dns {
     use memberlist_protocol::config_serde::{Table, Words, read_table};
 
     use super::*;
-    use crate::dns::settings::Dns;
+    use crate::seeds::dns::settings::Dns;
 
     impl Table for Dns {
         const PATH: &'static str = "dns.";

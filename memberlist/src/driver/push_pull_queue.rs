@@ -7,21 +7,9 @@
 use std::collections::VecDeque;
 use std::time::Instant;
 
-use memberlist_protocol::wire::stream::{RemoteState, SnapshotRecord};
-use memberlist_protocol::{ExchangeError, Membership, Peer};
-use tokio::sync::oneshot;
+use memberlist_protocol::{ExchangeError, Membership};
 
-/// This node's state, and the state that the peer has sent.
-pub(crate) type Served = (Vec<SnapshotRecord>, RemoteState);
-
-/// A peer that has sent its state and requests this node's.
-pub(crate) struct QueuedPushPull {
-    pub(crate) peer: Peer,
-    pub(crate) state: RemoteState,
-    /// Signals the end of the wait in the queue. The other end is closed when the stream's task stops waiting.
-    pub(crate) started: oneshot::Sender<()>,
-    pub(crate) reply: oneshot::Sender<Result<Served, ExchangeError>>,
-}
+use crate::command::QueuedPushPull;
 
 /// The waiting push/pulls, at most as many as are served at the same time.
 #[derive(Default)]

@@ -25,9 +25,9 @@ use hickory_resolver::system_conf::read_system_conf;
 use hickory_resolver::{Hosts, TokioResolver};
 use tokio::time::{Instant, timeout};
 
-use crate::detached;
-use crate::dns::settings::Dns;
-use crate::target::{Target, Weighted};
+use self::settings::Dns;
+use crate::seeds::detached;
+use crate::seeds::target::{Target, Weighted};
 
 pub(crate) mod settings;
 

@@ -20,9 +20,9 @@ use futures_util::Stream;
 use futures_util::task::AtomicWaker;
 use memberlist_protocol::Member;
 
-use crate::event::{Event, Notice};
+use crate::events::view::View;
+use crate::events::{Event, Notice};
 use crate::meter::{Meter, Stamp};
-use crate::view::View;
 
 /// The memory that a queued application state needs in addition to its content, in bytes.
 const USER_STATE_OVERHEAD_BYTES: usize = 128;
@@ -382,7 +382,7 @@ mod tests {
     use memberlist_protocol::{NodeId, NodeState};
 
     use super::*;
-    use crate::view::tests::member;
+    use crate::events::view::tests::member;
 
     fn events(events: usize) -> Capacity {
         Capacity { events, others: None }
@@ -392,7 +392,7 @@ mod tests {
         Notice::UserState {
             from: None,
             state: state.to_owned().into(),
-            source: crate::event::StateSource::Member,
+            source: crate::events::StateSource::Member,
         }
     }
 

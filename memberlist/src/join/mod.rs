@@ -1,9 +1,13 @@
-//! Joins a cluster through seeds.
+//! Joins a cluster through seeds: when the application calls `join`, or automatically in [`bootstrap`].
 //!
 //! A host name may resolve to the addresses of all members of a large cluster, and each contact transfers the whole
 //! state. So only a few addresses are contacted at first. The answers list the members of the cluster, whose addresses
 //! are then skipped. The remaining addresses are contacted until several answers in a row come from known members.
 //! Nodes that start at the same time may have formed several clusters, and these contacts merge them.
+
+mod bootstrap;
+#[cfg(test)]
+mod tests;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -17,10 +21,10 @@ use tokio::time::sleep;
 
 use crate::address::JoinAddress;
 use crate::command::Command;
+use crate::driver::own_address::check_address;
 use crate::error::{Attempt, Closed, JoinError, SeedError, SeedResult};
 use crate::handle::Memberlist;
-use crate::own_address::check_address;
-use crate::target::Target;
+use crate::seeds::target::Target;
 
 /// The number of addresses of one name that are contacted at the same time.
 const CONTACTS_AT_ONCE: usize = 3;
@@ -197,6 +201,3 @@ pub(crate) fn parse_seed(
 fn reached_a_member(attempt: &Attempt) -> bool {
     attempt.result.is_ok() && !attempt.is_own
 }
-
-#[cfg(test)]
-mod tests;

@@ -1,0 +1,82 @@
+//! Validates the settings that need no transport. `builder::check` validates the others when the node starts.
+
+use memberlist_protocol::wire::stream::StreamLimits;
+use memberlist_protocol::{ConfigError, ConfigFault, NodeId};
+use memberlist_security::Label;
+
+use super::Config;
+use crate::address::JoinAddress;
+
+/// Returns the faults in the limits of this crate. The protocol checks its own limits.
+fn limit_faults(config: &Config) -> Vec<ConfigFault> {
+    let limits = stream_limits(config);
+    let checks = [
+        (
+            "seed_retry_interval",
+            (1..=86_400).contains(&config.seed_retry_interval.as_secs()),
+            "must be between 1 s and 1 day",
+        ),
+        (
+            "seed_check_interval",
+            config.seed_check_interval.is_zero()
+                || (1..=86_400).contains(&config.seed_check_interval.as_secs()),
+            "must be 0, or between 1 s and 1 day",
+        ),
+        ("join_concurrency", config.join_concurrency >= 1, "must be at least 1"),
+        ("max_inbound_streams", config.max_inbound_streams >= 1, "must be at least 1"),
+        ("message_capacity", config.message_capacity >= 1, "must be at least 1"),
+        ("event_capacity", config.event_capacity >= 1, "must be at least 1"),
+        (
+            "max_buffered_stream_bytes",
+            config.max_buffered_stream_bytes >= limits.max_message_bytes,
+            "must be at least the largest message, 40 MiB",
+        ),
+        (
+            "max_waiting_state_bytes",
+            config.max_waiting_state_bytes > limits.max_user_bytes,
+            "must be more than the largest user state, 20 MiB",
+        ),
+    ];
+    let broken = checks.into_iter().filter(|(_, holds, _)| !holds);
+    broken.map(|(field, _, rule)| ConfigFault { field, rule }).collect()
+}
+
+impl Config {
+    /// Checks all settings that can be checked without a transport, including those of the protocol.
+    ///
+    /// # Errors
+    /// Returns all faults, not only the first one.
+    pub fn validate(&self) -> Result<(), ConfigError> {
+        let mut faults = self.faults();
+        faults.extend(self.protocol.validate().err().into_iter().flat_map(|error| error.faults));
+        if faults.is_empty() { Ok(()) } else { Err(ConfigError { faults }) }
+    }
+
+    /// Returns the faults of this crate's settings.
+    pub(crate) fn faults(&self) -> Vec<ConfigFault> {
+        let mut faults = limit_faults(self);
+        let mut require = |holds: bool, field, rule| {
+            if !holds {
+                faults.push(ConfigFault { field, rule });
+            }
+        };
+        let readable = |seed: &String| {
+            seed.trim().is_empty() || JoinAddress::parse(seed, self.default_port).is_ok()
+        };
+        require(
+            self.seeds.iter().all(|seed| !seed.trim().is_empty()),
+            "seeds",
+            "must not have an empty entry",
+        );
+        require(self.seeds.iter().all(readable), "seeds", "must be written as [name/]host[:port]");
+        require(NodeId::new(&self.name).is_ok(), "name", "must have 1 to 255 bytes");
+        require(Label::new(&self.label).is_ok(), "label", "must have at most 255 bytes");
+        faults
+    }
+}
+
+pub(crate) fn stream_limits(config: &Config) -> StreamLimits {
+    let mut limits = StreamLimits::default();
+    limits.max_meta_bytes = config.protocol.max_meta_bytes;
+    limits
+}
