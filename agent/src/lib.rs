@@ -49,40 +49,17 @@
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![cfg_attr(not(unix), allow(unused, reason = "only Unix has the control socket"))]
 
-mod address;
-mod args;
-mod arguments;
-mod certs;
-#[cfg(unix)]
-mod client;
-mod command;
-mod config_file;
+mod cli;
+mod commands;
 mod control;
-mod exporter;
 mod http;
-mod input;
-mod keys;
 mod node;
 mod output;
-mod print;
-mod readiness;
-mod remote;
-mod report;
-mod security;
 mod serf;
-mod serve;
-#[cfg(unix)]
-mod service;
-mod signals;
-mod task;
 mod text_file;
-mod tls;
-mod transport;
 mod version;
-mod watch;
-mod wire;
 
-use std::io::{IsTerminal, Write};
+use std::io::Write;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
@@ -92,21 +69,20 @@ use memberlist_serf::Serf;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tracing::warn;
-use tracing_subscriber::filter::LevelFilter;
-use tracing_subscriber::layer::SubscriberExt;
-use tracing_subscriber::util::SubscriberInitExt;
-use tracing_subscriber::{EnvFilter, Registry, reload};
 
-use crate::args::{Args, Refusal, Settings};
-use crate::control::Socket;
+use crate::cli::Task;
+use crate::cli::args::{Args, Refusal, Settings};
+use crate::control::server::Socket;
+use crate::control::{Stop, stdin};
 use crate::http::{Http, Server};
-use crate::node::{About, Agent, Stop, report_events, report_messages};
+use crate::node::events::{report_events, report_messages};
+use crate::node::log::{LogLevel, start_logging};
+use crate::node::signals::Signals;
+use crate::node::tls::Reloader;
+use crate::node::{About, Agent};
+use crate::output::report::Report;
 use crate::output::{Output, Writer};
-use crate::report::Report;
-use crate::serf::tags_file::TagsFile;
-use crate::signals::Signals;
-use crate::task::Task;
-use crate::tls::Reloader;
+use crate::serf::tags::TagsFile;
 
 /// The exit status after a failed start, a failed write, or a stop that did not wait for the leave message.
 const FAILED: u8 = 1;
@@ -197,7 +173,7 @@ async fn run(args: &Args, settings: Settings, log: LogLevel) -> Result<ExitCode,
     }
     output.send(Report::Ready(agent.describe().await)).await;
     #[cfg(unix)]
-    service::report_ready(node.clone());
+    node::systemd::report_ready(node.clone());
     let page = http.map(|http| http.serve(node.clone())).transpose()?;
     let reporters = [
         tokio::spawn(report_events(node.subscribe(), node.name().to_owned(), output.clone())),
@@ -205,10 +181,10 @@ async fn run(args: &Args, settings: Settings, log: LogLevel) -> Result<ExitCode,
     ];
     reloader.iter().for_each(|reloader| reloader.watch(output.clone()));
 
-    let mut lines = input::start();
+    let mut lines = stdin::start();
     let stop = agent.serve(&args.join, &mut lines, &mut signals, &output).await;
     #[cfg(unix)]
-    service::report_stopping();
+    node::systemd::report_stopping();
     drop(socket);
     let status = end(agent, stop, &mut signals, &output, Tasks { reporters, handlers, page }).await;
     Ok(finish(&output, writer).await.unwrap_or(status))
@@ -224,7 +200,8 @@ async fn start(
     let output = output.clone();
     if args.is_serf {
         let config = args.serf.config(config, args.wire.tags());
-        let started = serf::pool::start(transport, config, &args.serf, output).await;
+        let started =
+            serf::pool::start(transport, config, args.serf.handlers().to_vec(), output).await;
         let (pool, [messages, handlers]) = started.map_err(|error| error.to_string())?;
         let node = pool.memberlist().clone();
         return Ok(Started { node, pool: Some(pool), messages, handlers: Some(handlers) });
@@ -312,20 +289,4 @@ fn fail(text: &str) -> ExitCode {
 fn print_error(line: &str) {
     // If standard error is closed, the error cannot be reported.
     let _ = writeln!(std::io::stderr(), "{line}");
-}
-
-/// Changes the filter of the log while the agent runs.
-type LogLevel = reload::Handle<EnvFilter, Registry>;
-
-fn start_logging() -> LogLevel {
-    let filter =
-        EnvFilter::builder().with_default_directive(LevelFilter::WARN.into()).from_env_lossy();
-    let (filter, level) = reload::Layer::new(filter);
-    let lines = tracing_subscriber::fmt::layer()
-        .with_writer(std::io::stderr)
-        .with_ansi(std::io::stderr().is_terminal())
-        // Otherwise the layer panics when standard error is closed.
-        .log_internal_errors(false);
-    tracing_subscriber::registry().with(filter).with(lines).init();
-    level
 }

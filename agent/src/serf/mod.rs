@@ -1,21 +1,17 @@
 //! Serf pools: the agent as a member, and the detection of Serf's messages by an agent that is none.
 //!
+//! [`pool`] starts the member, and [`handlers`] runs its scripts. The flags are in `cli::serf`, the commands in
+//! `commands::serf`.
+//!
 //! A message is a byte for its kind, then a MessagePack map (Serf `encodeMessage`).
 
 mod call;
 mod coalesce;
-pub(crate) mod commands;
-pub(crate) mod config;
-mod flags;
-mod handlers;
+pub(crate) mod handlers;
 pub(crate) mod pool;
-pub(crate) mod spelling;
-pub(crate) mod tags_file;
+pub(crate) mod tags;
 
 use tracing::debug;
-
-pub(crate) use self::commands::SerfCommand;
-pub(crate) use self::flags::{SerfFlags, Tag};
 
 /// The first byte of a map with fewer than 16 entries, without their number.
 const FIX_MAP: u8 = 0x80;

@@ -6,19 +6,20 @@ use memberlist::{AnyTransport, Member, NodeState};
 use memberlist_serf::{Config, Event, Serf, StartError, Status, Subscription};
 use tokio::task::JoinHandle;
 
-use super::{SerfFlags, handlers};
+use super::handlers::{self, Handler};
 use crate::output::Output;
-use crate::report::{MemberReport, Report, lossy};
+use crate::output::report::{MemberReport, Report};
+use crate::output::sanitize::lossy;
 
 /// Starts a member. Returns it with the task that reports its events, and the task that runs its handlers.
 pub(crate) async fn start(
     transport: AnyTransport,
     config: Config,
-    flags: &SerfFlags,
+    scripts: Vec<Handler>,
     output: Output,
 ) -> Result<(Serf<AnyTransport>, [JoinHandle<()>; 2]), StartError> {
     let (serf, [reported, handled]) = Serf::start_subscribed(transport, config).await?;
-    let handlers = tokio::spawn(handlers::run(serf.clone(), handled, flags.handlers().to_vec()));
+    let handlers = tokio::spawn(handlers::run(serf.clone(), handled, scripts));
     Ok((serf, [tokio::spawn(report(reported, output)), handlers]))
 }
 

@@ -1,4 +1,5 @@
-//! Serves the status page of a node and its data over HTTP.
+//! The routes of `--http`: the status page with its data ([`status`]), metrics for Prometheus ([`exporter`]), and the probes
+//! of an orchestrator ([`readiness`]).
 //!
 //! There is no authentication: everybody who can connect can read. So requests cannot change anything. Data from the
 //! network is not trusted:
@@ -8,6 +9,11 @@
 //! - If the agent listens on a loopback address, it rejects requests for any host name except `localhost`. This stops
 //!   DNS rebinding, in which a foreign site lets its own host name point to this machine.
 //! - The numbers of connections and viewers are limited. A slow viewer loses messages.
+
+pub(crate) mod exporter;
+mod readiness;
+mod server;
+mod status;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -33,11 +39,11 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use crate::exporter::{Exporter, Naming};
-use crate::readiness::{self, Readiness};
-use crate::report::clean;
-use crate::serve::{Limits, serve};
-use crate::watch::{BACKLOG, PageData, Snapshot};
+use self::exporter::{Exporter, Naming};
+use self::readiness::Readiness;
+use self::server::{Limits, serve};
+use self::status::{BACKLOG, PageData, Snapshot};
+use crate::output::sanitize::clean;
 
 const PAGE: &str = include_str!("page.html");
 const STYLE: &str = include_str!("page.css");

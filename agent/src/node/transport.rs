@@ -4,7 +4,7 @@ use clap::ValueEnum;
 use memberlist::quic::TlsConfig;
 use memberlist::{AnyTransport, TransportConfig};
 
-use crate::tls::TlsFiles;
+use super::tls::TlsFiles;
 
 /// The value of `--transport`.
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum, Debug)]

@@ -1,14 +1,11 @@
-//! The `keys` commands, and their reports.
-
-use std::collections::BTreeMap;
-use std::fmt::Write;
+//! The `keys` commands.
 
 use memberlist::security::{Fingerprint, KeyError, Keyring, SecretKey};
-use memberlist::{HeldKey, KeyFailure, KeyReport, Keys, KeysError, Memberlist, Transport};
+use memberlist::{KeyFailure, Keys, KeysError, Memberlist, Transport};
 use memberlist_serf::{KeyCommand, Serf, Status};
-use serde::Serialize;
 
-use crate::report::{Report, clean, line};
+use crate::output::keys::KeysReport;
+use crate::output::report::Report;
 
 /// A `keys` command.
 #[derive(Debug)]
@@ -37,41 +34,6 @@ pub(crate) enum HereStep {
     Install(SecretKey),
     Activate(Fingerprint),
     Remove(Fingerprint),
-}
-
-/// The result of a command, and the keys that the members have after it.
-#[derive(Serialize)]
-pub(crate) struct KeysReport {
-    step: &'static str,
-    /// The fingerprint of the key that the step installs, activates or removes.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    key: Option<String>,
-    /// The number of members that received the request, including this node.
-    members: usize,
-    /// The number of members that completed the step.
-    done: usize,
-    keys: Vec<KeyRow>,
-    /// The members that did not complete the step, with their errors.
-    failures: BTreeMap<String, String>,
-    /// The members that have failed or left. They receive no request.
-    absent: Vec<String>,
-    /// The failed members that a forced removal has locked out.
-    locked_out: Vec<String>,
-    /// The members that cannot store their keys.
-    unsaved: Vec<String>,
-    /// A further remark about the result.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    note: Option<&'static str>,
-}
-
-#[derive(Serialize)]
-struct KeyRow {
-    fingerprint: String,
-    bits: usize,
-    /// The number of members that have the key.
-    held_by: usize,
-    /// The number of members that encrypt with the key.
-    primary_of: usize,
 }
 
 impl KeysCommand {
@@ -180,7 +142,9 @@ impl KeysCommand {
         if matches!(step, "rotate" | "remove") && !report.absent.is_empty() {
             note.get_or_insert("members that have left may need a copy of the keyring to return");
         }
-        Ok(KeysReport { note, ..KeysReport::new(step, key, &report) })
+        let mut report = KeysReport::new(step, key, &report);
+        report.note = note;
+        Ok(report)
     }
 }
 
@@ -259,24 +223,7 @@ impl HereStep {
             Self::Activate(key) => ("activate", key, keys.activate_here(key).await?),
             Self::Remove(key) => ("remove", key, keys.remove_here(key).await?),
         };
-        let row = |held: &HeldKey| KeyRow {
-            fingerprint: held.fingerprint.to_string(),
-            bits: held.size.bytes() * 8,
-            held_by: 1,
-            primary_of: usize::from(held.primary),
-        };
-        Ok(KeysReport {
-            step,
-            key: Some(key.to_string()),
-            members: 1,
-            done: 1,
-            keys: held.iter().map(row).collect(),
-            failures: BTreeMap::new(),
-            absent: Vec::new(),
-            locked_out: Vec::new(),
-            unsaved: Vec::new(),
-            note: Some("of this node alone"),
-        })
+        Ok(KeysReport::of_this_node(step, key, &held))
     }
 }
 
@@ -310,112 +257,6 @@ fn parse_fingerprint(text: &str) -> Result<Fingerprint, String> {
     text.parse().or_else(|_| key()).map_err(|_: KeyError| {
         "this is neither a fingerprint of 16 hexadecimal digits nor a key in base64".to_owned()
     })
-}
-
-impl KeysReport {
-    fn new(step: &'static str, key: Option<Fingerprint>, report: &KeyReport) -> Self {
-        let held = report.answers.values().flat_map(|answer| answer.result.iter().flatten());
-        let bits: BTreeMap<Fingerprint, usize> =
-            held.map(|held| (held.fingerprint, held.size.bytes() * 8)).collect();
-        let row = |(fingerprint, uses): (Fingerprint, memberlist::KeyUse)| KeyRow {
-            fingerprint: fingerprint.to_string(),
-            bits: bits.get(&fingerprint).copied().unwrap_or_default(),
-            held_by: uses.holders,
-            primary_of: uses.primary_of,
-        };
-        let failures: BTreeMap<String, String> =
-            report.failures().map(|(id, why)| (id.to_string(), why.to_string())).collect();
-        Self {
-            step,
-            key: key.map(|key| key.to_string()),
-            members: report.answers.len(),
-            done: report.answers.len() - failures.len(),
-            keys: report.keys().into_iter().map(row).collect(),
-            failures,
-            absent: report.absent.iter().map(ToString::to_string).collect(),
-            locked_out: report
-                .failed
-                .iter()
-                .filter(|_| matches!(step, "remove" | "rotate"))
-                .map(ToString::to_string)
-                .collect(),
-            unsaved: report.unsaved.iter().map(ToString::to_string).collect(),
-            note: None,
-        }
-    }
-
-    /// Reports a step in a Serf pool. Members of a pool name whole keys, which are not printed.
-    fn of_pool(
-        step: &'static str,
-        command: &KeyCommand,
-        done: &memberlist_serf::KeyReport,
-        listed: &memberlist_serf::KeyReport,
-    ) -> Self {
-        let row = |(key, held_by): (&String, &usize)| {
-            let read = SecretKey::from_base64(key).ok()?;
-            Some(KeyRow {
-                fingerprint: read.fingerprint().to_string(),
-                bits: read.size().bytes() * 8,
-                held_by: *held_by,
-                primary_of: listed.primary_keys.get(key).copied().unwrap_or_default(),
-            })
-        };
-        Self {
-            step,
-            key: command.key().map(|key| key.fingerprint().to_string()),
-            members: done.members,
-            done: done.done,
-            keys: listed.keys.iter().filter_map(row).collect(),
-            failures: done.failures.clone(),
-            absent: Vec::new(),
-            locked_out: Vec::new(),
-            unsaved: Vec::new(),
-            note: (!listed.remarks.is_empty())
-                .then_some("members with too many keys have listed only the first ones"),
-        }
-    }
-
-    pub(crate) fn is_complete(&self) -> bool {
-        self.done == self.members && self.failures.is_empty()
-    }
-
-    /// Returns the report as a table of several lines.
-    pub(crate) fn text(&self) -> String {
-        let key = self.key.as_ref().map(|key| format!("{key}  ")).unwrap_or_default();
-        let did = if self.step == "list" { "answered" } else { "did it" };
-        let title = format!("{key}{} of {} members {did}", self.done, self.members);
-        let mut text = line("keys", self.step, &title);
-        if let Some(note) = self.note {
-            let _ = write!(text, "; {note}");
-        }
-        text.push_str("\n  fingerprint       bits  held by  seals with it");
-        for row in &self.keys {
-            let KeyRow { fingerprint, bits, held_by, primary_of } = row;
-            let _ =
-                write!(text, "\n  {fingerprint:<16}  {bits:>4}  {held_by:>7}  {primary_of:>13}");
-        }
-        for (name, why) in &self.failures {
-            let _ = write!(text, "\n  failed  {}: {}", clean(name), clean(why));
-        }
-        for name in &self.absent {
-            let _ = write!(text, "\n  away    {}: not asked", clean(name));
-        }
-        for name in &self.locked_out {
-            let _ = write!(
-                text,
-                "\n  warning {}: has failed, and is locked out unless it has a remaining key",
-                clean(name)
-            );
-        }
-        for name in &self.unsaved {
-            let _ = write!(
-                text,
-                "\n  warning {}: cannot store its keys, so a restart undoes changes; give it a writable --keyring",
-                clean(name)
-            );
-        }
-        text
-    }
 }
 
 #[cfg(test)]

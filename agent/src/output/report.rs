@@ -6,20 +6,13 @@ use std::net::SocketAddr;
 use std::time::SystemTime;
 
 use memberlist::protocol::DropReason;
-use memberlist::security::SecretKey;
 use memberlist::{Explanation, Finding, Health, Member, NodeState, Stats, UserMessage};
 use memberlist_serf::tags;
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 
-use crate::command::HELP;
-use crate::keys::KeysReport;
-
-mod credentials;
-mod text;
-
-pub(crate) use credentials::Credentials;
-
-pub(crate) use text::line;
+use super::credentials::Credentials;
+use super::keys::KeysReport;
+use super::sanitize::{escape_json, lossy, without_keys};
 
 /// One event or answer. In JSON, the field `event` has the name of the variant.
 #[derive(Serialize)]
@@ -232,8 +225,14 @@ pub(crate) enum Report {
         name: String,
     },
     Help {
-        commands: BTreeMap<&'static str, &'static str>,
+        /// The usage and the description of each command.
+        #[serde(serialize_with = "as_sorted_map")]
+        commands: &'static [(&'static str, &'static str)],
     },
+}
+
+fn as_sorted_map<S: Serializer>(rows: &[(&str, &str)], serializer: S) -> Result<S::Ok, S::Error> {
+    rows.iter().copied().collect::<BTreeMap<_, _>>().serialize(serializer)
 }
 
 /// This node. It is bound to `addr`, and other members reach it at `advertise`. `key` is the fingerprint of the primary
@@ -263,34 +262,34 @@ pub(crate) struct NodeReport {
 /// A member as this node sees it.
 #[derive(Serialize)]
 pub(crate) struct MemberReport {
-    name: String,
-    addr: SocketAddr,
-    state: String,
-    meta: String,
+    pub(super) name: String,
+    pub(super) addr: SocketAddr,
+    pub(super) state: String,
+    pub(super) meta: String,
     /// The Serf tags in the meta, if it has any.
     #[serde(skip_serializing_if = "Option::is_none")]
-    tags: Option<BTreeMap<String, String>>,
+    pub(super) tags: Option<BTreeMap<String, String>>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    zone: Option<String>,
-    incarnation: u32,
+    pub(super) zone: Option<String>,
+    pub(super) incarnation: u32,
     #[serde(skip_serializing_if = "Option::is_none")]
-    reason: Option<String>,
+    pub(super) reason: Option<String>,
 }
 
 /// An explanation from the library, in words.
 #[derive(Serialize)]
 pub(crate) struct Diagnosis {
-    name: String,
+    pub(super) name: String,
     /// 0 is healthy.
     #[serde(skip_serializing_if = "Option::is_none")]
-    score: Option<u32>,
+    pub(super) score: Option<u32>,
     /// Whether the score is 0, and the node has a stable contact with its members.
     #[serde(skip_serializing_if = "Option::is_none")]
-    healthy: Option<bool>,
+    pub(super) healthy: Option<bool>,
     /// The conclusions alone.
-    findings: Vec<String>,
+    pub(super) findings: Vec<String>,
     /// The lines of the whole explanation, with the conclusions.
-    text: Vec<String>,
+    pub(super) text: Vec<String>,
 }
 
 /// The counters of this node. Counters that are zero are left out.
@@ -301,7 +300,7 @@ pub(crate) struct Counts {
     pub(crate) score: u32,
     /// The number of members that are alive or suspect, including this node.
     pub(crate) members: usize,
-    counts: BTreeMap<&'static str, u64>,
+    pub(super) counts: BTreeMap<&'static str, u64>,
     /// Everything that was dropped, refused or failed: by reason for the protocol, by counter for the transport.
     pub(crate) drops: BTreeMap<&'static str, u64>,
 }
@@ -449,10 +448,6 @@ impl Report {
         Self::Error { command, error: without_keys(&error.to_string()) }
     }
 
-    pub(crate) fn help() -> Self {
-        Self::Help { commands: HELP.into_iter().collect() }
-    }
-
     /// Returns whether the report is an event or a message, and no answer to a command.
     fn is_event(&self) -> bool {
         use Report::*;
@@ -495,67 +490,12 @@ impl Report {
     }
 }
 
-/// Converts bytes to text. Invalid UTF-8 becomes U+FFFD.
-pub(crate) fn lossy(bytes: &[u8]) -> String {
-    String::from_utf8_lossy(bytes).into_owned()
-}
-
-/// Returns whether a character can change what a terminal shows: a control character, or one that changes the
-/// direction of the text.
-fn controls_terminal(c: char) -> bool {
-    c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
-}
-
-/// Escapes characters that control a terminal. In JSON they occur only inside strings, so the result is valid JSON.
-fn escape_json(json: &str) -> String {
-    let mut escaped = String::with_capacity(json.len());
-    for c in json.chars() {
-        match controls_terminal(c) {
-            true => escaped.push_str(&format!("\\u{:04x}", u32::from(c))),
-            false => escaped.push(c),
-        }
-    }
-    escaped
-}
-
-/// Escapes characters that control a terminal. Texts from peers may contain them.
-pub(crate) fn clean(text: &str) -> String {
-    let mut clean = String::with_capacity(text.len());
-    for c in text.chars() {
-        match controls_terminal(c) {
-            true => clean.extend(c.escape_default()),
-            false => clean.push(c),
-        }
-    }
-    clean
-}
-
-/// Returns the text with all keys masked. A user may have put a key in the wrong place of the command line, the
-/// settings file or a command.
-pub(crate) fn without_keys(text: &str) -> String {
-    // The base64 lengths of keys of 16 and 32 bytes. These end in `=`, so they are found even without a space before
-    // them.
-    const PADDED_LENGTHS: [usize; 2] = [24, 44];
-    let mut masked = text.to_owned();
-    let is_base64 = |c: char| c.is_ascii_alphanumeric() || "+/=".contains(c);
-    for word in text.split(|c| !is_base64(c)) {
-        let word = word.trim_start_matches('=');
-        let ends =
-            PADDED_LENGTHS.iter().filter_map(|len| word.get(word.len().checked_sub(*len)?..));
-        let ends = ends.filter(|end| end.ends_with('='));
-        let value = word.split_once('=').map(|(_, value)| value);
-        for key in std::iter::once(word).chain(value).chain(ends) {
-            if SecretKey::from_base64(key).is_ok() {
-                masked = masked.replace(key, "(a key)");
-            }
-        }
-    }
-    masked
-}
-
 #[cfg(test)]
 mod tests {
+    use memberlist::security::SecretKey;
+
     use super::*;
+    use crate::output::sanitize::controls_terminal;
 
     #[test]
     fn texts_from_peers_cannot_control_the_terminal() {

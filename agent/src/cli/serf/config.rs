@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Map, Value};
 
-use crate::address::{DEFAULT_PORT, parse_bind};
-use crate::config_file::ConfigFile;
+use crate::cli::address::{DEFAULT_PORT, parse_bind};
+use crate::cli::config_file::ConfigFile;
 use crate::text_file;
 
 /// The flags of the command line on which a translation depends.

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::time::Duration;
 
-use super::{Counts, Diagnosis, MemberReport, NodeReport, Report, clean};
-use crate::command::HELP;
+use super::keys::{KeyRow, KeysReport};
+use super::report::{Counts, Diagnosis, MemberReport, NodeReport, Report};
+use super::sanitize::clean;
 
 impl NodeReport {
     fn text(&self, event: &str) -> String {
@@ -150,11 +151,51 @@ impl Report {
             Self::Tags { tags } => line("tags", "", &tag_list(tags)),
             Self::ForceLeave { name } => line("removed", name, "it returns if it is alive"),
             Self::Left { name } => line("left", name, "still running; \"join ADDR\" returns"),
-            Self::Help { .. } => {
-                let lines = HELP.map(|(command, what)| line("help", command, what));
-                lines.join("\n")
+            Self::Help { commands } => {
+                let lines = commands.iter().map(|(command, what)| line("help", command, what));
+                lines.collect::<Vec<_>>().join("\n")
             }
         }
+    }
+}
+
+impl KeysReport {
+    /// Returns the report as a table of several lines.
+    fn text(&self) -> String {
+        let key = self.key.as_ref().map(|key| format!("{key}  ")).unwrap_or_default();
+        let did = if self.step == "list" { "answered" } else { "did it" };
+        let title = format!("{key}{} of {} members {did}", self.done, self.members);
+        let mut text = line("keys", self.step, &title);
+        if let Some(note) = self.note {
+            let _ = write!(text, "; {note}");
+        }
+        text.push_str("\n  fingerprint       bits  held by  seals with it");
+        for row in &self.keys {
+            let KeyRow { fingerprint, bits, held_by, primary_of } = row;
+            let _ =
+                write!(text, "\n  {fingerprint:<16}  {bits:>4}  {held_by:>7}  {primary_of:>13}");
+        }
+        for (name, why) in &self.failures {
+            let _ = write!(text, "\n  failed  {}: {}", clean(name), clean(why));
+        }
+        for name in &self.absent {
+            let _ = write!(text, "\n  away    {}: not asked", clean(name));
+        }
+        for name in &self.locked_out {
+            let _ = write!(
+                text,
+                "\n  warning {}: has failed, and is locked out unless it has a remaining key",
+                clean(name)
+            );
+        }
+        for name in &self.unsaved {
+            let _ = write!(
+                text,
+                "\n  warning {}: cannot store its keys, so a restart undoes changes; give it a writable --keyring",
+                clean(name)
+            );
+        }
+        text
     }
 }
 
@@ -193,7 +234,7 @@ impl Counts {
 }
 
 /// Formats an output line: the event, the name, and the rest.
-pub(crate) fn line(word: &str, name: &str, rest: &str) -> String {
+fn line(word: &str, name: &str, rest: &str) -> String {
     let (name, rest) = (clean(name), clean(rest));
     format!("{word:<9} {name:<16} {rest}").trim_end().to_owned()
 }

@@ -15,9 +15,10 @@ use serde::Serialize;
 use tokio::sync::broadcast;
 use tokio::time::{MissedTickBehavior, interval};
 
-use crate::exporter::Exporter;
-use crate::node::{counts, event_report};
-use crate::report::{MemberReport, Report};
+use super::exporter::Exporter;
+use crate::node::counts;
+use crate::node::events::event_report;
+use crate::output::report::{MemberReport, Report};
 
 /// The number of messages that can wait for a viewer. A slower viewer loses the oldest ones.
 pub(crate) const BACKLOG: usize = 256;

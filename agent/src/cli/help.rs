@@ -6,10 +6,10 @@ use std::process::ExitCode;
 use clap::{Command, CommandFactory, Parser};
 use clap_complete::Shell;
 
-use crate::args::Args;
-use crate::certs::Certs;
-use crate::remote;
-use crate::security::Keygen;
+use super::args::Args;
+use super::certs::Certs;
+use super::security::Keygen;
+use crate::control::remote;
 
 /// Prints a text that packages install beside the program.
 #[derive(Parser, Debug)]

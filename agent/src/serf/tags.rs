@@ -1,14 +1,48 @@
-//! The file that keeps the tags over a restart: a JSON object of strings, as in Serf.
+//! The tags of a member, and the file that keeps them over a restart: a JSON object of strings, as in Serf.
 
 use std::path::{Path, PathBuf};
+use std::str::FromStr;
 use std::{fs, io};
 
 use memberlist::AnyTransport;
 use memberlist_serf::{Serf, Tags};
 use tokio::sync::Mutex;
 
-use super::Tag;
 use crate::text_file;
+
+/// A tag from the command line.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Tag {
+    key: String,
+    value: String,
+}
+
+impl FromStr for Tag {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let (key, value) = text.split_once('=').ok_or("a tag has the form KEY=VALUE")?;
+        Ok(Self { key: key.to_owned(), value: value.to_owned() })
+    }
+}
+
+impl Tag {
+    pub(crate) fn all(tags: Tags) -> Vec<Self> {
+        tags.into_iter().map(|(key, value)| Self { key, value }).collect()
+    }
+
+    pub(crate) fn collect(tags: &[Self]) -> Tags {
+        tags.iter().map(|tag| (tag.key.clone(), tag.value.clone())).collect()
+    }
+
+    /// Changes these tags. An empty value removes the tag.
+    fn apply(self, tags: &mut Tags) {
+        match self.value.is_empty() {
+            true => drop(tags.remove(&self.key)),
+            false => drop(tags.insert(self.key, self.value)),
+        }
+    }
+}
 
 /// The path of the file, if there is one. Changes of the tags hold the lock, so that none is lost.
 pub(crate) struct TagsFile(Mutex<Option<PathBuf>>);
@@ -36,7 +70,7 @@ impl TagsFile {
     }
 
     /// Changes the tags of the member, stores them, and returns them.
-    pub(super) async fn change(
+    pub(crate) async fn change(
         &self,
         serf: &Serf<AnyTransport>,
         changes: Vec<Tag>,

@@ -1,4 +1,4 @@
-//! The command line.
+//! The flags of `memberlist-agent run` and `memberlist-agent serf`, and the settings that result from them.
 
 use std::ffi::OsString;
 use std::io::Write;
@@ -13,18 +13,19 @@ use memberlist::address::JoinAddress;
 use memberlist::{Config, NodeId, TransportConfig};
 use tracing::warn;
 
-use crate::address;
-use crate::command::HELP;
-use crate::config_file::{self, ConfigFile};
-use crate::exporter::Naming;
-use crate::report::{clean, without_keys};
-use crate::security::Security;
-use crate::serf::tags_file::TagsFile;
-use crate::serf::{self, SerfFlags, Tag};
-use crate::tls::{TlsFiles, TlsFlags};
-use crate::transport::{TransportKind, TransportSettings};
+use super::address;
+use super::config_file::{self, ConfigFile};
+use super::security::Security;
+use super::serf::{self, SerfFlags};
+use super::tls::TlsFlags;
+use super::wire::Wire;
+use crate::commands::HELP;
+use crate::http::exporter::Naming;
+use crate::node::tls::TlsFiles;
+use crate::node::transport::{TransportKind, TransportSettings};
+use crate::output::sanitize::{clean, without_keys};
+use crate::serf::tags::{Tag, TagsFile};
 use crate::version::VERSION;
-use crate::wire::Wire;
 
 /// The exit status for invalid flags. `clap` uses the same.
 const BAD_FLAGS: u8 = 2;

@@ -1,11 +1,15 @@
-//! The flags of `memberlist-agent serf`, and tags.
+//! The flags of `memberlist-agent serf`.
+//!
+//! [`config`] translates the configuration files of a Serf agent, and [`spelling`] names the replacements of its flags.
+
+pub(super) mod config;
+pub(super) mod spelling;
 
 use std::path::PathBuf;
-use std::str::FromStr;
 
 use memberlist_serf::Tags;
 
-use super::handlers::Handler;
+use crate::serf::handlers::Handler;
 
 /// The flags that only a member of a Serf pool has.
 #[derive(clap::Args, Debug)]
@@ -113,40 +117,6 @@ impl SerfFlags {
         ];
         for (flag, value) in values {
             value.into_iter().for_each(|value| put(flag, value));
-        }
-    }
-}
-
-/// A tag from the command line.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Tag {
-    key: String,
-    value: String,
-}
-
-impl FromStr for Tag {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let (key, value) = text.split_once('=').ok_or("a tag has the form KEY=VALUE")?;
-        Ok(Self { key: key.to_owned(), value: value.to_owned() })
-    }
-}
-
-impl Tag {
-    pub(crate) fn all(tags: Tags) -> Vec<Self> {
-        tags.into_iter().map(|(key, value)| Self { key, value }).collect()
-    }
-
-    pub(crate) fn collect(tags: &[Self]) -> Tags {
-        tags.iter().map(|tag| (tag.key.clone(), tag.value.clone())).collect()
-    }
-
-    /// Changes these tags. An empty value removes the tag.
-    pub(crate) fn apply(self, tags: &mut Tags) {
-        match self.value.is_empty() {
-            true => drop(tags.remove(&self.key)),
-            false => drop(tags.insert(self.key, self.value)),
         }
     }
 }

@@ -1,4 +1,6 @@
-//! Standard output, a line at a time.
+//! Everything that the agent prints, and the queue to standard output.
+//!
+//! [`report`] has a variant for each event and answer, which is also its JSON form. [`text`] has the form for terminals.
 //!
 //! A separate thread writes, because a write to a full pipe blocks. Reports wait while the queue is full. Meanwhile,
 //! events collect in the library, which replaces them by a snapshot if there are too many, and senders of messages
@@ -9,6 +11,12 @@
 //! | because the reader of the pipe has closed it | The queue closes, and the agent stops. |
 //! | for any other reason, such as a full disk | The line is dropped and counted. The agent keeps running. |
 
+pub(crate) mod credentials;
+pub(crate) mod keys;
+pub(crate) mod report;
+pub(crate) mod sanitize;
+mod text;
+
 use std::io::{self, Write};
 use std::thread;
 use std::time::Duration;
@@ -16,7 +24,7 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tracing::warn;
 
-use crate::report::Report;
+use self::report::Report;
 
 /// The number of reports that wait to be written.
 const QUEUE: usize = 256;

@@ -3,12 +3,12 @@
 use std::str::FromStr;
 
 use clap::ValueEnum;
-use memberlist::{Bytes, Config, Delegate, WireFormat};
-
-use crate::output::Output;
-use crate::report::Report;
-use crate::serf::{self, Tag};
+use memberlist::{Config, WireFormat};
 use memberlist_serf::{Tags, tags};
+
+use crate::node::events::State;
+use crate::output::Output;
+use crate::serf::tags::Tag;
 
 #[derive(clap::Args, Debug)]
 #[command(next_help_heading = "Clusters with nodes of Go memberlist")]
@@ -118,34 +118,5 @@ impl Wire {
     pub(crate) fn state(&self, output: Output, format: WireFormat) -> State {
         let own = self.state.clone().unwrap_or_default().into();
         State { own, output, may_be_serf: format != WireFormat::Native }
-    }
-}
-
-/// Returns the name of a wire format on the command line.
-pub(crate) fn name(format: WireFormat) -> &'static str {
-    match format {
-        WireFormat::Hashicorp => "hashicorp",
-        WireFormat::Mixed => "mixed",
-        _ => "native",
-    }
-}
-
-/// The application state of the agent: a text.
-pub(crate) struct State {
-    own: Bytes,
-    output: Output,
-    /// Whether other nodes may be Serf agents. Their state is a message of Serf's protocol, which is not printed.
-    may_be_serf: bool,
-}
-
-impl Delegate for State {
-    fn local_state(&self, _: bool) -> Bytes {
-        self.own.clone()
-    }
-
-    fn merge_remote_state(&self, state: Bytes, join: bool) {
-        if !(self.may_be_serf && serf::log_message(&state, None)) {
-            self.output.try_send(Report::state(&state, join));
-        }
     }
 }

@@ -1,15 +1,28 @@
-//! Chooses the subcommand of the command line.
+//! The command line and the settings file. [`Task`] chooses the subcommand.
+//!
+//! A new flag is a field in [`args`], or in its group: [`security`], [`tls`], [`wire`] or [`serf`]. [`config_file`] accepts it in
+//! the table `agent` without further code. `Args::agent_table` lists it for `--print-config`.
+
+mod address;
+pub(crate) mod args;
+mod certs;
+mod config_file;
+mod help;
+mod security;
+mod serf;
+mod tls;
+mod wire;
 
 use std::ffi::OsString;
 
 use clap::{CommandFactory, Parser};
 
-use crate::args::{Args, Refusal};
-use crate::certs::Certs;
-use crate::print::{self, PRINTS, Print};
-use crate::remote::Remote;
-use crate::security::Keygen;
-use crate::serf::spelling;
+use self::args::{Args, Refusal};
+use self::certs::Certs;
+use self::help::{PRINTS, Print};
+use self::security::Keygen;
+use self::serf::spelling;
+use crate::control::remote::Remote;
 
 /// The task that the command line requests.
 pub(crate) enum Task {
@@ -79,7 +92,7 @@ impl Task {
 
 /// The word may be a part of a key, so the error does not repeat it.
 fn unknown_command(word: &str) -> Refusal {
-    let subcommands = print::subcommands();
+    let subcommands = help::subcommands();
     let names: Vec<&str> = subcommands.iter().map(clap::Command::get_name).collect();
     Refusal::bad(match memberlist::protocol::config_serde::nearest(word, &names) {
         _ if word == "agent" => {

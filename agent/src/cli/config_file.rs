@@ -15,14 +15,11 @@ use std::fmt;
 use std::path::Path;
 
 use memberlist::Config;
-use memberlist::protocol::config_serde::Faults;
+use memberlist::protocol::config_serde::{Faults, PRESET};
 use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 
 use crate::text_file;
-
-/// The entry of `protocol` that names a preset. The preset gives the values of all missing fields.
-const PRESET: &str = "preset";
 
 /// The contents of a settings file.
 #[derive(Debug, Default)]
@@ -268,29 +265,4 @@ fn toml_value(path: &str, value: Value) -> Result<Option<toml::Value>, String> {
             toml::Value::Table(table)
         }
     }))
-}
-
-/// Returns the protocol settings with one field changed, such as `gossip_nodes` to `5` or `probe_interval` to `2s`.
-pub(crate) fn changed(
-    settings: &memberlist::protocol::Config,
-    field: &str,
-    value: &str,
-) -> Result<memberlist::protocol::Config, String> {
-    let mut fields = match serde_json::to_value(settings) {
-        Ok(Value::Object(fields)) => fields,
-        Ok(_) => return Err("the settings are no table".to_owned()),
-        Err(error) => return Err(error.to_string()),
-    };
-    if field == PRESET {
-        let names: Vec<&str> = fields.keys().map(String::as_str).collect();
-        return Err(format!(
-            "`{PRESET}` works only in a settings file; a running node can change those of the following fields that \
-             need no restart: {}",
-            names.join(", ")
-        ));
-    }
-    // A value that is not valid JSON, such as `2s`, is a text.
-    let value = serde_json::from_str(value).unwrap_or_else(|_| value.into());
-    fields.insert(field.to_owned(), value);
-    serde_json::from_value(Value::Object(fields)).map_err(|error| error.to_string())
 }

@@ -12,10 +12,10 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 
-use crate::command::UNKNOWN_COMMAND;
-use crate::control::{Answer, file_stem, folders};
-use crate::remote::Remote;
-use crate::report::{clean, without_keys};
+use super::remote::Remote;
+use super::socket::{Answer, file_stem, folders};
+use crate::commands::UNKNOWN_COMMAND;
+use crate::output::sanitize::{clean, without_keys};
 
 /// The longest time for an agent to report its name.
 const NAME_TIMEOUT: Duration = Duration::from_secs(5);

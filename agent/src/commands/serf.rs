@@ -5,11 +5,11 @@ use std::fmt::Display;
 use memberlist::AnyTransport;
 use memberlist_serf::{Answer, QueryOptions, Serf};
 
-use super::Tag;
-use super::tags_file::TagsFile;
-use crate::arguments::Arguments;
+use super::arguments::Arguments;
 use crate::output::Output;
-use crate::report::{Report, lossy};
+use crate::output::report::Report;
+use crate::output::sanitize::lossy;
+use crate::serf::tags::{Tag, TagsFile};
 
 #[derive(Debug)]
 pub(crate) enum SerfCommand {

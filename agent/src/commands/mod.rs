@@ -1,8 +1,17 @@
-//! The commands on standard input and on the control socket.
+//! The commands of a running agent. They arrive on standard input and on the control socket.
+//!
+//! A new command needs a variant of [`Command`], a row in [`HELP`], an arm in [`parse_rest`] and one in [`execute`]. Its answer
+//! is a variant of `output::report::Report`. The subcommand `memberlist-agent COMMAND` is derived from the row.
 
-use crate::arguments::Arguments;
-use crate::keys::KeysCommand;
-use crate::serf::SerfCommand;
+mod arguments;
+mod execute;
+pub(crate) mod join;
+mod keys;
+mod serf;
+
+use self::arguments::Arguments;
+use self::keys::KeysCommand;
+use self::serf::SerfCommand;
 
 /// The command on a line.
 #[derive(Debug)]

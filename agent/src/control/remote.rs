@@ -5,8 +5,8 @@ use std::path::PathBuf;
 
 use clap::{Arg, ArgAction, ArgMatches, Command};
 
-use crate::command::HELP;
-use crate::control::EVENTS;
+use super::socket::EVENTS;
+use crate::commands::HELP;
 
 /// A command for a running agent.
 pub(crate) struct Remote {

@@ -1,0 +1,116 @@
+//! The ways in which commands reach a running agent: [`stdin`] and the control [`socket`].
+//!
+//! [`server`] is the agent's end of the socket. [`remote`] parses a subcommand such as `memberlist-agent members`, and
+//! `client` sends it.
+
+#[cfg(unix)]
+mod client;
+pub(crate) mod remote;
+pub(crate) mod server;
+mod socket;
+pub(crate) mod stdin;
+
+use std::future::Future;
+
+use tokio::sync::mpsc;
+
+use self::stdin::{Line, MAX_LINE_BYTES};
+use crate::commands::join::report_seeds;
+use crate::commands::{self, Command};
+use crate::node::Agent;
+use crate::node::signals::Signals;
+use crate::output::Output;
+use crate::output::report::Report;
+use crate::serf;
+
+/// The reason why the agent stops.
+pub(crate) enum Stop {
+    Quit,
+    Signal(&'static str),
+    /// The reader of standard output has closed it.
+    OutputClosed,
+    /// Another member of the Serf pool has the name of this node.
+    NameLost,
+}
+
+/// What follows a command: the next command, or the end of the agent.
+enum Flow {
+    Continue,
+    Quit,
+}
+
+impl Agent {
+    /// Executes commands until the agent has to stop. Reports the first attempt to join the seeds.
+    ///
+    /// If the flag `--join` names seeds, the agent executes commands only after this report. So a script can pipe in
+    /// commands that need the other members.
+    pub(crate) async fn serve(
+        &self,
+        join: &[String],
+        lines: &mut mpsc::Receiver<Line>,
+        signals: &mut Signals,
+        output: &Output,
+    ) -> Stop {
+        let mut seed_report = tokio::spawn(report_seeds(self.node.clone(), output.clone()));
+        let execute_commands = async {
+            if !join.is_empty() {
+                // A panic is already in the log.
+                let _ = (&mut seed_report).await;
+            }
+            while let Some(line) = lines.recv().await {
+                if let Flow::Quit = self.handle(line, output).await {
+                    return;
+                }
+            }
+            std::future::pending().await
+        };
+        let stop = tokio::select! {
+            stop = until_stopped(execute_commands, signals, output) => stop,
+            () = serf::pool::name_lost(self.pool.as_ref()) => Stop::NameLost,
+        };
+        seed_report.abort();
+        stop
+    }
+
+    async fn handle(&self, line: Line, output: &Output) -> Flow {
+        let parsed = match line {
+            Line::Text(line) => commands::parse(&line),
+            Line::NotUtf8 => {
+                let text = "a line that is not UTF-8 was skipped";
+                output.send(Report::error(None, text)).await;
+                return Flow::Continue;
+            }
+            Line::TooLong => {
+                let text = format!("a line of more than {MAX_LINE_BYTES} bytes was skipped");
+                output.send(Report::error(None, text)).await;
+                return Flow::Continue;
+            }
+        };
+        match parsed {
+            Ok(None) => Flow::Continue,
+            Ok(Some(Command::Quit)) => Flow::Quit,
+            Ok(Some(command)) => {
+                self.execute(command, output).await;
+                Flow::Continue
+            }
+            Err(bad) => {
+                output.send(Report::error(bad.command, bad.text)).await;
+                Flow::Continue
+            }
+        }
+    }
+}
+
+/// Runs the future `commands`, which ends after the command `quit`. A signal or a closed output stops it earlier.
+async fn until_stopped(
+    commands: impl Future<Output = ()>,
+    signals: &mut Signals,
+    output: &Output,
+) -> Stop {
+    tokio::select! {
+        biased;
+        signal = signals.next() => Stop::Signal(signal),
+        () = output.closed() => Stop::OutputClosed,
+        () = commands => Stop::Quit,
+    }
+}

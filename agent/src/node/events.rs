@@ -1,0 +1,122 @@
+//! Reports the events, messages and application states that the node receives.
+
+use memberlist::{
+    AnyTransport, Bytes, Delegate, Event, Memberlist, Messages, NodeState, Subscription,
+    TransportKind, UserMessage, WireFormat,
+};
+
+use crate::output::Output;
+use crate::output::report::{MemberReport, Report};
+use crate::serf;
+
+/// Reports every event until the node is shut down.
+///
+/// The `ready` line has announced this node, so the first event about its own join is skipped.
+pub(crate) async fn report_events(mut events: Subscription, own: String, output: Output) {
+    let mut has_seen_own_join = false;
+    while let Some(event) = events.next().await {
+        if let Event::Joined(member) = &event
+            && member.id().as_str() == own
+            && !std::mem::replace(&mut has_seen_own_join, true)
+        {
+            continue;
+        }
+        if let Event::Snapshot { members, missed: 0 } = &event {
+            // A snapshot without missed events is the first event. It has the members that joined before the
+            // subscription.
+            has_seen_own_join |= members.iter().any(|member| member.id().as_str() == own);
+            for member in members.iter().filter(|m| m.id().as_str() != own) {
+                output.send(Report::Join(member.into())).await;
+            }
+            continue;
+        }
+        if let Some(report) = event_report(event) {
+            output.send(report).await;
+        }
+    }
+}
+
+/// Reports every message until the node is shut down. Messages of Serf's protocol only go to the log.
+pub(crate) async fn report_messages(
+    mut messages: Messages,
+    node: Memberlist<AnyTransport>,
+    output: Output,
+) {
+    let format = node.settings().await.map(|settings| settings.wire_format).unwrap_or_default();
+    while let Some(message) = messages.next().await {
+        let name = sender_of(&message, &node);
+        let may_be_serf = format != WireFormat::Native;
+        if !(may_be_serf && serf::log_message(&message.payload, name.as_deref())) {
+            output.send(Report::message(message, name)).await;
+        }
+    }
+}
+
+/// Returns the name of the sender, if it is known.
+///
+/// Some messages name their origin, such as broadcasts. For all others, the sender is the member at the source address
+/// of the message. A reliable message over TCP comes from a temporary port, so only the IP address is compared. If
+/// several members match, the sender is unknown.
+fn sender_of(message: &UserMessage, node: &Memberlist<AnyTransport>) -> Option<String> {
+    if let Some(origin) = &message.origin {
+        return Some(origin.to_string());
+    }
+    let others = node.members().into_iter().filter(|member| member.id().as_str() != node.name());
+    let has_temporary_port = message.reliable && node.transport().kind() == TransportKind::Net;
+    let mut at_address = others.filter(|member| match has_temporary_port {
+        true => member.addr().ip() == message.from.ip(),
+        false => member.addr() == message.from,
+    });
+    let first = at_address.next()?;
+    at_address.next().is_none().then(|| first.id().to_string())
+}
+
+/// Returns the report of an event, or `None` if the agent does not know this kind of event.
+pub(crate) fn event_report(event: Event) -> Option<Report> {
+    Some(match event {
+        Event::Snapshot { members, missed } => {
+            Report::Snapshot { missed, members: members.iter().map(MemberReport::from).collect() }
+        }
+        Event::Joined(member) => Report::Join((&member).into()),
+        // `Event::Left` also reports deaths. The state of the member tells which of the two applies.
+        Event::Left(member) if member.state == NodeState::Left => Report::Leave((&member).into()),
+        Event::Left(member) => Report::Dead((&member).into()),
+        Event::Updated(member) => Report::Update((&member).into()),
+        Event::Suspected(member) => Report::Suspect((&member).into()),
+        Event::Cleared(member) => Report::Alive((&member).into()),
+        Event::Forgotten(id) => Report::Forgotten { name: id.to_string() },
+        Event::Conflict { existing, other } => Report::Conflict {
+            name: existing.id.to_string(),
+            addr: existing.addr,
+            other: other.addr,
+        },
+        Event::HealthChanged(score) => Report::Awareness { score },
+        Event::Refuted { accusation, by, incarnation } => Report::Refuted {
+            accusation: accusation.to_string(),
+            by: by.map(|id| id.to_string()),
+            incarnation,
+        },
+        // The enum is non-exhaustive: later versions of the library may add events.
+        _ => return None,
+    })
+}
+
+/// The application state of the agent: a text.
+pub(crate) struct State {
+    pub(crate) own: Bytes,
+    pub(crate) output: Output,
+    /// Whether other nodes may be Serf agents. Their state is a message of Serf's protocol, which is not printed.
+    pub(crate) may_be_serf: bool,
+}
+
+impl Delegate for State {
+    fn local_state(&self, _: bool) -> Bytes {
+        self.own.clone()
+    }
+
+    fn merge_remote_state(&self, state: Bytes, join: bool) {
+        if !(self.may_be_serf && serf::log_message(&state, None)) {
+            self.output.try_send(Report::state(&state, join));
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! The report of a `keys` command.
+
+use std::collections::BTreeMap;
+
+use memberlist::security::{Fingerprint, SecretKey};
+use memberlist::{HeldKey, KeyReport};
+use memberlist_serf::KeyCommand;
+use serde::Serialize;
+
+/// The result of a command, and the keys that the members have after it.
+#[derive(Serialize)]
+pub(crate) struct KeysReport {
+    pub(super) step: &'static str,
+    /// The fingerprint of the key that the step installs, activates or removes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) key: Option<String>,
+    /// The number of members that received the request, including this node.
+    pub(crate) members: usize,
+    /// The number of members that completed the step.
+    pub(crate) done: usize,
+    pub(super) keys: Vec<KeyRow>,
+    /// The members that did not complete the step, with their errors.
+    pub(super) failures: BTreeMap<String, String>,
+    /// The members that have failed or left. They receive no request.
+    pub(super) absent: Vec<String>,
+    /// The failed members that a forced removal has locked out.
+    pub(super) locked_out: Vec<String>,
+    /// The members that cannot store their keys.
+    pub(super) unsaved: Vec<String>,
+    /// A further remark about the result.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) note: Option<&'static str>,
+}
+
+#[derive(Serialize)]
+pub(super) struct KeyRow {
+    pub(super) fingerprint: String,
+    pub(super) bits: usize,
+    /// The number of members that have the key.
+    pub(super) held_by: usize,
+    /// The number of members that encrypt with the key.
+    pub(super) primary_of: usize,
+}
+
+impl KeysReport {
+    pub(crate) fn new(step: &'static str, key: Option<Fingerprint>, report: &KeyReport) -> Self {
+        let held = report.answers.values().flat_map(|answer| answer.result.iter().flatten());
+        let bits: BTreeMap<Fingerprint, usize> =
+            held.map(|held| (held.fingerprint, held.size.bytes() * 8)).collect();
+        let row = |(fingerprint, uses): (Fingerprint, memberlist::KeyUse)| KeyRow {
+            fingerprint: fingerprint.to_string(),
+            bits: bits.get(&fingerprint).copied().unwrap_or_default(),
+            held_by: uses.holders,
+            primary_of: uses.primary_of,
+        };
+        let failures: BTreeMap<String, String> =
+            report.failures().map(|(id, why)| (id.to_string(), why.to_string())).collect();
+        Self {
+            step,
+            key: key.map(|key| key.to_string()),
+            members: report.answers.len(),
+            done: report.answers.len() - failures.len(),
+            keys: report.keys().into_iter().map(row).collect(),
+            failures,
+            absent: report.absent.iter().map(ToString::to_string).collect(),
+            locked_out: report
+                .failed
+                .iter()
+                .filter(|_| matches!(step, "remove" | "rotate"))
+                .map(ToString::to_string)
+                .collect(),
+            unsaved: report.unsaved.iter().map(ToString::to_string).collect(),
+            note: None,
+        }
+    }
+
+    /// Reports a step with `--here`.
+    pub(crate) fn of_this_node(step: &'static str, key: Fingerprint, held: &[HeldKey]) -> Self {
+        let row = |held: &HeldKey| KeyRow {
+            fingerprint: held.fingerprint.to_string(),
+            bits: held.size.bytes() * 8,
+            held_by: 1,
+            primary_of: usize::from(held.primary),
+        };
+        Self {
+            step,
+            key: Some(key.to_string()),
+            members: 1,
+            done: 1,
+            keys: held.iter().map(row).collect(),
+            failures: BTreeMap::new(),
+            absent: Vec::new(),
+            locked_out: Vec::new(),
+            unsaved: Vec::new(),
+            note: Some("of this node alone"),
+        }
+    }
+
+    /// Reports a step in a Serf pool. Members of a pool name whole keys, which are not printed.
+    pub(crate) fn of_pool(
+        step: &'static str,
+        command: &KeyCommand,
+        done: &memberlist_serf::KeyReport,
+        listed: &memberlist_serf::KeyReport,
+    ) -> Self {
+        let row = |(key, held_by): (&String, &usize)| {
+            let read = SecretKey::from_base64(key).ok()?;
+            Some(KeyRow {
+                fingerprint: read.fingerprint().to_string(),
+                bits: read.size().bytes() * 8,
+                held_by: *held_by,
+                primary_of: listed.primary_keys.get(key).copied().unwrap_or_default(),
+            })
+        };
+        Self {
+            step,
+            key: command.key().map(|key| key.fingerprint().to_string()),
+            members: done.members,
+            done: done.done,
+            keys: listed.keys.iter().filter_map(row).collect(),
+            failures: done.failures.clone(),
+            absent: Vec::new(),
+            locked_out: Vec::new(),
+            unsaved: Vec::new(),
+            note: (!listed.remarks.is_empty())
+                .then_some("members with too many keys have listed only the first ones"),
+        }
+    }
+
+    pub(crate) fn is_complete(&self) -> bool {
+        self.done == self.members && self.failures.is_empty()
+    }
+}

@@ -1,0 +1,61 @@
+//! Makes strings safe to print: those from peers may control the terminal, and those from users may contain a key.
+
+use memberlist::security::SecretKey;
+
+/// Converts bytes to text. Invalid UTF-8 becomes U+FFFD.
+pub(crate) fn lossy(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}
+
+/// Returns whether a character can change what a terminal shows: a control character, or one that changes the
+/// direction of the text.
+pub(super) fn controls_terminal(c: char) -> bool {
+    c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+/// Escapes characters that control a terminal. In JSON they occur only inside strings, so the result is valid JSON.
+pub(super) fn escape_json(json: &str) -> String {
+    let mut escaped = String::with_capacity(json.len());
+    for c in json.chars() {
+        match controls_terminal(c) {
+            true => escaped.push_str(&format!("\\u{:04x}", u32::from(c))),
+            false => escaped.push(c),
+        }
+    }
+    escaped
+}
+
+/// Escapes characters that control a terminal. Texts from peers may contain them.
+pub(crate) fn clean(text: &str) -> String {
+    let mut clean = String::with_capacity(text.len());
+    for c in text.chars() {
+        match controls_terminal(c) {
+            true => clean.extend(c.escape_default()),
+            false => clean.push(c),
+        }
+    }
+    clean
+}
+
+/// Returns the text with all keys masked. A user may have put a key in the wrong place of the command line, the
+/// settings file or a command.
+pub(crate) fn without_keys(text: &str) -> String {
+    // The base64 lengths of keys of 16 and 32 bytes. These end in `=`, so they are found even without a space before
+    // them.
+    const PADDED_LENGTHS: [usize; 2] = [24, 44];
+    let mut masked = text.to_owned();
+    let is_base64 = |c: char| c.is_ascii_alphanumeric() || "+/=".contains(c);
+    for word in text.split(|c| !is_base64(c)) {
+        let word = word.trim_start_matches('=');
+        let ends =
+            PADDED_LENGTHS.iter().filter_map(|len| word.get(word.len().checked_sub(*len)?..));
+        let ends = ends.filter(|end| end.ends_with('='));
+        let value = word.split_once('=').map(|(_, value)| value);
+        for key in std::iter::once(word).chain(value).chain(ends) {
+            if SecretKey::from_base64(key).is_ok() {
+                masked = masked.replace(key, "(a key)");
+            }
+        }
+    }
+    masked
+}
