@@ -17,8 +17,8 @@ use crate::connection::PeerFacts;
 use crate::descriptors::EVICTION_TIME;
 use crate::dial::prepare;
 use crate::hello::{HELLO_BYTES, Hello, Purpose};
+use crate::shared::Shared;
 use crate::stream::Link;
-use crate::transport::Shared;
 
 /// The pause after an error that does not concern one connection, such as too many open files.
 const ERROR_PAUSE: Duration = Duration::from_millis(100);

@@ -4,8 +4,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use memberlist_transport::canonical_addr;
+use memberlist_transport_tls::TlsConfig;
 
-use crate::{BindError, TlsConfig};
+use crate::error::BindError;
 
 /// The settings of a [`TcpTransport`](crate::TcpTransport). [`TcpConfig::new`] creates them with defaults.
 #[derive(Clone, Debug)]

@@ -3,8 +3,6 @@
 use std::io;
 use std::time::Duration;
 
-use crate::transport::Shared;
-
 /// The time in which the task of an evicted connection releases its descriptor.
 pub(crate) const EVICTION_TIME: Duration = Duration::from_millis(1);
 
@@ -18,19 +16,11 @@ pub(crate) fn max_connections() -> usize {
     usize::MAX
 }
 
-fn is_exhausted(error: &io::Error) -> bool {
+pub(crate) fn is_exhausted(error: &io::Error) -> bool {
     #[cfg(unix)]
     let codes = [rustix::io::Errno::MFILE, rustix::io::Errno::NFILE].map(|it| it.raw_os_error());
     // WSAEMFILE
     #[cfg(not(unix))]
     let codes = [10024];
     error.raw_os_error().is_some_and(|code| codes.contains(&code))
-}
-
-impl Shared {
-    /// Closes the least needed connection if the error shows that no descriptor is free. Returns whether it has.
-    pub(crate) fn free_descriptor(&self, error: &io::Error) -> bool {
-        let conn = is_exhausted(error).then(|| self.pool().least_needed()).flatten();
-        conn.inspect(|conn| self.evict(conn)).is_some()
-    }
 }

@@ -18,8 +18,8 @@ use crate::descriptors::EVICTION_TIME;
 use crate::error::DialError;
 use crate::hello::{Hello, Purpose};
 use crate::pool::Pool;
+use crate::shared::Shared;
 use crate::stream::{Link, TcpStream};
-use crate::transport::Shared;
 use crate::wire::Control;
 
 /// How long the system repeats data that the peer does not confirm.

@@ -36,8 +36,10 @@ mod packets;
 mod pool;
 mod reload;
 mod requested;
+mod shared;
 mod stats;
 mod stream;
+mod tokens;
 mod transport;
 mod wire;
 

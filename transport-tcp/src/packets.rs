@@ -8,10 +8,11 @@ use memberlist_transport::{MAX_PACKET_BYTES, SendError, Source};
 use memberlist_transport_tls::alerts;
 
 use crate::connection::{Conn, End, Event, PeerFacts};
+use crate::descriptors;
 use crate::error::DialError;
 use crate::pool::{Pool, Released};
+use crate::shared::Shared;
 use crate::stream::Link;
-use crate::transport::Shared;
 use crate::wire::{Arrived, Control};
 
 impl Shared {
@@ -146,6 +147,12 @@ impl Shared {
     pub(crate) fn evict(&self, conn: &Conn) {
         self.counters.connections_evicted.add_one();
         conn.close();
+    }
+
+    /// Closes the least needed connection if the error shows that no descriptor is free. Returns whether it has.
+    pub(crate) fn free_descriptor(&self, error: &io::Error) -> bool {
+        let conn = descriptors::is_exhausted(error).then(|| self.pool().least_needed()).flatten();
+        conn.inspect(|conn| self.evict(conn)).is_some()
     }
 
     fn handle(self: &Arc<Self>, conn: &Arc<Conn>, event: Event) {

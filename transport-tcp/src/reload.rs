@@ -7,7 +7,7 @@ use memberlist_transport_tls::{TlsConfig, TlsError, TlsUser};
 use tokio::time::{Instant, sleep};
 
 use crate::connection::Conn;
-use crate::transport::{Certificates, Shared};
+use crate::shared::{Certificates, Shared};
 
 /// The time after a reload until this node replaces the older connections on which only the peer sends.
 const RELOAD_REDIAL: Duration = Duration::from_secs(6);

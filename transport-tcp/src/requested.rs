@@ -3,44 +3,18 @@
 //! Behind NAT or a firewall, such a node accepts no connections. So the other side sends a request over the connection for packets.
 //! The node then opens the stream, with the token of the request.
 
-use std::collections::HashMap;
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
-use memberlist_transport::{Source, lock};
-use ring::rand::{SecureRandom, SystemRandom};
-use tokio::sync::oneshot;
+use memberlist_transport::Source;
 use tokio::time::timeout;
 
 use crate::connection::Conn;
 use crate::error::DialError;
 use crate::hello::{Purpose, Token};
+use crate::shared::Shared;
 use crate::stream::Link;
-use crate::transport::Shared;
 use crate::wire::Control;
-
-/// The requests of this node, by token.
-#[derive(Debug, Default)]
-pub(crate) struct Requests(Mutex<HashMap<Token, oneshot::Sender<Link>>>);
-
-impl Requests {
-    fn add(&self) -> Result<(Token, oneshot::Receiver<Link>), DialError> {
-        let mut token = Token::default();
-        let filled = SystemRandom::new().fill(&mut token);
-        filled.map_err(|_| io::Error::other("the system returned no random numbers"))?;
-        let (sender, opened) = oneshot::channel();
-        let mut requests = lock(&self.0);
-        requests.retain(|_, waiting| !waiting.is_closed());
-        requests.insert(token, sender);
-        Ok((token, opened))
-    }
-
-    /// Passes a connection to the request with this token. Returns `false` if nobody waits for it.
-    pub(crate) fn complete(&self, token: &Token, link: Link) -> bool {
-        let waiting = lock(&self.0).remove(token);
-        waiting.is_some_and(|waiting| waiting.send(link).is_ok())
-    }
-}
 
 impl Shared {
     /// Requests a stream from the peer of this connection.

@@ -3,41 +3,31 @@
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
 use memberlist_transport::ip::{self, AdvertisedAddr, Local};
 use memberlist_transport::{
-    Destination, EcoString, IdleStream, MAX_PACKET_BYTES, OpenError, PacketQueue, RecvError,
-    SendError, Source, StreamTimeouts, TimedStream, Transport, canonical_addr, lock,
+    Destination, EcoString, IdleStream, MAX_PACKET_BYTES, OpenError, RecvError, SendError, Source,
+    Transport, canonical_addr,
 };
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::accept::accept_connections;
-use crate::descriptors;
-use crate::pool::{Limits, Pool};
-use crate::requested::Requests;
-use crate::stats::Counters;
-use crate::stream::{Link, TcpLink, TcpStream};
+use crate::shared::Shared;
+use crate::stream::TcpStream;
 use crate::{BindError, Reloader, TcpConfig, TcpStats, TlsConfig, TlsError};
 
 /// The number of connections that the system completes before they are accepted.
 const LISTEN_BACKLOG: i32 = 1024;
-/// The number of simultaneous TLS handshakes of this node. More would delay each other on a busy machine.
-const HANDSHAKES_AT_A_TIME: usize = 4;
-/// The number of simultaneous streams that peers have requested.
-const MAX_REQUESTED: usize = 32;
 /// How long a closing transport waits for packets that wait for a connection.
 const MAX_CLOSE_WAIT: Duration = Duration::from_secs(1);
 const CHECK_INTERVAL: Duration = Duration::from_millis(5);
-/// The minimum time between two warnings about refused connections.
-const WARN_EVERY: Duration = Duration::from_secs(10);
 
 /// Carries packets and streams over TCP, on one port.
 ///
@@ -61,37 +51,6 @@ pub struct TcpTransport {
     tasks: Vec<AbortHandle>,
 }
 
-/// The certificates of this node. There are none without TLS.
-pub(crate) struct Certificates {
-    pub(crate) tls: Option<TlsConfig>,
-    /// Increases with each reload.
-    pub(crate) generation: u64,
-}
-
-/// The state that the tasks share.
-pub(crate) struct Shared {
-    pub(crate) config: TcpConfig,
-    local: SocketAddr,
-    pub(crate) advertised: AdvertisedAddr,
-    pub(crate) certificates: ArcSwap<Certificates>,
-    pub(crate) reloader: Reloader,
-    /// The certificates of the last reload, for open streams.
-    pub(crate) reloaded: watch::Sender<Option<TlsConfig>>,
-    pub(crate) counters: Arc<Counters>,
-    pub(crate) runtime: Handle,
-    pub(crate) requests: Requests,
-    pub(crate) requested_slots: Arc<Semaphore>,
-    pub(crate) inbound_slots: Arc<Semaphore>,
-    pub(crate) handshake_turns: Semaphore,
-    pub(crate) accepted: mpsc::Sender<(TcpStream, Source)>,
-    pool: Mutex<Pool>,
-    pub(crate) received: PacketQueue,
-    closed: watch::Sender<bool>,
-    warned: Mutex<Option<Instant>>,
-    #[cfg(feature = "metrics")]
-    pub(crate) series: memberlist_transport::metrics::Series,
-}
-
 impl TcpTransport {
     /// Opens the socket. The caller must be within a tokio runtime that has I/O and time enabled.
     ///
@@ -109,35 +68,7 @@ impl TcpTransport {
         let local = Local { addr: listener.local_addr().map_err(failed)?, dual_stack };
         let advertised = AdvertisedAddr::new(config.advertise_addr.map(canonical_addr), local)
             .map_err(BindError::Interfaces)?;
-        let streams = config.max_inbound_streams.min(Semaphore::MAX_PERMITS);
-        let (accepted, receiver) = mpsc::channel(streams);
-        let limits = Limits {
-            connections: config.max_connections.min(descriptors::max_connections()),
-            per_source: config.max_connections_per_source,
-            waiting: config.max_packets_waiting,
-        };
-        let tls = config.tls.clone();
-        let shared = Arc::new_cyclic(|weak: &std::sync::Weak<Shared>| Shared {
-            reloader: Reloader::new(weak.clone(), runtime.clone()),
-            reloaded: watch::Sender::new(None),
-            local: local.addr,
-            advertised,
-            certificates: ArcSwap::from_pointee(Certificates { tls, generation: 0 }),
-            counters: Arc::default(),
-            runtime,
-            requests: Requests::default(),
-            requested_slots: Arc::new(Semaphore::new(MAX_REQUESTED)),
-            inbound_slots: Arc::new(Semaphore::new(streams)),
-            handshake_turns: Semaphore::new(HANDSHAKES_AT_A_TIME),
-            accepted,
-            pool: Mutex::new(Pool::new(limits)),
-            received: PacketQueue::new(config.max_packets_received),
-            closed: watch::Sender::new(false),
-            warned: Mutex::default(),
-            #[cfg(feature = "metrics")]
-            series: memberlist_transport::metrics::Series::new("memberlist.tcp."),
-            config,
-        });
+        let (shared, receiver) = Shared::new(config, local.addr, advertised, runtime);
         shared.reloader.log_warnings();
         let accepting = tokio::spawn(accept_connections(Arc::clone(&shared), listener));
         let expiring = tokio::spawn(Arc::clone(&shared).close_expired());
@@ -331,46 +262,5 @@ impl Transport for TcpTransport {
         while !self.tasks.iter().all(AbortHandle::is_finished) {
             sleep(Duration::from_millis(1)).await;
         }
-    }
-}
-
-impl Shared {
-    pub(crate) fn pool(&self) -> MutexGuard<'_, Pool> {
-        lock(&self.pool)
-    }
-
-    pub(crate) fn is_closed(&self) -> bool {
-        *self.closed.borrow()
-    }
-
-    pub(crate) async fn until_closed(&self) {
-        // This cannot fail, since the sender lives as long as `self`.
-        let _ = self.closed.subscribe().wait_for(|closed| *closed).await;
-    }
-
-    /// Writes a warning, unless the last one was written a moment ago.
-    pub(crate) fn warn(&self, write: impl FnOnce()) {
-        let mut warned = lock(&self.warned);
-        if warned.is_none_or(|warned| warned.elapsed() >= WARN_EVERY) {
-            *warned = Some(Instant::now());
-            write();
-        }
-    }
-
-    pub(crate) fn warn_refused(&self, peer: SocketAddr, text: &str) {
-        self.reloader.note_failure(peer.ip(), text);
-        self.warn(|| tracing::warn!(target: "memberlist", %peer, "connection refused: {text}"));
-    }
-
-    pub(crate) fn stream(&self, link: Link, total: Option<Duration>) -> TcpStream {
-        let (read, write) = (self.config.read_timeout, self.config.write_timeout);
-        let counters = Arc::clone(&self.counters);
-        TimedStream::new(
-            TcpLink::new(link, &self.reloaded),
-            StreamTimeouts { read, write, total },
-            move || {
-                counters.streams_timed_out.add_one();
-            },
-        )
     }
 }
