@@ -1,566 +1,372 @@
-//! The list of all metrics of a node.
+//! All metrics of a node: one row for each, with its description and the function that reads its value.
+//!
+//! A new counter or gauge needs one row in [`ROWS`], and one in the manual's table. A metric that is written when something
+//! happens, such as a histogram, also needs a method of the `Meter`. Tests compare [`CATALOGUE`] with the manual, the
+//! dashboard, the alerts and the agent.
 
-use metrics::Unit;
+use std::time::SystemTime;
 
-/// The kind of a metric.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
-pub enum MetricKind {
-    /// A number that only grows, from zero at the start of the node.
-    Counter,
-    /// A current value.
-    Gauge,
-    /// A distribution of measurements.
-    Histogram,
-}
+use memberlist_protocol::{DropReason, MessageKind, PacketKind, Packets};
+use metrics::Unit::{Bytes, Seconds};
 
-impl MetricKind {
-    /// Returns the name of the kind in lower case.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Counter => "counter",
-            Self::Gauge => "gauge",
-            Self::Histogram => "histogram",
-        }
-    }
-}
-
-/// One metric, as it is described to the recorder.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
-pub struct Metric {
-    /// The name, in parts between dots. Exporters may replace the dots: Prometheus uses underscores.
-    pub name: &'static str,
-    /// The kind.
-    pub kind: MetricKind,
-    /// The unit.
-    pub unit: Unit,
-    /// The names of its labels, without those of [`Metrics::labels`](super::Metrics::labels).
-    ///
-    /// Labels have few values, and no peer can add one: member names are not used as labels.
-    pub labels: &'static [&'static str],
-    /// The description.
-    pub help: &'static str,
-    /// The corresponding metric of the Go library, or an empty string.
-    pub go: &'static str,
-}
-
-const fn metric(
-    name: &'static str,
-    kind: MetricKind,
-    unit: Unit,
-    labels: &'static [&'static str],
-    help: &'static str,
-    go: &'static str,
-) -> Metric {
-    Metric { name, kind, unit, labels, help, go }
-}
-
-use MetricKind::{Counter, Gauge, Histogram};
-use Unit::{Bytes, Count, Seconds};
-
-const DIRECTION: &[&str] = &["direction"];
-const KIND_AND_DIRECTION: &[&str] = &["kind", "direction"];
-const KEY: &[&str] = &["key"];
-const LEG: &[&str] = &["leg"];
-const QUEUE: &[&str] = &["queue"];
-const ROLE: &[&str] = &["role"];
-const NONE: &[&str] = &[];
+use super::row::MetricKind::{Counter, Gauge, Histogram};
+use super::row::{Metric, Row, Series, counter, counter_list, counters, gauge, gauges, recorded};
+use crate::meter::OWN_DROPS;
 
 /// All metrics of a node, whatever its settings.
 ///
 /// A transport may have more metrics: see `QuicTransport::record_metrics`.
-pub const CATALOGUE: &[Metric] = &[
+pub const CATALOGUE: &[Metric] = &{
+    let mut metrics = [ROWS[0].metric; ROWS.len()];
+    let mut at = 0;
+    while at < ROWS.len() {
+        metrics[at] = ROWS[at].metric;
+        at += 1;
+    }
+    metrics
+};
+
+pub(super) const ROWS: &[Row] = &[
     // ---- members
-    metric(
-        "memberlist.members",
-        Gauge,
-        Count,
-        &["state"],
-        "known members by state: alive, suspect, dead, left",
-        "memberlist.node.instances",
+    MEMBERS,
+    gauge("memberlist.has_left", |s| f64::from(s.has_left))
+        .help("1 if this node has left its cluster"),
+    counter("memberlist.members.lost", |s| s.members_lost).help(
+        "members that this node marked as dead, whatever the cause; leave messages do \
+         not count",
     ),
-    metric("memberlist.has_left", Gauge, Count, NONE, "1 if this node has left its cluster", ""),
-    metric(
-        "memberlist.members.lost",
-        Counter,
-        Count,
-        NONE,
-        "members that this node marked as dead, whatever the cause; leave messages do not count",
-        "",
-    ),
-    metric(
-        "memberlist.members.reaped",
-        Counter,
-        Count,
-        NONE,
-        "dead and left members that were removed from the member table",
-        "",
-    ),
-    metric(
+    counter("memberlist.members.reaped", |s| s.reaped)
+        .help("dead and left members that were removed from the member table"),
+    counters(
         "memberlist.news.accepted",
-        Counter,
-        Count,
         &["kind"],
-        "updates that changed the member table: alive, suspect, dead (includes leave messages)",
-        "memberlist.msg.alive, .suspect, .dead",
-    ),
-    metric("memberlist.refutations", Counter, Count, NONE, "refutations by this node", ""),
-    metric(
-        "memberlist.reconnects.tried",
-        Counter,
-        Count,
-        NONE,
-        "attempts to reconnect to a failed member",
-        "",
-    ),
-    metric(
-        "memberlist.reconnects.succeeded",
-        Counter,
-        Count,
-        NONE,
-        "failed members that returned after such an attempt",
-        "",
-    ),
+        &[
+            ("alive", |s| s.alives_accepted),
+            ("suspect", |s| s.suspicions),
+            ("dead", |s| s.deads_accepted),
+        ],
+    )
+    .help(
+        "updates that changed the member table: alive, suspect, dead (includes leave \
+         messages)",
+    )
+    .go("memberlist.msg.alive, .suspect, .dead"),
+    counter("memberlist.refutations", |s| s.refutations).help("refutations by this node"),
+    counter("memberlist.reconnects.tried", |s| s.reconnects)
+        .help("attempts to reconnect to a failed member"),
+    counter("memberlist.reconnects.succeeded", |s| s.reconnects_succeeded)
+        .help("failed members that returned after such an attempt"),
     // ---- failure detection
-    metric(
-        "memberlist.health.score",
-        Gauge,
-        Count,
-        NONE,
-        "health score of this node: 0 is healthy, above 0 is degraded",
-        "memberlist.health.score",
-    ),
-    metric(
-        "memberlist.health.stall",
-        Histogram,
-        Seconds,
-        NONE,
-        "delay of this node's timers, if 0.1 s or more",
-        "",
-    ),
-    metric(
-        "memberlist.probes.started",
-        Counter,
-        Count,
-        NONE,
-        "probes of members",
-        "memberlist.probeNode",
-    ),
-    metric(
+    gauge("memberlist.health.score", |s| f64::from(s.gauges.health_score))
+        .help("health score of this node: 0 is healthy, above 0 is degraded")
+        .go("memberlist.health.score"),
+    HEALTH_STALL,
+    counter("memberlist.probes.started", |s| s.probes)
+        .help("probes of members")
+        .go("memberlist.probeNode"),
+    counters(
         "memberlist.probes.answered",
-        Counter,
-        Count,
-        LEG,
-        "answered probes by the first leg with an answer: direct, indirect, stream",
-        "",
-    ),
-    metric(
+        &["leg"],
+        &[
+            ("direct", |s| s.probes_acked_direct),
+            ("indirect", |s| s.probes_acked_indirect),
+            ("stream", |s| s.probes_acked_stream),
+        ],
+    )
+    .help("answered probes by the first leg with an answer: direct, indirect, stream"),
+    counters(
         "memberlist.probes.unanswered",
-        Counter,
-        Count,
-        LEG,
-        "unanswered legs of probes: direct, indirect, stream",
-        "",
-    ),
-    metric(
-        "memberlist.probes.failed",
-        Counter,
-        Count,
-        NONE,
-        "probes without an answer on any leg",
-        "",
-    ),
-    metric(
-        "memberlist.probes.degraded",
-        Counter,
-        Count,
-        NONE,
-        "probes whose interval was stretched by the health score",
-        "memberlist.degraded.probe",
-    ),
-    metric("memberlist.probe.rtt", Histogram, Seconds, NONE, "round trips of direct pings", ""),
-    metric(
-        "memberlist.suspicions.raised",
-        Counter,
-        Count,
-        NONE,
-        "suspicions that started at this node, by its own probe or by an update",
-        "memberlist.msg.suspect",
-    ),
-    metric(
-        "memberlist.suspicions.confirmed",
-        Counter,
-        Count,
-        NONE,
-        "independent confirmations of running suspicions",
-        "",
-    ),
-    metric(
-        "memberlist.suspicions.refuted",
-        Counter,
-        Count,
-        NONE,
-        "suspicions that the member refuted",
-        "",
-    ),
-    metric(
-        "memberlist.suspicions.expired",
-        Counter,
-        Count,
-        NONE,
-        "suspicions after which this node declared the member dead",
-        "",
-    ),
-    metric(
-        "memberlist.suspicions.degraded",
-        Counter,
-        Count,
-        NONE,
-        "expired suspicions with fewer confirmations than wanted",
-        "memberlist.degraded.timeout",
-    ),
-    metric(
-        "memberlist.crashes.inquiries",
-        Counter,
-        Count,
-        NONE,
-        "checks whether a member's process has ended, after a stream to it was closed",
-        "",
-    ),
-    metric(
-        "memberlist.crashes.refused",
-        Counter,
-        Count,
-        NONE,
-        "connection attempts of such checks that the member's port refused",
-        "",
-    ),
-    metric(
-        "memberlist.crashes.called_off",
-        Counter,
-        Count,
-        NONE,
-        "such checks that ended without a death",
-        "",
-    ),
-    metric(
-        "memberlist.crashes.declared",
-        Counter,
-        Count,
-        NONE,
-        "deaths that this node declared after such a check",
-        "",
-    ),
+        &["leg"],
+        &[
+            ("direct", |s| s.probes_unanswered_direct),
+            ("indirect", |s| s.probes_unanswered_indirect),
+            ("stream", |s| s.probes_unanswered_stream),
+        ],
+    )
+    .help("unanswered legs of probes: direct, indirect, stream"),
+    counter("memberlist.probes.failed", |s| s.probes_failed)
+        .help("probes without an answer on any leg"),
+    counter("memberlist.probes.degraded", |s| s.probes_degraded)
+        .help("probes whose interval was stretched by the health score")
+        .go("memberlist.degraded.probe"),
+    PROBE_RTT,
+    counter("memberlist.suspicions.raised", |s| s.suspicions)
+        .help("suspicions that started at this node, by its own probe or by an update")
+        .go("memberlist.msg.suspect"),
+    counter("memberlist.suspicions.confirmed", |s| s.suspicions_confirmed)
+        .help("independent confirmations of running suspicions"),
+    counter("memberlist.suspicions.refuted", |s| s.suspicions_refuted)
+        .help("suspicions that the member refuted"),
+    counter("memberlist.suspicions.expired", |s| s.suspicions_expired)
+        .help("suspicions after which this node declared the member dead"),
+    counter("memberlist.suspicions.degraded", |s| s.suspicions_degraded)
+        .help("expired suspicions with fewer confirmations than wanted")
+        .go("memberlist.degraded.timeout"),
+    counter("memberlist.crashes.inquiries", |s| s.crash_inquiries)
+        .help("checks whether a member's process has ended, after a stream to it was closed"),
+    counter("memberlist.crashes.refused", |s| s.crash_dials_refused)
+        .help("connection attempts of such checks that the member's port refused"),
+    counter("memberlist.crashes.called_off", |s| s.crash_inquiries_ended)
+        .help("such checks that ended without a death"),
+    counter("memberlist.crashes.declared", |s| s.crashes_declared)
+        .help("deaths that this node declared after such a check"),
     // ---- dissemination
-    metric(
-        "memberlist.convergence.lag",
-        Histogram,
-        Seconds,
-        NONE,
-        "time from an announcement of this node until three members in a row showed its view digest",
-        "",
-    ),
-    metric(
-        "memberlist.view.unconfirmed",
-        Gauge,
-        Seconds,
-        NONE,
-        "time since a member last showed the same view digest as this node",
-        "",
-    ),
-    metric(
+    CONVERGENCE_LAG,
+    gauge("memberlist.view.unconfirmed", |s| s.gauges.view_unconfirmed.as_secs_f64())
+        .unit(Seconds)
+        .help("time since a member last showed the same view digest as this node"),
+    counters(
         "memberlist.view.digests",
-        Counter,
-        Count,
         &["result"],
-        "received view digests: equal, different, stranger (from a non-member)",
-        "",
-    ),
-    metric(
-        "memberlist.view.disagreements",
-        Counter,
-        Count,
-        NONE,
-        "warnings about a member with which delta syncs have no effect",
-        "",
-    ),
-    metric(
-        "memberlist.syncs.started",
-        Counter,
-        Count,
-        NONE,
-        "delta syncs started by this node",
-        "",
-    ),
-    metric(
-        "memberlist.syncs.failed",
-        Counter,
-        Count,
-        NONE,
-        "delta syncs started by this node that got no usable answer",
-        "",
-    ),
-    metric(
-        "memberlist.syncs.served",
-        Counter,
-        Count,
-        NONE,
-        "answered steps of delta syncs that other nodes started",
-        "",
-    ),
-    metric(
+        &[
+            ("equal", |s| s.views_equal),
+            ("different", |s| s.views_different),
+            ("stranger", |s| s.views_of_strangers),
+        ],
+    )
+    .help("received view digests: equal, different, stranger (from a non-member)"),
+    counter("memberlist.view.disagreements", |s| s.disagreements)
+        .help("warnings about a member with which delta syncs have no effect"),
+    counter("memberlist.syncs.started", |s| s.syncs).help("delta syncs started by this node"),
+    counter("memberlist.syncs.failed", |s| s.syncs_failed)
+        .help("delta syncs started by this node that got no usable answer"),
+    counter("memberlist.syncs.served", |s| s.sync_steps_served)
+        .help("answered steps of delta syncs that other nodes started"),
+    counters(
         "memberlist.sync.records",
-        Counter,
-        Count,
-        DIRECTION,
-        "member records in delta syncs: sent, received",
-        "",
-    ),
-    metric(
-        "memberlist.push_pulls.started",
-        Counter,
-        Count,
-        NONE,
-        "push/pulls started by this node, joins included",
-        "memberlist.tcp.connect, memberlist.pushPullNode",
-    ),
-    metric("memberlist.push_pulls.failed", Counter, Count, NONE, "push/pulls that failed", ""),
-    metric(
-        "memberlist.push_pulls.served",
-        Counter,
-        Count,
-        NONE,
-        "push/pulls started by other nodes",
-        "",
-    ),
-    metric(
-        "memberlist.push_pull.duration",
-        Histogram,
-        Seconds,
-        ROLE,
-        "duration of successful push/pulls: asked (started by this node), served (started by a peer)",
-        "memberlist.pushPullNode",
-    ),
-    metric(
-        "memberlist.push_pull.size",
-        Histogram,
-        Bytes,
-        DIRECTION,
-        "size of push/pulls on the wire: sent, received",
-        "memberlist.size.local, memberlist.size.remote",
-    ),
-    metric(
-        "memberlist.user_states.started",
-        Counter,
-        Count,
-        NONE,
-        "exchanges of application states alone, started by this node",
-        "",
-    ),
-    metric(
-        "memberlist.user_states.failed",
-        Counter,
-        Count,
-        NONE,
-        "exchanges of application states alone that failed",
-        "",
-    ),
-    metric(
-        "memberlist.joins.deferred",
-        Counter,
-        Count,
-        NONE,
-        "deferred joins of other nodes, which retry later",
-        "",
-    ),
-    metric(
-        "memberlist.joins.retried",
-        Counter,
-        Count,
-        NONE,
-        "retries of this node's own joins",
-        "",
-    ),
-    metric(
-        "memberlist.broadcasts.repeated",
-        Counter,
-        Count,
-        NONE,
-        "duplicates of user broadcasts; most broadcasts arrive more than once",
-        "",
-    ),
+        &["direction"],
+        &[("sent", |s| s.sync_records_sent), ("received", |s| s.sync_records_received)],
+    )
+    .help("member records in delta syncs: sent, received"),
+    counter("memberlist.push_pulls.started", |s| s.push_pulls)
+        .help("push/pulls started by this node, joins included")
+        .go("memberlist.tcp.connect, memberlist.pushPullNode"),
+    counter("memberlist.push_pulls.failed", |s| s.push_pulls_failed).help("push/pulls that failed"),
+    counter("memberlist.push_pulls.served", |s| s.push_pulls_served)
+        .help("push/pulls started by other nodes"),
+    PUSH_PULL_DURATION,
+    PUSH_PULL_SIZE,
+    counter("memberlist.user_states.started", |s| s.user_state_exchanges)
+        .help("exchanges of application states alone, started by this node"),
+    counter("memberlist.user_states.failed", |s| s.user_state_exchanges_failed)
+        .help("exchanges of application states alone that failed"),
+    counter("memberlist.joins.deferred", |s| s.joins_deferred)
+        .help("deferred joins of other nodes, which retry later"),
+    counter("memberlist.joins.retried", |s| s.joins_retried)
+        .help("retries of this node's own joins"),
+    counter("memberlist.broadcasts.repeated", |s| s.broadcasts_repeated)
+        .help("duplicates of user broadcasts; most broadcasts arrive more than once"),
     // ---- traffic
-    metric(
-        "memberlist.packets",
-        Counter,
-        Count,
-        KIND_AND_DIRECTION,
-        "packets by purpose: ping, indirect_ping, ack, nack, gossip, user, sync, unreadable; sent, received",
-        "",
+    counter_list("memberlist.packets", &["kind", "direction"], || {
+        by_packet_kind(|traffic| traffic.packets)
+    })
+    .help(
+        "packets by purpose: ping, indirect_ping, ack, nack, gossip, user, sync, \
+         unreadable; sent, received",
     ),
-    metric(
-        "memberlist.packet.bytes",
-        Counter,
-        Bytes,
-        KIND_AND_DIRECTION,
-        "bytes of packets, without label and encryption",
-        "memberlist.udp.sent, memberlist.udp.received",
-    ),
-    metric("memberlist.packets.hashicorp", Counter, Count, DIRECTION, "packets in Go's format", ""),
-    metric(
-        "memberlist.zones.packets",
-        Counter,
-        Count,
-        NONE,
-        "packets sent to members of other zones",
-        "",
-    ),
-    metric(
-        "memberlist.zones.bytes",
-        Counter,
-        Bytes,
-        NONE,
-        "their bytes, without label and encryption",
-        "",
-    ),
-    metric(
-        "memberlist.messages",
-        Counter,
-        Count,
-        KIND_AND_DIRECTION,
-        "messages in packets, by kind",
-        "",
-    ),
-    metric("memberlist.send.errors", Counter, Count, NONE, "packets that could not be sent", ""),
-    metric(
-        "memberlist.streams",
-        Counter,
-        Count,
-        ROLE,
-        "streams: asked (opened by this node), served (opened by a peer)",
-        "memberlist.tcp.accept, memberlist.tcp.connect",
-    ),
-    metric("memberlist.streams.open", Gauge, Count, ROLE, "open streams", ""),
-    metric(
-        "memberlist.stream.bytes",
-        Counter,
-        Bytes,
-        DIRECTION,
-        "bytes on streams, as on the wire",
-        "memberlist.tcp.sent",
-    ),
-    metric(
-        "memberlist.drops",
-        Counter,
-        Count,
-        &["reason"],
-        "dropped or rejected packets, messages, updates and streams, by reason",
-        "",
-    ),
+    counter_list("memberlist.packet.bytes", &["kind", "direction"], || {
+        by_packet_kind(|traffic| traffic.bytes)
+    })
+    .unit(Bytes)
+    .help("bytes of packets, without label and encryption")
+    .go("memberlist.udp.sent, memberlist.udp.received"),
+    counters(
+        "memberlist.packets.hashicorp",
+        &["direction"],
+        &[("sent", |s| s.packets_sent_hashicorp), ("received", |s| s.packets_received_hashicorp)],
+    )
+    .help("packets in Go's format"),
+    counter("memberlist.zones.packets", |s| s.sent_to_other_zones.packets)
+        .help("packets sent to members of other zones"),
+    counter("memberlist.zones.bytes", |s| s.sent_to_other_zones.bytes)
+        .unit(Bytes)
+        .help("their bytes, without label and encryption"),
+    counter_list("memberlist.messages", &["kind", "direction"], by_message_kind)
+        .help("messages in packets, by kind"),
+    counter("memberlist.send.errors", |s| s.send_errors).help("packets that could not be sent"),
+    STREAMS,
+    STREAMS_OPEN,
+    STREAM_BYTES,
+    counter_list("memberlist.drops", &["reason"], by_drop_reason)
+        .help("dropped or rejected packets, messages, updates and streams, by reason"),
     // ---- keys
-    metric(
+    counters(
         "memberlist.encryption.failures",
-        Counter,
-        Count,
         &["cause"],
-        "packets and streams rejected by encryption: wrong_key, no_key, plaintext_refused, encryption_version",
-        "",
+        &[
+            ("wrong_key", |s| s.drops(DropReason::WrongKey)),
+            ("no_key", |s| s.drops(DropReason::NoKey)),
+            ("plaintext_refused", |s| s.drops(DropReason::PlaintextRefused)),
+            ("encryption_version", |s| s.drops(DropReason::EncryptionVersion)),
+        ],
+    )
+    .help(
+        "packets and streams rejected by encryption: wrong_key, no_key, \
+         plaintext_refused, encryption_version",
     ),
-    metric("memberlist.keys", Gauge, Count, NONE, "keys in the keyring", ""),
-    metric(
-        "memberlist.key.sealed",
-        Counter,
-        Count,
-        KEY,
-        "messages sealed with a key, by its fingerprint; keys after the first 64 since the start count as other",
-        "",
-    ),
-    metric("memberlist.key.opened", Counter, Count, KEY, "messages opened with a key", ""),
-    metric(
-        "memberlist.key.primary",
-        Gauge,
-        Count,
-        KEY,
-        "1 for the primary key, 0 for earlier ones",
-        "",
-    ),
-    metric(
-        "memberlist.keyring.primary_age",
-        Gauge,
-        Seconds,
-        NONE,
-        "time since the primary key was activated",
-        "",
-    ),
-    metric(
-        "memberlist.keyring.unsaved",
-        Gauge,
-        Count,
-        NONE,
-        "1 if a restart would undo a change of the keys",
-        "",
-    ),
-    metric(
+    gauge("memberlist.keys", |s| s.keys.len() as f64).help("keys in the keyring"),
+    KEY_SEALED,
+    KEY_OPENED,
+    KEY_PRIMARY,
+    gauge("memberlist.keyring.primary_age", |s| s.keyring.primary_age.as_secs_f64())
+        .unit(Seconds)
+        .help("time since the primary key was activated"),
+    gauge("memberlist.keyring.unsaved", |s| f64::from(s.keyring.is_unsaved))
+        .help("1 if a restart would undo a change of the keys"),
+    gauges(
         "memberlist.reload.failed",
-        Gauge,
-        Count,
         &["of"],
-        "1 while changed files are not in effect: keyring, certificates",
-        "",
-    ),
-    metric(
+        &[
+            ("keyring", |s| f64::from(s.keyring.reload_error.is_some())),
+            ("certificates", |s| f64::from(s.certificates.reload_error.is_some())),
+        ],
+    )
+    .help("1 while changed files are not in effect: keyring, certificates"),
+    gauges(
         "memberlist.tls.expiry",
-        Gauge,
-        Seconds,
         &["of"],
-        "Unix time of the expiry, 0 without one: certificate, ca",
-        "",
-    ),
+        &[
+            ("certificate", |s| unix_time(s.certificates.expires_at)),
+            ("ca", |s| unix_time(s.certificates.ca_expires_at)),
+        ],
+    )
+    .unit(Seconds)
+    .help("Unix time of the expiry, 0 without one: certificate, ca"),
     // ---- queues
-    metric(
+    gauges(
         "memberlist.queue.items",
-        Gauge,
-        Count,
-        QUEUE,
-        "queued items: news (updates), user_broadcasts, packets, commands, messages, events (of the slowest subscriber)",
-        "memberlist.queue.broadcasts",
-    ),
-    metric(
+        &["queue"],
+        &[
+            ("news", |s| s.gauges.news.items as f64),
+            ("user_broadcasts", |s| s.gauges.user_broadcasts.items as f64),
+            ("packets", |s| s.gauges.pending.packets as f64),
+            ("commands", |s| s.commands as f64),
+            ("messages", |s| s.messages as f64),
+            ("events", |s| s.events as f64),
+        ],
+    )
+    .help(
+        "queued items: news (updates), user_broadcasts, packets, commands, messages, \
+         events (of the slowest subscriber)",
+    )
+    .go("memberlist.queue.broadcasts"),
+    gauges(
         "memberlist.queue.bytes",
-        Gauge,
-        Bytes,
-        QUEUE,
-        "bytes of queued news (updates) and user_broadcasts",
-        "",
-    ),
-    metric(
+        &["queue"],
+        &[
+            ("news", |s| s.gauges.news.bytes as f64),
+            ("user_broadcasts", |s| s.gauges.user_broadcasts.bytes as f64),
+        ],
+    )
+    .unit(Bytes)
+    .help("bytes of queued news (updates) and user_broadcasts"),
+    gauges(
         "memberlist.queue.age",
-        Gauge,
-        Seconds,
-        QUEUE,
-        "age of the oldest queued item of news (updates) and user_broadcasts",
-        "",
-    ),
-    metric(
+        &["queue"],
+        &[
+            ("news", |s| s.gauges.news.oldest.as_secs_f64()),
+            ("user_broadcasts", |s| s.gauges.user_broadcasts.oldest.as_secs_f64()),
+        ],
+    )
+    .unit(Seconds)
+    .help("age of the oldest queued item of news (updates) and user_broadcasts"),
+    gauges(
         "memberlist.pending",
-        Gauge,
-        Count,
         &["what"],
-        "operations in progress: timers, pings, relays, exchanges, deferred_joins, merges",
-        "",
-    ),
-    metric(
-        "memberlist.event.lag",
-        Histogram,
-        Seconds,
-        NONE,
-        "time that events waited for a subscriber or the delegate",
-        "",
-    ),
+        &[
+            ("timers", |s| s.gauges.pending.timers as f64),
+            ("pings", |s| s.gauges.pending.pings as f64),
+            ("relays", |s| s.gauges.pending.relays as f64),
+            ("exchanges", |s| s.gauges.pending.exchanges as f64),
+            ("deferred_joins", |s| s.gauges.pending.deferred_joins as f64),
+            ("merges", |s| s.gauges.pending.merges as f64),
+        ],
+    )
+    .help("operations in progress: timers, pings, relays, exchanges, deferred_joins, merges"),
+    EVENT_LAG,
 ];
 
-/// Returns the metric with this name.
-pub(super) fn find(name: &str) -> Option<&'static Metric> {
-    CATALOGUE.iter().find(|metric| metric.name == name)
+// The rows that methods of the `Meter` refer to.
+pub(super) const MEMBERS: Row = recorded("memberlist.members", Gauge, &["state"])
+    .help("known members by state: alive, suspect, dead, left")
+    .go("memberlist.node.instances");
+pub(super) const HEALTH_STALL: Row = recorded("memberlist.health.stall", Histogram, &[])
+    .unit(Seconds)
+    .help("delay of this node's timers, if 0.1 s or more");
+pub(super) const PROBE_RTT: Row = recorded("memberlist.probe.rtt", Histogram, &[])
+    .unit(Seconds)
+    .help("round trips of direct pings");
+pub(super) const CONVERGENCE_LAG: Row =
+    recorded("memberlist.convergence.lag", Histogram, &[]).unit(Seconds).help(
+        "time from an announcement of this node until three members in a row showed \
+         its view digest",
+    );
+pub(super) const PUSH_PULL_DURATION: Row =
+    recorded("memberlist.push_pull.duration", Histogram, &["role"])
+        .unit(Seconds)
+        .help(
+            "duration of successful push/pulls: asked (started by this node), served \
+             (started by a peer)",
+        )
+        .go("memberlist.pushPullNode");
+pub(super) const PUSH_PULL_SIZE: Row =
+    recorded("memberlist.push_pull.size", Histogram, &["direction"])
+        .unit(Bytes)
+        .help("size of push/pulls on the wire: sent, received")
+        .go("memberlist.size.local, memberlist.size.remote");
+pub(super) const STREAMS: Row = recorded("memberlist.streams", Counter, &["role"])
+    .help("streams: asked (opened by this node), served (opened by a peer)")
+    .go("memberlist.tcp.accept, memberlist.tcp.connect");
+pub(super) const STREAMS_OPEN: Row =
+    recorded("memberlist.streams.open", Gauge, &["role"]).help("open streams");
+pub(super) const STREAM_BYTES: Row = recorded("memberlist.stream.bytes", Counter, &["direction"])
+    .unit(Bytes)
+    .help("bytes on streams, as on the wire")
+    .go("memberlist.tcp.sent");
+pub(super) const KEY_SEALED: Row = recorded("memberlist.key.sealed", Counter, &["key"]).help(
+    "messages sealed with a key, by its fingerprint; keys after the first 64 since \
+     the start count as other",
+);
+pub(super) const KEY_OPENED: Row =
+    recorded("memberlist.key.opened", Counter, &["key"]).help("messages opened with a key");
+pub(super) const KEY_PRIMARY: Row = recorded("memberlist.key.primary", Gauge, &["key"])
+    .help("1 for the primary key, 0 for earlier ones");
+pub(super) const EVENT_LAG: Row = recorded("memberlist.event.lag", Histogram, &[])
+    .unit(Seconds)
+    .help("time that events waited for a subscriber or the delegate");
+
+fn by_packet_kind(part: fn(Packets) -> u64) -> Vec<Series> {
+    let both = |&kind: &PacketKind| {
+        [
+            Series::new(&[kind.as_str(), "sent"], move |s| part(s.stats.packets_sent_of(kind))),
+            Series::new(&[kind.as_str(), "received"], move |s| {
+                part(s.stats.packets_received_of(kind))
+            }),
+        ]
+    };
+    PacketKind::all().iter().flat_map(both).collect()
+}
+
+fn by_message_kind() -> Vec<Series> {
+    let both = |&kind: &MessageKind| {
+        [
+            Series::new(&[kind.as_str(), "sent"], move |s| s.stats.sent(kind)),
+            Series::new(&[kind.as_str(), "received"], move |s| s.stats.received(kind)),
+        ]
+    };
+    MessageKind::all().iter().flat_map(both).collect()
+}
+
+fn by_drop_reason() -> Vec<Series> {
+    let of_protocol =
+        |&reason: &DropReason| Series::new(&[reason.as_str()], move |s| s.stats.drops(reason));
+    let own = |(at, reason): (usize, _)| Series::new(&[reason], move |s| s.own_drops[at]);
+    let own = OWN_DROPS.into_iter().enumerate().map(own);
+    DropReason::all().iter().map(of_protocol).chain(own).collect()
+}
+
+fn unix_time(time: Option<SystemTime>) -> f64 {
+    time.and_then(|time| time.duration_since(SystemTime::UNIX_EPOCH).ok())
+        .unwrap_or_default()
+        .as_secs_f64()
 }

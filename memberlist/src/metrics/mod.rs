@@ -21,6 +21,7 @@
 
 mod catalogue;
 mod recorder;
+mod row;
 mod series;
 
 use std::fmt;
@@ -29,7 +30,8 @@ use std::time::Duration;
 
 use metrics::Recorder;
 
-pub use catalogue::{CATALOGUE, Metric, MetricKind};
+pub use catalogue::CATALOGUE;
+pub use row::{Metric, MetricKind};
 pub(crate) use series::{Meter, Open};
 
 /// The recorder, labels and update interval of a node's metrics.

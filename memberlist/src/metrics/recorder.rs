@@ -1,4 +1,6 @@
 //! The recorders that a node's metrics go to.
+//!
+//! The crate uses `metrics` 0.24. With the cargo feature `metrics-0-25`, this module copies each value to a recorder of version 0.25.
 
 use metrics::Recorder;
 

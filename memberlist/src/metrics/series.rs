@@ -1,197 +1,29 @@
-//! Registers the metrics of a node, and reads their values.
+//! Registers the metrics of the catalogue, and writes their values.
+//!
+//! The state machine counts in plain integers. After an event, the driver passes a [`Sample`] of them to the [`Meter`], at most
+//! once per [`Metrics::interval`]. The meter adds only the increments to its counters. So several nodes of one process may
+//! share a counter, and a restarted node continues the old count.
 
 use std::collections::{HashMap, HashSet};
 use std::fmt;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
-use memberlist_protocol::{DropReason, MessageKind, NodeState, PacketKind, Stats};
+use memberlist_protocol::NodeState;
 use metrics::{Counter, Gauge, Histogram, Key, Label, Level, Metadata, Recorder};
 
 use super::Metrics;
-use super::catalogue::{CATALOGUE, Metric, MetricKind, find};
+use super::catalogue::{self, CATALOGUE, ROWS};
+use super::row::{Metric, MetricKind, ReadGauge, Row, Series};
 use crate::config::Config;
-use crate::meter::{OWN_DROPS, Role, Sample, Stamp};
+use crate::meter::{Role, Sample, Stamp};
 
-/// Reads the value of a counter or gauge.
-type ReadCount = fn(&Stats) -> u64;
-type ReadGauge = fn(&Sample<'_>) -> f64;
-/// The name of a metric, the name of its label, and a function for each value of the label.
-type ByLabel<R> = (&'static str, &'static str, &'static [(&'static str, R)]);
-
-/// The source of a counter's value.
-enum Counted {
-    Stats(ReadCount),
-    /// Reads the value with this index among the label's values.
-    Indexed(fn(&Sample<'_>, usize) -> u64, usize),
-}
-
-/// One counter with its labels.
-struct Series {
-    name: &'static str,
-    labels: Vec<(&'static str, &'static str)>,
-    counted: Counted,
-}
-
-/// All counters except those of keys. The list is the same for all nodes of a process.
-static COUNTED: LazyLock<Vec<Series>> = LazyLock::new(counted);
-
-/// Counters without labels.
-const PLAIN: &[(&str, ReadCount)] = &[
-    ("memberlist.members.lost", |s| s.members_lost),
-    ("memberlist.members.reaped", |s| s.reaped),
-    ("memberlist.refutations", |s| s.refutations),
-    ("memberlist.reconnects.tried", |s| s.reconnects),
-    ("memberlist.reconnects.succeeded", |s| s.reconnects_succeeded),
-    ("memberlist.probes.started", |s| s.probes),
-    ("memberlist.probes.failed", |s| s.probes_failed),
-    ("memberlist.probes.degraded", |s| s.probes_degraded),
-    ("memberlist.suspicions.raised", |s| s.suspicions),
-    ("memberlist.suspicions.confirmed", |s| s.suspicions_confirmed),
-    ("memberlist.suspicions.refuted", |s| s.suspicions_refuted),
-    ("memberlist.suspicions.expired", |s| s.suspicions_expired),
-    ("memberlist.suspicions.degraded", |s| s.suspicions_degraded),
-    ("memberlist.crashes.inquiries", |s| s.crash_inquiries),
-    ("memberlist.crashes.refused", |s| s.crash_dials_refused),
-    ("memberlist.crashes.called_off", |s| s.crash_inquiries_ended),
-    ("memberlist.crashes.declared", |s| s.crashes_declared),
-    ("memberlist.view.disagreements", |s| s.disagreements),
-    ("memberlist.syncs.started", |s| s.syncs),
-    ("memberlist.syncs.failed", |s| s.syncs_failed),
-    ("memberlist.syncs.served", |s| s.sync_steps_served),
-    ("memberlist.push_pulls.started", |s| s.push_pulls),
-    ("memberlist.push_pulls.failed", |s| s.push_pulls_failed),
-    ("memberlist.push_pulls.served", |s| s.push_pulls_served),
-    ("memberlist.user_states.started", |s| s.user_state_exchanges),
-    ("memberlist.user_states.failed", |s| s.user_state_exchanges_failed),
-    ("memberlist.joins.deferred", |s| s.joins_deferred),
-    ("memberlist.joins.retried", |s| s.joins_retried),
-    ("memberlist.broadcasts.repeated", |s| s.broadcasts_repeated),
-    ("memberlist.send.errors", |s| s.send_errors),
-    ("memberlist.zones.packets", |s| s.sent_to_other_zones.packets),
-    ("memberlist.zones.bytes", |s| s.sent_to_other_zones.bytes),
-];
-
-/// Counters with one label.
-const LABELLED: &[ByLabel<ReadCount>] = &[
-    (
-        "memberlist.news.accepted",
-        "kind",
-        &[
-            ("alive", |s| s.alives_accepted),
-            ("suspect", |s| s.suspicions),
-            ("dead", |s| s.deads_accepted),
-        ],
-    ),
-    (
-        "memberlist.probes.answered",
-        "leg",
-        &[
-            ("direct", |s| s.probes_acked_direct),
-            ("indirect", |s| s.probes_acked_indirect),
-            ("stream", |s| s.probes_acked_stream),
-        ],
-    ),
-    (
-        "memberlist.probes.unanswered",
-        "leg",
-        &[
-            ("direct", |s| s.probes_unanswered_direct),
-            ("indirect", |s| s.probes_unanswered_indirect),
-            ("stream", |s| s.probes_unanswered_stream),
-        ],
-    ),
-    (
-        "memberlist.view.digests",
-        "result",
-        &[
-            ("equal", |s| s.views_equal),
-            ("different", |s| s.views_different),
-            ("stranger", |s| s.views_of_strangers),
-        ],
-    ),
-    (
-        "memberlist.sync.records",
-        "direction",
-        &[("sent", |s| s.sync_records_sent), ("received", |s| s.sync_records_received)],
-    ),
-    (
-        "memberlist.packets.hashicorp",
-        "direction",
-        &[("sent", |s| s.packets_sent_hashicorp), ("received", |s| s.packets_received_hashicorp)],
-    ),
-    (
-        "memberlist.encryption.failures",
-        "cause",
-        &[
-            ("wrong_key", |s| s.drops(DropReason::WrongKey)),
-            ("no_key", |s| s.drops(DropReason::NoKey)),
-            ("plaintext_refused", |s| s.drops(DropReason::PlaintextRefused)),
-            ("encryption_version", |s| s.drops(DropReason::EncryptionVersion)),
-        ],
-    ),
-];
-
-/// Gauges with one label.
-const GAUGES: &[ByLabel<ReadGauge>] = &[
-    (
-        "memberlist.reload.failed",
-        "of",
-        &[
-            ("keyring", |s| f64::from(s.keyring.reload_error.is_some())),
-            ("certificates", |s| f64::from(s.certificates.reload_error.is_some())),
-        ],
-    ),
-    (
-        "memberlist.tls.expiry",
-        "of",
-        &[
-            ("certificate", |s| unix_time(s.certificates.expires_at)),
-            ("ca", |s| unix_time(s.certificates.ca_expires_at)),
-        ],
-    ),
-    (
-        "memberlist.queue.items",
-        "queue",
-        &[
-            ("news", |s| s.gauges.news.items as f64),
-            ("user_broadcasts", |s| s.gauges.user_broadcasts.items as f64),
-            ("packets", |s| s.gauges.pending.packets as f64),
-            ("commands", |s| s.commands as f64),
-            ("messages", |s| s.messages as f64),
-            ("events", |s| s.events as f64),
-        ],
-    ),
-    (
-        "memberlist.queue.bytes",
-        "queue",
-        &[
-            ("news", |s| s.gauges.news.bytes as f64),
-            ("user_broadcasts", |s| s.gauges.user_broadcasts.bytes as f64),
-        ],
-    ),
-    (
-        "memberlist.queue.age",
-        "queue",
-        &[
-            ("news", |s| s.gauges.news.oldest.as_secs_f64()),
-            ("user_broadcasts", |s| s.gauges.user_broadcasts.oldest.as_secs_f64()),
-        ],
-    ),
-    (
-        "memberlist.pending",
-        "what",
-        &[
-            ("timers", |s| s.gauges.pending.timers as f64),
-            ("pings", |s| s.gauges.pending.pings as f64),
-            ("relays", |s| s.gauges.pending.relays as f64),
-            ("exchanges", |s| s.gauges.pending.exchanges as f64),
-            ("deferred_joins", |s| s.gauges.pending.deferred_joins as f64),
-            ("merges", |s| s.gauges.pending.merges as f64),
-        ],
-    ),
-];
+/// All counters that are read from a sample. The list is the same for all nodes of a process.
+static COUNTED: LazyLock<Vec<(&Row, Series)>> = LazyLock::new(|| {
+    let series_of = |row: &'static Row| row.counter_series().into_iter().map(move |it| (row, it));
+    ROWS.iter().flat_map(series_of).collect()
+});
 
 /// Registers metrics at a recorder.
 struct Registry<'a> {
@@ -214,22 +46,25 @@ impl Registry<'_> {
         }
     }
 
-    fn key(&self, name: &'static str, labels: &[(&'static str, &str)]) -> Key {
-        debug_assert!(find(name).is_some_and(|m| m.labels.len() == labels.len()), "{name}");
-        let own = labels.iter().map(|(key, value)| Label::new(*key, (*value).to_owned()));
+    /// `values` has a value for each label of the row.
+    fn key(&self, row: &Row, values: &[&str]) -> Key {
+        let Metric { name, labels, .. } = row.metric;
+        debug_assert_eq!(labels.len(), values.len(), "{name}");
+        let own =
+            labels.iter().zip(values).map(|(key, value)| Label::new(*key, (*value).to_owned()));
         Key::from_parts(name, own.chain(self.labels.iter().cloned()).collect::<Vec<_>>())
     }
 
-    fn counter(&self, name: &'static str, labels: &[(&'static str, &str)]) -> Counter {
-        self.recorder.register_counter(&self.key(name, labels), &Self::METADATA)
+    fn counter(&self, row: &Row, values: &[&str]) -> Counter {
+        self.recorder.register_counter(&self.key(row, values), &Self::METADATA)
     }
 
-    fn gauge(&self, name: &'static str, labels: &[(&'static str, &str)]) -> Gauge {
-        self.recorder.register_gauge(&self.key(name, labels), &Self::METADATA)
+    fn gauge(&self, row: &Row, values: &[&str]) -> Gauge {
+        self.recorder.register_gauge(&self.key(row, values), &Self::METADATA)
     }
 
-    fn histogram(&self, name: &'static str, labels: &[(&'static str, &str)]) -> Histogram {
-        self.recorder.register_histogram(&self.key(name, labels), &Self::METADATA)
+    fn histogram(&self, row: &Row, values: &[&str]) -> Histogram {
+        self.recorder.register_histogram(&self.key(row, values), &Self::METADATA)
     }
 }
 
@@ -252,9 +87,6 @@ struct Instruments {
     settings: Metrics,
     labels: Vec<Label>,
     /// The counters in the order of [`COUNTED`], each with the value that was written last.
-    ///
-    /// Only the difference is added. So nodes of one process can share a counter, and a restarted node
-    /// continues it.
     counters: Vec<(Counter, AtomicU64)>,
     gauges: Vec<(Gauge, ReadGauge)>,
     members: Vec<Gauge>,
@@ -328,12 +160,8 @@ impl Meter {
 
     pub(crate) fn publish(&self, sample: &Sample<'_>) {
         let instruments = &*self.0;
-        for ((counter, written), series) in instruments.counters.iter().zip(&*COUNTED) {
-            let count = match series.counted {
-                Counted::Stats(read) => read(sample.stats),
-                Counted::Indexed(read, index) => read(sample, index),
-            };
-            add(counter, written, count);
+        for ((counter, written), (_, series)) in instruments.counters.iter().zip(&*COUNTED) {
+            add(counter, written, (series.read)(sample));
         }
         for (gauge, read) in &instruments.gauges {
             gauge.set(read(sample));
@@ -415,8 +243,7 @@ impl Instruments {
         if let Some(key) = primary.filter(|_| keys.primary.is_none()) {
             let label = keys.label(key);
             let gauge = self.settings.with_recorder_of_node(|recorder: &dyn Recorder| {
-                Registry { recorder, labels: &self.labels }
-                    .gauge("memberlist.key.primary", &[("key", label)])
+                Registry { recorder, labels: &self.labels }.gauge(&catalogue::KEY_PRIMARY, &[label])
             });
             keys.primary = Some((key.clone(), gauge));
         }
@@ -435,8 +262,8 @@ impl Instruments {
     fn key_counters(&self, label: &str) -> [(Counter, AtomicU64); 2] {
         let make = |recorder: &dyn Recorder| {
             let registry = Registry { recorder, labels: &self.labels };
-            ["memberlist.key.sealed", "memberlist.key.opened"]
-                .map(|name| (registry.counter(name, &[("key", label)]), AtomicU64::new(0)))
+            [catalogue::KEY_SEALED, catalogue::KEY_OPENED]
+                .map(|row| (registry.counter(&row, &[label]), AtomicU64::new(0)))
         };
         self.settings.with_recorder_of_node(make)
     }
@@ -453,115 +280,32 @@ fn add(counter: &Counter, written: &AtomicU64, count: u64) {
 }
 
 fn instruments(settings: &Metrics, labels: Vec<Label>, registry: &Registry<'_>) -> Instruments {
-    let pair = |name: &'static str, label: &'static str, values: [&str; 2]| {
-        Pair(values.map(|value| registry.histogram(name, &[(label, value)])))
-    };
-    let counted = |name: &'static str, label: &'static str, values: [&str; 2]| {
-        Pair(values.map(|value| registry.counter(name, &[(label, value)])))
+    let histograms = |row, values: [&str; 2]| Pair(values.map(|it| registry.histogram(row, &[it])));
+    let counters = |row, values: [&str; 2]| Pair(values.map(|it| registry.counter(row, &[it])));
+    let gauges_of = |row: &'static Row| {
+        let series = row.gauge_series().into_iter();
+        series.map(move |(value, read)| (registry.gauge(row, value.as_slice()), read))
     };
     Instruments {
         settings: settings.clone(),
         labels,
         counters: (COUNTED.iter())
-            .map(|series| (registry.counter(series.name, &series.labels), AtomicU64::new(0)))
+            .map(|(row, series)| (registry.counter(row, &series.values), AtomicU64::new(0)))
             .collect(),
-        gauges: gauges(registry),
+        gauges: ROWS.iter().flat_map(gauges_of).collect(),
         members: (NodeState::ALL.iter())
-            .map(|state| registry.gauge("memberlist.members", &[("state", &state.to_string())]))
+            .map(|state| registry.gauge(&catalogue::MEMBERS, &[&state.to_string()]))
             .collect(),
-        streams_open: Pair(
-            ROLES.map(|role| registry.gauge("memberlist.streams.open", &[("role", role)])),
-        ),
+        streams_open: Pair(ROLES.map(|role| registry.gauge(&catalogue::STREAMS_OPEN, &[role]))),
         keys: Mutex::default(),
-        round_trip: registry.histogram("memberlist.probe.rtt", &[]),
-        lag: registry.histogram("memberlist.convergence.lag", &[]),
-        stall: registry.histogram("memberlist.health.stall", &[]),
-        event_lag: registry.histogram("memberlist.event.lag", &[]),
-        push_pull_duration: pair("memberlist.push_pull.duration", "role", ROLES),
-        push_pull_size: pair("memberlist.push_pull.size", "direction", DIRECTIONS),
-        streams: counted("memberlist.streams", "role", ROLES),
+        round_trip: registry.histogram(&catalogue::PROBE_RTT, &[]),
+        lag: registry.histogram(&catalogue::CONVERGENCE_LAG, &[]),
+        stall: registry.histogram(&catalogue::HEALTH_STALL, &[]),
+        event_lag: registry.histogram(&catalogue::EVENT_LAG, &[]),
+        push_pull_duration: histograms(&catalogue::PUSH_PULL_DURATION, ROLES),
+        push_pull_size: histograms(&catalogue::PUSH_PULL_SIZE, DIRECTIONS),
+        streams: counters(&catalogue::STREAMS, ROLES),
         open: Default::default(),
-        stream_bytes: counted("memberlist.stream.bytes", "direction", DIRECTIONS),
+        stream_bytes: counters(&catalogue::STREAM_BYTES, DIRECTIONS),
     }
-}
-
-fn counted() -> Vec<Series> {
-    let plain = PLAIN.iter().map(|(name, read)| (*name, vec![], Counted::Stats(*read)));
-    let labelled = LABELLED.iter().flat_map(|(name, label, values)| {
-        let series = |(value, read): &_| (*name, vec![(*label, *value)], Counted::Stats(*read));
-        values.iter().map(series)
-    });
-    let mut all: Vec<_> = plain.chain(labelled).collect();
-    let mut indexed = |name, labels: &[_], read, index| {
-        all.push((name, labels.to_vec(), Counted::Indexed(read, index)));
-    };
-    for (index, kind) in PacketKind::all().iter().enumerate() {
-        let [sent, received] =
-            DIRECTIONS.map(|direction| [("kind", kind.as_str()), ("direction", direction)]);
-        indexed(
-            "memberlist.packets",
-            &sent,
-            |s, i| s.stats.packets_sent_of(PacketKind::all()[i]).packets,
-            index,
-        );
-        indexed(
-            "memberlist.packets",
-            &received,
-            |s, i| s.stats.packets_received_of(PacketKind::all()[i]).packets,
-            index,
-        );
-        indexed(
-            "memberlist.packet.bytes",
-            &sent,
-            |s, i| s.stats.packets_sent_of(PacketKind::all()[i]).bytes,
-            index,
-        );
-        indexed(
-            "memberlist.packet.bytes",
-            &received,
-            |s, i| s.stats.packets_received_of(PacketKind::all()[i]).bytes,
-            index,
-        );
-    }
-    for (index, kind) in MessageKind::all().iter().enumerate() {
-        let [sent, received] =
-            DIRECTIONS.map(|direction| [("kind", kind.as_str()), ("direction", direction)]);
-        indexed("memberlist.messages", &sent, |s, i| s.stats.sent(MessageKind::all()[i]), index);
-        indexed(
-            "memberlist.messages",
-            &received,
-            |s, i| s.stats.received(MessageKind::all()[i]),
-            index,
-        );
-    }
-    for (index, reason) in DropReason::all().iter().enumerate() {
-        let label = [("reason", reason.as_str())];
-        indexed("memberlist.drops", &label, |s, i| s.stats.drops(DropReason::all()[i]), index);
-    }
-    for (index, reason) in OWN_DROPS.iter().enumerate() {
-        indexed("memberlist.drops", &[("reason", *reason)], |s, i| s.own_drops[i], index);
-    }
-    all.into_iter().map(|(name, labels, counted)| Series { name, labels, counted }).collect()
-}
-
-fn unix_time(time: Option<SystemTime>) -> f64 {
-    time.and_then(|time| time.duration_since(SystemTime::UNIX_EPOCH).ok())
-        .unwrap_or_default()
-        .as_secs_f64()
-}
-
-fn gauges(registry: &Registry<'_>) -> Vec<(Gauge, ReadGauge)> {
-    let plain: [(&'static str, ReadGauge); 6] = [
-        ("memberlist.has_left", |s| f64::from(s.has_left)),
-        ("memberlist.health.score", |s| f64::from(s.gauges.health_score)),
-        ("memberlist.view.unconfirmed", |s| s.gauges.view_unconfirmed.as_secs_f64()),
-        ("memberlist.keys", |s| s.keys.len() as f64),
-        ("memberlist.keyring.primary_age", |s| s.keyring.primary_age.as_secs_f64()),
-        ("memberlist.keyring.unsaved", |s| f64::from(s.keyring.is_unsaved)),
-    ];
-    let plain = plain.map(|(name, read)| (registry.gauge(name, &[]), read));
-    let labelled = GAUGES.iter().flat_map(|(name, label, values)| {
-        values.iter().map(move |(value, read)| (registry.gauge(name, &[(label, value)]), *read))
-    });
-    plain.into_iter().chain(labelled).collect()
 }
