@@ -2,6 +2,14 @@
 //!
 //! The settings of the protocol are below `protocol`, keys below `encryption`, and the labels of metrics
 //! below `metrics`.
+//!
+//! The parser is written by hand. So it supports presets, suggests the right name for a misspelt field, and reports all
+//! errors at once. A test compares its list of fields with the struct.
+
+#[cfg(feature = "encryption")]
+mod encryption;
+#[cfg(any(feature = "dns", feature = "metrics"))]
+mod tables;
 
 use std::fmt;
 
@@ -189,107 +197,6 @@ impl Serialize for InboundLabel {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let name = INBOUND_LABELS.iter().find(|(_, inbound)| inbound == self);
         serializer.serialize_str(name.map_or("check", |(name, _)| name))
-    }
-}
-
-#[cfg(feature = "encryption")]
-mod encryption;
-
-#[cfg(feature = "dns")]
-mod dns {
-    use memberlist_protocol::config_serde::{Table, Words, read_table};
-
-    use super::*;
-    use crate::seeds::dns::settings::Dns;
-
-    impl Table for Dns {
-        const PATH: &'static str = "dns.";
-        const WHAT: &'static str = "a table with `servers` and `timeout`";
-        const NAMES: &'static [&'static str] = &["servers", "timeout"];
-
-        fn unsaid() -> Self {
-            Self::default()
-        }
-
-        fn read<'de, M: MapAccess<'de>>(
-            &mut self,
-            name: &str,
-            map: &mut M,
-        ) -> Result<bool, M::Error> {
-            match name {
-                "servers" => self.servers = map.next_value()?,
-                "timeout" => self.timeout = map.next_value::<Words>()?.0,
-                _ => return Ok(false),
-            }
-            Ok(true)
-        }
-    }
-
-    impl<'de> Deserialize<'de> for Dns {
-        fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-            read_table(deserializer)
-        }
-    }
-
-    impl Serialize for Dns {
-        fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-            let mut map = serializer.serialize_map(None)?;
-            map.serialize_entry("servers", &self.servers)?;
-            map.serialize_entry("timeout", &Words(self.timeout))?;
-            map.end()
-        }
-    }
-}
-
-#[cfg(feature = "metrics")]
-mod metrics {
-    use std::collections::BTreeMap;
-
-    use memberlist_protocol::config_serde::{Table, Words, read_table};
-
-    use super::*;
-    use crate::metrics::Metrics;
-
-    impl Table for Metrics {
-        const PATH: &'static str = "metrics.";
-        const WHAT: &'static str = "a table with `labels` and `interval`";
-        const NAMES: &'static [&'static str] = &["labels", "interval"];
-
-        fn unsaid() -> Self {
-            Self::default()
-        }
-
-        fn read<'de, M: MapAccess<'de>>(
-            &mut self,
-            name: &str,
-            map: &mut M,
-        ) -> Result<bool, M::Error> {
-            match name {
-                "labels" => {
-                    let labels = map.next_value::<BTreeMap<String, String>>()?;
-                    self.labels = labels.into_iter().collect();
-                }
-                "interval" => self.interval = map.next_value::<Words>()?.0,
-                _ => return Ok(false),
-            }
-            Ok(true)
-        }
-    }
-
-    impl<'de> Deserialize<'de> for Metrics {
-        fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-            read_table(deserializer)
-        }
-    }
-
-    impl Serialize for Metrics {
-        fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-            let labels: BTreeMap<_, _> = self.labels.iter().cloned().collect();
-            let mut map = serializer.serialize_map(None)?;
-            map.serialize_entry("labels", &labels)?;
-            map.serialize_entry("interval", &Words(self.interval))?;
-            map.end()
-        }
     }
 }
 
