@@ -1,11 +1,12 @@
 //! The connection between the member list and the pool.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use memberlist::protocol::Node;
+use memberlist::transport::lock;
 use memberlist::{Delegate, UserMessage};
 use tokio::sync::{Notify, broadcast};
 
@@ -41,7 +42,7 @@ impl Shared {
     }
 
     fn lock(&self) -> MutexGuard<'_, Pool> {
-        self.pool.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.pool)
     }
 
     /// Reads or changes the pool, and then publishes its events.
@@ -65,7 +66,7 @@ impl Shared {
     }
 
     fn subscribers(&self) -> MutexGuard<'_, Option<broadcast::Sender<Event>>> {
-        self.events.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.events)
     }
 
     /// Returns the joins of the present members, and the events after them.

@@ -1,8 +1,9 @@
 //! Records the events of a subscription, and checks their order.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
+use memberlist::transport::lock;
 use memberlist::{Event, Memberlist, NodeState, Transport};
 use tokio::task::JoinHandle;
 
@@ -28,7 +29,7 @@ impl EventLog {
         let mut subscription = node.subscribe();
         let task = tokio::spawn(async move {
             while let Some(event) = subscription.next().await {
-                received.lock().unwrap_or_else(PoisonError::into_inner).push(event);
+                lock(&received).push(event);
             }
         });
         let log = Self { events, task };
@@ -37,7 +38,7 @@ impl EventLog {
     }
 
     fn events(&self) -> MutexGuard<'_, Vec<Event>> {
-        self.events.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.events)
     }
 
     /// Returns all events so far.

@@ -5,9 +5,10 @@
 use std::collections::HashSet;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use futures::future::BoxFuture;
+use memberlist::transport::lock;
 use tokio::sync::watch;
 
 use crate::transport::{Fate, Hooks, Tape, Traffic};
@@ -42,7 +43,7 @@ impl Default for Rules {
 
 impl Rules {
     fn blocked(&self) -> MutexGuard<'_, HashSet<(SocketAddr, SocketAddr, Traffic)>> {
-        self.0.blocked.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0.blocked)
     }
 
     /// Blocks one direction for one kind of traffic.

@@ -9,6 +9,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use memberlist::AnyTransport;
+use memberlist::transport::lock;
 use memberlist_serf::{Serf, Subscription};
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
@@ -173,7 +174,7 @@ fn keep_end(from: Option<impl Read>, output: &Mutex<Vec<u8>>) {
     let (Some(mut from), mut part) = (from, [0; 4096]) else { return };
     // If the output cannot be read any more, the exit status still tells how the script has ended.
     while let Ok(len @ 1..) = from.read(&mut part) {
-        let mut text = output.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut text = lock(output);
         text.extend_from_slice(&part[..len]);
         let excess = text.len().saturating_sub(MAX_OUTPUT_BYTES);
         text.drain(..excess);

@@ -3,10 +3,11 @@
 use std::collections::HashSet;
 use std::error::Error;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use memberlist::security::{KeySize, Keyring, SecretKey};
+use memberlist::transport::lock;
 use memberlist::{
     AnyTransport, Builder, Bytes, Config, Delegate, Encryption, Event, Memberlist, NodeState,
     UserMessage, WireFormat,
@@ -90,7 +91,7 @@ impl Seen {
 
 impl Watch {
     pub(crate) fn seen(&self) -> MutexGuard<'_, Seen> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.seen)
     }
 
     /// Waits until a condition holds. The condition is checked after each report, and at least every 10 ms.

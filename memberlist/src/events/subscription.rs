@@ -12,13 +12,14 @@ use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use futures_util::Stream;
 use futures_util::task::AtomicWaker;
 use memberlist_protocol::Member;
+use memberlist_transport::lock;
 
 use crate::events::view::View;
 use crate::events::{Event, Notice};
@@ -100,10 +101,6 @@ struct QueueState {
 
 /// Locks a mutex, even if it is poisoned. Only a lack of memory can cause a panic while the lock is held, and the data
 /// is consistent at these places.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Hub {
     pub(crate) fn new(meter: Meter) -> Self {
         Self { state: Mutex::default(), dropped: Dropped::default(), meter }

@@ -31,6 +31,7 @@ use std::sync::Mutex;
 use memberlist_protocol::DropReason;
 use memberlist_protocol::wire::{Room, WireFormat};
 use memberlist_security::{Label, LabelError};
+use memberlist_transport::lock;
 
 #[cfg(feature = "encryption")]
 pub(crate) use expected::KnownMember;
@@ -215,7 +216,7 @@ impl Layers {
 
     /// Logs a warning about a peer's data, at a limited rate for each kind.
     pub(crate) fn warn(&self, from: SocketAddr, what: &str, error: &LayerError) {
-        let mut warnings = self.warnings.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+        let mut warnings = lock(&self.warnings);
         let limit = match error {
             LayerError::Label(_) => &mut warnings.label,
             LayerError::WrongKey | LayerError::NoKey => &mut warnings.key,

@@ -1,9 +1,10 @@
 //! Limits the rate of log lines that peers or the system could cause without end.
 
 use std::num::NonZeroU64;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
+use memberlist_transport::lock;
 use tokio::time::Instant;
 
 /// The interval of a rate limit.
@@ -58,7 +59,7 @@ impl SharedLimit {
     }
 
     pub(crate) fn allow(&self) -> Option<Option<NonZeroU64>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).allow()
+        lock(&self.0).allow()
     }
 }
 

@@ -7,10 +7,11 @@
 use std::collections::{HashMap, HashSet};
 use std::fmt;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex};
 use std::time::{Duration, Instant};
 
 use memberlist_protocol::NodeState;
+use memberlist_transport::lock;
 use metrics::{Counter, Gauge, Histogram, Key, Label, Level, Metadata, Recorder};
 
 use super::Metrics;
@@ -234,7 +235,7 @@ impl Instruments {
     /// Updates the counters of keys, and registers new keys. In the recorder, removed keys keep their last
     /// value.
     fn publish_keys(&self, sample: &Sample<'_>) {
-        let mut keys = self.keys.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut keys = lock(&self.keys);
         keys.held.retain(|held, _| sample.keys.iter().any(|key| key.fingerprint == *held));
         let primary = sample.keys.first().map(|key| &key.fingerprint);
         if let Some((_, gauge)) = keys.primary.take_if(|(key, _)| Some(&*key) != primary) {

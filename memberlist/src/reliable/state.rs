@@ -2,10 +2,11 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use memberlist_protocol::NodeId;
+use memberlist_transport::lock;
 use siphasher::sip128::SipHasher13;
 use tokio::time::Instant;
 
@@ -77,6 +78,6 @@ impl Reliable {
     }
 
     fn peers(&self) -> MutexGuard<'_, HashMap<NodeId, MessageForm>> {
-        self.peers.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.peers)
     }
 }

@@ -4,7 +4,7 @@
 //! goodbye before it is closed on purpose. Each stream has a task of its own, which needs little memory.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,7 +13,7 @@ use memberlist_protocol::wire::stream::{MessageFrames, StreamItem};
 use memberlist_protocol::{
     ExchangeError, NodeId, OperationId, Peer, StreamEnd, StreamResponse, WATCH_TOPIC,
 };
-use memberlist_transport::{IdleStream, Transport};
+use memberlist_transport::{IdleStream, Transport, lock};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::task::JoinSet;
@@ -54,12 +54,12 @@ impl Watchers {
 
     /// Ends all streams at once, as the end of the process does.
     pub(crate) fn abort(&self) {
-        self.tasks.lock().unwrap_or_else(PoisonError::into_inner).abort_all();
+        lock(&self.tasks).abort_all();
     }
 
     /// Returns whether another stream may be opened.
     pub(crate) fn have_room(&self) -> bool {
-        let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tasks = lock(&self.tasks);
         while tasks.try_join_next().is_some() {}
         tasks.len() < MAX_WATCHERS
     }
@@ -81,7 +81,7 @@ impl Watchers {
                 let _ = commands.send(Command::WatcherEnded { watcher, end }.into()).await;
             }
         };
-        self.tasks.lock().unwrap_or_else(PoisonError::into_inner).spawn(task);
+        lock(&self.tasks).spawn(task);
     }
 }
 

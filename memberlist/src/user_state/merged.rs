@@ -1,11 +1,12 @@
 //! Passes the application states of peers to the delegate, and remembers the last state of each peer.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use memberlist_protocol::NodeId;
 use memberlist_protocol::user_state::{Digest, MergedStates, Pending};
+use memberlist_transport::lock;
 
 use crate::events::subscription::Hub;
 use crate::events::{Notice, StateSource};
@@ -103,6 +104,6 @@ impl UserStates {
 
     fn merged(&self) -> MutexGuard<'_, MergedStates> {
         // The data is consistent after every call: see `events`.
-        self.merged.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.merged)
     }
 }

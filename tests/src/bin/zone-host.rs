@@ -10,9 +10,10 @@
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::io::BufRead;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use memberlist::transport::lock;
 use memberlist::{Config, Encryption, Event, Memberlist};
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -49,7 +50,7 @@ async fn record(node: Memberlist, delays: Delays) {
         let Some((number, time)) = number_and_time(&member.node.meta) else { continue };
         if member.id() != node.name() {
             let ms = now().saturating_sub(time) as f64 / 1000.0;
-            let mut delays = delays.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut delays = lock(&delays);
             let known = delays.entry(number).or_default();
             *known = (known.0 + 1, known.1.max(ms));
         }
@@ -104,7 +105,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
                     sleep_until(next).await;
                 }
                 sleep(Duration::from_secs(2)).await;
-                let delays = delays.lock().unwrap_or_else(PoisonError::into_inner);
+                let delays = lock(&delays);
                 let rows =
                     delays.iter().map(|(number, (count, ms))| format!("[{number},{count},{ms}]"));
                 let rows = rows.collect::<Vec<_>>().join(",");

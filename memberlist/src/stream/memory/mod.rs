@@ -8,9 +8,10 @@
 //! All streams together hold at most the limit and one message. While other streams wait for memory, the
 //! stream that exceeds the limit must finish within half of `stream_timeout`. Otherwise it is ended.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
+use memberlist_transport::lock;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
@@ -86,7 +87,7 @@ impl StreamMemory {
     }
 
     fn waiting(&self) -> MutexGuard<'_, Waiting> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.waiting)
     }
 }
 
