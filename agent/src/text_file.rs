@@ -1,6 +1,6 @@
 //! Text files as editors save them.
 
-/// The fault of a file in UTF-16.
+/// The error of a file in UTF-16.
 pub(crate) const UTF_16: &str = "the file is saved as UTF-16; save it as UTF-8";
 
 /// Returns the text of a file, without a byte-order mark. An error says what is wrong with the encoding.

@@ -102,7 +102,7 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     match bincode::serde::decode_from_slice(bytes, FORMAT) {
         Ok((value, len)) if len == bytes.len() => Ok(value),
         Ok((_, len)) => Err(error(format!("only the first {len} bytes belong to the value"))),
-        Err(fault) => Err(error(fault.to_string())),
+        Err(cause) => Err(error(cause.to_string())),
     }
 }
 

@@ -108,7 +108,7 @@ pub enum SealError {
     Randomness(#[from] RandomnessError),
 }
 
-/// The reason why a message was not opened. Either the peer is at fault, or keys or labels differ. The buffer is
+/// The reason why a message was not opened. Either the data is invalid, or keys or labels differ. The buffer is
 /// unchanged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]

@@ -25,7 +25,7 @@ pub const FRAME_MAX_OVERHEAD: usize = FRAME_HEADER + V0_MAX_OVERHEAD;
 /// memory.
 pub const DEFAULT_MAX_FRAME_BYTES: usize = 20 * 1024 * 1024;
 
-/// The reason why a frame was not opened. Either the peer is at fault, or keys or labels differ.
+/// The reason why a frame was not opened. Either the data is invalid, or keys or labels differ.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum FrameError {

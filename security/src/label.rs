@@ -30,7 +30,7 @@ pub struct LabelTooLong {
     pub len: usize,
 }
 
-/// The reason why a packet or stream does not belong to this cluster. Either the peer is at fault, or the settings
+/// The reason why a packet or stream does not belong to this cluster. Either the data is invalid, or the settings
 /// differ.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]

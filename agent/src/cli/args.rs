@@ -124,7 +124,7 @@ fn is_word(text: &str) -> bool {
 }
 
 /// Returns what is wrong with a name. Commands separate names by spaces.
-fn name_fault(name: &String) -> Option<String> {
+fn name_error(name: &String) -> Option<String> {
     match NodeId::new(name) {
         Err(error) => Some(format!("--name: {error}")),
         Ok(_) if is_word(name) => None,
@@ -220,17 +220,17 @@ impl Args {
         self.check_serf()?;
         let missing =
             |what: &str| format!("{what} is missing on the command line and in the settings file");
-        let mut faults = Vec::new();
-        faults.extend(self.name.as_ref().map_or_else(|| Some(missing("--name")), name_fault));
-        faults.extend(self.bind.is_none().then(|| missing("--bind")));
-        if !faults.is_empty() && self.has_empty_file() {
-            faults.push(format!("--config {}: the file is empty", self.config_path()));
+        let mut errors = Vec::new();
+        errors.extend(self.name.as_ref().map_or_else(|| Some(missing("--name")), name_error));
+        errors.extend(self.bind.is_none().then(|| missing("--bind")));
+        if !errors.is_empty() && self.has_empty_file() {
+            errors.push(format!("--config {}: the file is empty", self.config_path()));
         }
         let config = match self.plain_config() {
-            Ok(config) if faults.is_empty() => config,
+            Ok(config) if errors.is_empty() => config,
             read => {
-                faults.extend(read.err());
-                return Err(faults.join("; "));
+                errors.extend(read.err());
+                return Err(errors.join("; "));
             }
         };
         let (len, limit) = (config.meta.len(), config.protocol.max_meta_bytes);
@@ -250,11 +250,11 @@ impl Args {
     }
 
     fn check_serf(&self) -> Result<(), String> {
-        let fault = match self.is_serf {
+        let misfit = match self.is_serf {
             true => self.wire.unfit_for_serf().map(|flag| (flag.to_owned(), "does not fit")),
             false => self.serf.given().map(|flag| (flag, "works only with")),
         };
-        match fault {
+        match misfit {
             Some((flag, what)) => Err(format!("{flag} {what} `memberlist-agent serf`")),
             None if self.is_serf && self.meta.is_some() => {
                 Err("--meta: the meta of a member of a Serf pool has its tags; use --tag"
@@ -339,10 +339,10 @@ impl Args {
         }
         if let Some(zone) = &self.zone {
             config.protocol.zone.clone_from(zone);
-            let faults =
+            let errors =
                 config.protocol.validate().err().into_iter().flat_map(|error| error.faults);
-            if let Some(fault) = faults.into_iter().find(|fault| fault.field == "zone") {
-                return Err(format!("--zone {zone:?}: a zone {}", fault.rule));
+            if let Some(error) = errors.into_iter().find(|error| error.field == "zone") {
+                return Err(format!("--zone {zone:?}: a zone {}", error.rule));
             }
         }
         Ok(config)

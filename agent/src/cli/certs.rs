@@ -48,24 +48,24 @@ impl Certs {
     pub(crate) fn check(&self) -> Result<(), String> {
         let mut seen = HashSet::new();
         for name in &self.names {
-            let fault = |why: &str| Err(format!("--name {name:?}: {why}"));
+            let invalid = |why: &str| Err(format!("--name {name:?}: {why}"));
             NodeId::new(name).map_err(|error| format!("--name: {error}"))?;
             let allowed = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
             if !name.chars().all(allowed) || name.starts_with('.') {
-                return fault(
+                return invalid(
                     "a name in a certificate has only letters, digits, \"-\", \"_\" and \".\"",
                 );
             }
             if name.parse::<IpAddr>().is_ok() {
-                return fault("a name in a certificate cannot be an IP address");
+                return invalid("a name in a certificate cannot be an IP address");
             }
             // Some file systems ignore upper and lower case.
             let file = name.to_ascii_lowercase();
             if file == CA {
-                return fault("this name is reserved for the files of the CA");
+                return invalid("this name is reserved for the files of the CA");
             }
             if !seen.insert(file) {
-                return fault("this name is given twice, or two names differ only in upper case");
+                return invalid("this name is given twice, or two names differ only in upper case");
             }
         }
         Ok(())
@@ -130,7 +130,7 @@ impl Certs {
         let read = |path: &Path| match fs::read(path) {
             Ok(bytes) => match text_file::decode(&bytes) {
                 Ok(text) => Ok(Some(text.to_owned())),
-                Err(fault) => Err(format!("{}: {fault}", path.display())),
+                Err(error) => Err(format!("{}: {error}", path.display())),
             },
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(at(path, &error)),
@@ -151,8 +151,8 @@ impl Certs {
 
     /// Creates the certificate of a node, and checks that the node can use it.
     fn issue(&self, ca: &ClusterCa, name: &str) -> Result<[Pem; 2], String> {
-        let fault = |error: &dyn std::fmt::Display| format!("--name {name:?}: {error}");
-        let node = ca.issue(name).map_err(|error| fault(&error))?;
+        let invalid = |error: &dyn std::fmt::Display| format!("--name {name:?}: {error}");
+        let node = ca.issue(name).map_err(|error| invalid(&error))?;
         let (cert, key) = (node.cert_pem.as_bytes(), node.key_pem.as_bytes());
         let tls = TlsConfig::from_pem(cert, key, ca.cert_pem().as_bytes());
         // Not every node name is a valid DNS name: two dots in a row are invalid, for example.
@@ -160,8 +160,8 @@ impl Certs {
             Ok(tls) if tls.bound_name().is_some_and(|bound| **bound == *name) => {
                 Ok(self.pems(name, &node.cert_pem, &node.key_pem))
             }
-            Ok(_) | Err(TlsError::NoName) => Err(fault(&"this is not a valid DNS name")),
-            Err(error) => Err(fault(&error)),
+            Ok(_) | Err(TlsError::NoName) => Err(invalid(&"this is not a valid DNS name")),
+            Err(error) => Err(invalid(&error)),
         }
     }
 }

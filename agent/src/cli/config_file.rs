@@ -41,17 +41,17 @@ impl ConfigFile {
     pub(crate) fn read(path: &Path, known: &[&str]) -> Result<Self, String> {
         let named = |error: String| format!("--config {}: {error}", path.display());
         let bytes = std::fs::read(path).map_err(|error| named(error.to_string()))?;
-        let text = text_file::decode(&bytes).map_err(|fault| named(fault.to_owned()))?;
+        let text = text_file::decode(&bytes).map_err(|error| named(error.to_owned()))?;
         let mut settings = parse(path, text).map_err(named)?;
         let agent = settings.remove("agent").unwrap_or_default();
         let is_empty = text.trim().is_empty();
         let mut file = Self { settings, flags: Vec::new(), is_empty };
         match flags(&agent, known) {
             Ok(flags) => file.flags = flags,
-            // The error also names the faults of the other settings, so that users can correct all of them at once.
-            Err(fault) => {
+            // The message also has the errors of the other settings, so that users can correct all of them at once.
+            Err(error) => {
                 let rest = file.config(file.name().unwrap_or("a"), None, &[]).err();
-                return Err(named([fault].into_iter().chain(rest).collect::<Vec<_>>().join("; ")));
+                return Err(named([error].into_iter().chain(rest).collect::<Vec<_>>().join("; ")));
             }
         }
         Ok(file)
@@ -92,7 +92,7 @@ fn parse(path: &Path, text: &str) -> Result<Map<String, Value>, String> {
     // TOML never begins with a brace.
     let looks_like_json = text.trim_start().starts_with('{');
     let is_json = extension == "json" || (extension != "toml" && looks_like_json);
-    let fault = |error: String| match (is_json, looks_like_json) {
+    let with_hint = |error: String| match (is_json, looks_like_json) {
         (true, false) => format!("{error}; the file is read as JSON because of its name"),
         (false, true) => format!("{error}; the file is read as TOML because of its name"),
         _ => error,
@@ -100,14 +100,14 @@ fn parse(path: &Path, text: &str) -> Result<Map<String, Value>, String> {
     match is_json {
         true if text.trim().is_empty() => Err("the file is empty".to_owned()),
         true => serde_json::from_str(text)
-            .map_err(|error| fault(error.to_string()))
+            .map_err(|error| with_hint(error.to_string()))
             .and_then(Unique::table),
-        false => toml::from_str(text).map_err(|error| fault(toml_fault(text, &error))),
+        false => toml::from_str(text).map_err(|error| with_hint(toml_error(text, &error))),
     }
 }
 
 /// Returns an error text with the line number. The line itself is not repeated, because it may contain a key.
-fn toml_fault(text: &str, error: &toml::de::Error) -> String {
+fn toml_error(text: &str, error: &toml::de::Error) -> String {
     let before = error.span().and_then(|span| text.get(..span.start));
     match before {
         Some(before) => {
@@ -197,14 +197,14 @@ fn flags(agent: &Value, known: &[&str]) -> Result<Vec<OsString>, String> {
             Err("`agent` is not a table".to_owned())
         };
     };
-    let (mut flags, mut faults) = (Vec::new(), Faults::default());
+    let (mut flags, mut errors) = (Vec::new(), Faults::default());
     for (name, value) in entries {
         if name == "name" {
-            faults.rule("agent.", name, "stands at the top of the file, not in `agent`");
+            errors.rule("agent.", name, "stands at the top of the file, not in `agent`");
             continue;
         }
         if !known.contains(&name.as_str()) {
-            faults.unknown("agent.", name, known);
+            errors.unknown("agent.", name, known);
             continue;
         }
         let flag = format!("--{}", name.replace('_', "-"));
@@ -219,12 +219,12 @@ fn flags(agent: &Value, known: &[&str]) -> Result<Vec<OsString>, String> {
                 Value::String(text) => flags.push(format!("{flag}={text}")),
                 Value::Number(number) => flags.push(format!("{flag}={number}")),
                 _ => {
-                    faults.rule("agent.", name, "is not a text, a number or a switch (true, false)")
+                    errors.rule("agent.", name, "is not a text, a number or a switch (true, false)")
                 }
             }
         }
     }
-    faults.into_result::<serde_json::Error>().map_err(|error| error.to_string())?;
+    errors.into_result::<serde_json::Error>().map_err(|error| error.to_string())?;
     Ok(flags.into_iter().map(OsString::from).collect())
 }
 

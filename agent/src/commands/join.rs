@@ -65,9 +65,9 @@ async fn report_joined(
 
 /// Returns an error text with all failed attempts to join a seed.
 fn join_failure(seed: &SeedResult) -> String {
-    let mut faults: Vec<String> = seed.error.iter().map(ToString::to_string).collect();
+    let mut errors: Vec<String> = seed.error.iter().map(ToString::to_string).collect();
     for attempt in &seed.attempts {
-        faults.extend(attempt.result.as_ref().err().map(ToString::to_string));
+        errors.extend(attempt.result.as_ref().err().map(ToString::to_string));
     }
-    format!("could not join {}: {}", seed.seed, faults.join("; "))
+    format!("could not join {}: {}", seed.seed, errors.join("; "))
 }

@@ -77,7 +77,7 @@ impl KeysCommand {
         };
         match self.run(keys).await {
             Ok(report) => Report::Keys(report),
-            Err(Fault(text)) => Report::error(Some("keys"), text),
+            Err(StepError(text)) => Report::error(Some("keys"), text),
         }
     }
 
@@ -113,7 +113,7 @@ impl KeysCommand {
         }
     }
 
-    async fn run<T: Transport>(self, keys: Keys<'_, T>) -> Result<KeysReport, Fault> {
+    async fn run<T: Transport>(self, keys: Keys<'_, T>) -> Result<KeysReport, StepError> {
         let mut note = None;
         let (step, key, report) = match self {
             Self::List => ("list", None, keys.list().await),
@@ -228,15 +228,15 @@ impl HereStep {
 }
 
 /// The error text of a failed step.
-struct Fault(String);
+struct StepError(String);
 
-impl From<KeysError> for Fault {
+impl From<KeysError> for StepError {
     fn from(error: KeysError) -> Self {
         Self(error.to_string())
     }
 }
 
-impl From<KeyFailure> for Fault {
+impl From<KeyFailure> for StepError {
     fn from(error: KeyFailure) -> Self {
         Self(error.to_string())
     }

@@ -42,20 +42,20 @@ impl TlsFiles {
         match error {
             TlsError::NoName => format!("{}: {error}", self.cert()),
             TlsError::OtherName { found, .. } => self.other_name(found),
-            _ => self.text_fault().unwrap_or_else(|| error.to_string()),
+            _ => self.text_error().unwrap_or_else(|| error.to_string()),
         }
     }
 
     /// Finds a file that is empty or encoded in UTF-16. The errors about certificates do not name these causes.
-    fn text_fault(&self) -> Option<String> {
+    fn text_error(&self) -> Option<String> {
         self.files.paths().iter().find_map(|path| {
             let bytes = fs::read(path).ok()?;
-            let fault = match bytes.trim_ascii().is_empty() {
+            let error = match bytes.trim_ascii().is_empty() {
                 true => "the file is empty",
                 false if text_file::is_utf_16(&bytes) => text_file::UTF_16,
                 false => return None,
             };
-            Some(format!("{}: {fault}", path.display()))
+            Some(format!("{}: {error}", path.display()))
         })
     }
 

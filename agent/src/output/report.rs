@@ -429,7 +429,7 @@ impl Counts {
         let called = |words: &'static [&str]| {
             move |(name, _): &(&'static str, u64)| words.iter().any(|word| name.contains(word))
         };
-        let faults = transport.iter().copied().filter(called(&["errors", "timed_out"]));
+        let errors = transport.iter().copied().filter(called(&["errors", "timed_out"]));
         let transport = transport.iter().copied().filter(called(&["dropped", "refused", "failed"]));
         let drops = protocol.into_iter().chain(transport).chain(own_drops);
         let nonzero = |(_, count): &(&'static str, u64)| *count > 0;
@@ -437,7 +437,7 @@ impl Counts {
             name,
             score,
             members,
-            counts: counts.into_iter().chain(faults).filter(nonzero).collect(),
+            counts: counts.into_iter().chain(errors).filter(nonzero).collect(),
             drops: drops.filter(nonzero).collect(),
         }
     }

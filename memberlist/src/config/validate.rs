@@ -7,8 +7,8 @@ use memberlist_security::Label;
 use super::Config;
 use crate::address::JoinAddress;
 
-/// Returns the faults in the limits of this crate. The protocol checks its own limits.
-fn limit_faults(config: &Config) -> Vec<ConfigFault> {
+/// Returns the errors in the limits of this crate. The protocol checks its own limits.
+fn limit_errors(config: &Config) -> Vec<ConfigFault> {
     let limits = stream_limits(config);
     let checks = [
         (
@@ -45,19 +45,19 @@ impl Config {
     /// Checks all settings that can be checked without a transport, including those of the protocol.
     ///
     /// # Errors
-    /// Returns all faults, not only the first one.
+    /// Returns all errors, not only the first one.
     pub fn validate(&self) -> Result<(), ConfigError> {
-        let mut faults = self.faults();
-        faults.extend(self.protocol.validate().err().into_iter().flat_map(|error| error.faults));
-        if faults.is_empty() { Ok(()) } else { Err(ConfigError { faults }) }
+        let mut errors = self.own_errors();
+        errors.extend(self.protocol.validate().err().into_iter().flat_map(|error| error.faults));
+        if errors.is_empty() { Ok(()) } else { Err(ConfigError { faults: errors }) }
     }
 
-    /// Returns the faults of this crate's settings.
-    pub(crate) fn faults(&self) -> Vec<ConfigFault> {
-        let mut faults = limit_faults(self);
+    /// Returns the errors of this crate's settings.
+    pub(crate) fn own_errors(&self) -> Vec<ConfigFault> {
+        let mut errors = limit_errors(self);
         let mut require = |holds: bool, field, rule| {
             if !holds {
-                faults.push(ConfigFault { field, rule });
+                errors.push(ConfigFault { field, rule });
             }
         };
         let readable = |seed: &String| {
@@ -71,7 +71,7 @@ impl Config {
         require(self.seeds.iter().all(readable), "seeds", "must be written as [name/]host[:port]");
         require(NodeId::new(&self.name).is_ok(), "name", "must have 1 to 255 bytes");
         require(Label::new(&self.label).is_ok(), "label", "must have at most 255 bytes");
-        faults
+        errors
     }
 }
 

@@ -34,8 +34,8 @@ use crate::reliable::{self, MessageSlots};
 use crate::shared::{Shared, peer_of};
 use crate::stream::channel::Channel;
 use crate::stream::context::StreamContext;
+use crate::stream::error::ChannelError;
 use crate::stream::exchange::{ack, catch_panic, own_state};
-use crate::stream::fault::StreamFault;
 use crate::user_state;
 
 /// The number of streams above the limit that get a busy answer at the same time, for each stream that may be served.
@@ -171,10 +171,10 @@ async fn serve<T: Transport>(
         // `receive` extends its time limit while bytes arrive. Here, one limit applies to the whole request.
         Treatment::AnswerBusy => match tokio::time::timeout(max_time, channel.receive()).await {
             Ok(received) => received,
-            Err(_) => Err(StreamFault::Stalled(max_time)),
+            Err(_) => Err(ChannelError::Stalled(max_time)),
         },
     };
-    let is_too_long = matches!(received, Err(StreamFault::TooMuch));
+    let is_too_long = matches!(received, Err(ChannelError::TooMuch));
     // A reliable message begins with a head. The sender may already have sent the rest, which must be read before the
     // stream is closed.
     let is_message_head =
@@ -194,32 +194,32 @@ async fn serve<T: Transport>(
     let outcome = match received {
         Ok(item) if is_busy => server.answer_busy(&mut channel, &peer, Some(item)).await,
         Ok(item) => server.answer(&mut channel, &peer, item).await,
-        Err(StreamFault::TooMuch) => server.answer_busy(&mut channel, &peer, None).await,
-        Err(StreamFault::Eof) => return,
-        Err(StreamFault::Replayed) => return server.count_drop(DropReason::Replayed).await,
-        Err(StreamFault::Layer(error)) => {
+        Err(ChannelError::TooMuch) => server.answer_busy(&mut channel, &peer, None).await,
+        Err(ChannelError::Eof) => return,
+        Err(ChannelError::Replayed) => return server.count_drop(DropReason::Replayed).await,
+        Err(ChannelError::Layer(error)) => {
             server.context.layers.warn(peer.addr, "rejected a stream", &error);
             server.count_drop(error.reason()).await;
             server.explain_rejection(&mut channel, &error).await.and(Err(error.into()))
         }
-        Err(StreamFault::Content(error)) => {
+        Err(ChannelError::Content(error)) => {
             server.count_drop(error.reason()).await;
             // As in Go, the peer gets the reason.
             channel.refuse(&error.to_string()).await.and(Err(error.into()))
         }
-        Err(fault) => Err(fault),
+        Err(error) => Err(error),
     };
     let finished = match &outcome {
         Ok(()) if has_unread_bytes => channel.finish_refused().await,
         Ok(()) => channel.finish().await,
-        Err(StreamFault::Layer(_) | StreamFault::Content(_)) => channel.finish_refused().await,
+        Err(ChannelError::Layer(_) | ChannelError::Content(_)) => channel.finish_refused().await,
         Err(_) => Ok(()),
     };
-    if let Err(StreamFault::NoMemory(_) | StreamFault::GaveWay) = outcome {
+    if let Err(ChannelError::NoMemory(_) | ChannelError::GaveWay) = outcome {
         server.count_limited_stream();
     }
-    if let Err(fault) = outcome.and(finished) {
-        debug!(%peer, %fault, "stream ended early");
+    if let Err(error) = outcome.and(finished) {
+        debug!(%peer, %error, "stream ended early");
     }
 }
 
@@ -245,11 +245,11 @@ impl Server {
         }
         let opening = async {
             channel.send(MessageFrames::response(0, Bytes::new())).await?;
-            Ok::<_, StreamFault>(transport.make_idle(channel.into_stream(), None).await?)
+            Ok::<_, ChannelError>(transport.make_idle(channel.into_stream(), None).await?)
         };
         match opening.await {
             Ok(stream) => self.shared.watchers.keep(stream, watcher, self.commands.clone()),
-            Err(fault) => debug!(%peer, %fault, "an idle stream could not be opened"),
+            Err(error) => debug!(%peer, %error, "an idle stream could not be opened"),
         }
     }
 
@@ -258,7 +258,7 @@ impl Server {
         channel: &mut Channel<S>,
         peer: &Peer,
         item: StreamItem,
-    ) -> Result<(), StreamFault>
+    ) -> Result<(), ChannelError>
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
@@ -331,7 +331,7 @@ impl Server {
         channel: &mut Channel<S>,
         peer: &Peer,
         body: Bytes,
-    ) -> Result<(), StreamFault>
+    ) -> Result<(), ChannelError>
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
@@ -349,8 +349,8 @@ impl Server {
     async fn count_rejection<S>(
         &self,
         channel: &mut Channel<S>,
-        served: Result<Option<DropReason>, StreamFault>,
-    ) -> Result<(), StreamFault>
+        served: Result<Option<DropReason>, ChannelError>,
+    ) -> Result<(), ChannelError>
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
@@ -360,11 +360,11 @@ impl Server {
                 Ok(())
             }
             Ok(None) => Ok(()),
-            Err(StreamFault::Content(error)) => {
+            Err(ChannelError::Content(error)) => {
                 self.count_drop(error.reason()).await;
                 channel.refuse(&error.to_string()).await.and(Err(error.into()))
             }
-            Err(fault) => Err(fault),
+            Err(error) => Err(error),
         }
     }
 
@@ -382,7 +382,7 @@ impl Server {
         channel: &mut Channel<S>,
         peer: &Peer,
         item: Option<StreamItem>,
-    ) -> Result<(), StreamFault>
+    ) -> Result<(), ChannelError>
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
@@ -414,7 +414,7 @@ impl Server {
         channel: &mut Channel<S>,
         asker: Option<NodeId>,
         join: bool,
-    ) -> Result<(), StreamFault>
+    ) -> Result<(), ChannelError>
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
@@ -441,7 +441,7 @@ impl Server {
         &self,
         channel: &mut Channel<S>,
         error: &LayerError,
-    ) -> Result<(), StreamFault>
+    ) -> Result<(), ChannelError>
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
@@ -474,7 +474,7 @@ impl Server {
         channel: &mut Channel<S>,
         peer: &Peer,
         state: RemoteState,
-    ) -> Result<(), StreamFault>
+    ) -> Result<(), ChannelError>
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
@@ -501,7 +501,7 @@ impl Server {
         };
         let began = Instant::now();
         let answer = answer_with_own_state(channel, &self.context, &state, records);
-        let sent = catch_panic(answer, |fault| fault).await;
+        let sent = catch_panic(answer, |error| error).await;
         if sent.is_ok() {
             channel.meter_push_pull(began);
         }
@@ -577,15 +577,15 @@ async fn answer_with_own_state<S>(
     context: &StreamContext,
     request: &RemoteState,
     records: Vec<SnapshotRecord>,
-) -> Result<(), StreamFault>
+) -> Result<(), ChannelError>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
     match own_state(context, channel.dialect(), request.from.clone(), request.join, records) {
         Ok(own) => channel.send(own).await,
-        Err(fault) => {
-            let sent = channel.send_error(&fault.to_string()).await;
-            sent.and(Err(fault))
+        Err(error) => {
+            let sent = channel.send_error(&error.to_string()).await;
+            sent.and(Err(error))
         }
     }
 }

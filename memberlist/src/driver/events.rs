@@ -72,7 +72,7 @@ impl<T: Transport> Driver<T> {
                 self.log.packets_lost(&node, stray_ack);
             }
             MembershipEvent::StopWatching(id) => drop(self.watches.remove(&id)),
-            MembershipEvent::AddressFault(fault) => self.log.address_fault(&fault),
+            MembershipEvent::AddressFault(error) => self.log.address_error(&error),
             other => self.publish(other),
         }
     }

@@ -72,7 +72,7 @@ impl<T: Transport> Driver<T> {
                     _ => Err(ExchangeError::Cancelled),
                 }
             };
-            let exchange = catch_panic(exchange, |fault| fault.into_exchange_error(peer.clone()));
+            let exchange = catch_panic(exchange, |error| error.into_exchange_error(peer.clone()));
             let result = tokio::select! {
                 result = exchange => result,
                 () = join_cancelled(cancelled) => Err(ExchangeError::Cancelled),

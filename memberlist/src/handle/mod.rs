@@ -98,7 +98,7 @@ pub(crate) struct Inner<T: Transport> {
 
 impl<T: Transport> Inner<T> {
     /// If an exchange failed because of its label or key, counts this among the state machine's dropped data.
-    pub(crate) async fn count_layer_fault(&self, error: Option<&ExchangeError>) {
+    pub(crate) async fn count_layer_error(&self, error: Option<&ExchangeError>) {
         if let Some(ExchangeError::Layer { reason, .. }) = error {
             // An error means that the node is shut down.
             let _ = self.commands.send(Command::CountDrop { reason: *reason }.into()).await;

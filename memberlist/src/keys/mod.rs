@@ -423,7 +423,7 @@ impl<'m, T: Transport> Keys<'m, T> {
         }
         let asked = serve::ask(transport, context, peer, None, None, request).await;
         if let Err(KeyFailure::Exchange(error)) = &asked {
-            self.inner.count_layer_fault(Some(error)).await;
+            self.inner.count_layer_error(Some(error)).await;
         }
         asked
     }

@@ -21,8 +21,8 @@ use crate::log::macros::{info, warn};
 use crate::stream::challenge::random_nonce;
 use crate::stream::channel::Channel;
 use crate::stream::context::StreamContext;
+use crate::stream::error::ChannelError;
 use crate::stream::exchange::{open, unexpected};
-use crate::stream::fault::StreamFault;
 
 /// Sends a key request to a member over an encrypted stream.
 ///
@@ -57,7 +57,7 @@ where
 {
     let bad = |_| KeyFailure::BadAnswer;
     let Some(to) = &peer.name else { return Err(ExchangeError::Cancelled.into()) };
-    let greeting = random_nonce().map_err(|fault| fault.into_exchange_error(peer.clone()))?;
+    let greeting = random_nonce().map_err(|error| error.into_exchange_error(peer.clone()))?;
     let asking = Asking::new(greeting);
     let (status, body) = exchange(channel, peer, TOPIC, asking.greeting()).await?;
     let request = request.try_map(|key| Some(key.expose_bytes())).ok_or(KeyFailure::BadAnswer)?;
@@ -83,10 +83,10 @@ pub(super) async fn exchange<S>(
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    let fault = |fault: StreamFault| fault.into_exchange_error(peer.clone());
+    let failed = |error: ChannelError| error.into_exchange_error(peer.clone());
     let message = MessageFrames::request(topic, body.into());
-    channel.ask(message).await.map_err(fault)?;
-    match channel.receive().await.map_err(fault)? {
+    channel.ask(message).await.map_err(failed)?;
+    match channel.receive().await.map_err(failed)? {
         // Without encryption, any node could have sent the answer.
         StreamItem::Response { status, body } if channel.opened_with().is_some() => {
             Ok((status, body))
@@ -102,7 +102,7 @@ pub(crate) async fn serve<S>(
     context: &StreamContext,
     peer: &Peer,
     body: &[u8],
-) -> Result<(), StreamFault>
+) -> Result<(), ChannelError>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {

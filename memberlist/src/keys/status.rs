@@ -22,8 +22,8 @@ use crate::layers::mismatches::Mismatch;
 use crate::log::macros::{debug, warn};
 use crate::stream::channel::Channel;
 use crate::stream::context::StreamContext;
+use crate::stream::error::ChannelError;
 use crate::stream::exchange::{DONE, open};
-use crate::stream::fault::StreamFault;
 
 /// The status of the answer of a node with another name.
 const WRONG_NODE: u8 = 1;
@@ -95,7 +95,7 @@ pub(crate) async fn serve<S>(
     roster: Roster,
     peer: &Peer,
     body: &[u8],
-) -> Result<(), StreamFault>
+) -> Result<(), ChannelError>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {

@@ -21,8 +21,8 @@ use tokio::time::sleep;
 use crate::large_packets::paths::Place;
 use crate::log::macros::debug;
 use crate::stream::context::StreamContext;
+use crate::stream::error::ChannelError;
 use crate::stream::exchange::{open, unexpected};
-use crate::stream::fault::StreamFault;
 
 /// The topic of requests that contain a packet.
 pub(crate) const TOPIC: u16 = 5;
@@ -78,9 +78,9 @@ async fn exchange<T: Transport>(
     body: Bytes,
 ) -> Result<u8, ExchangeError> {
     let mut channel = open(transport, context, to, Dialect::Native, context.timeout, None).await?;
-    let fault = |fault: StreamFault| fault.into_exchange_error(to.clone());
-    channel.ask(MessageFrames::request(TOPIC, body)).await.map_err(fault)?;
-    match channel.receive().await.map_err(fault)? {
+    let failed = |error: ChannelError| error.into_exchange_error(to.clone());
+    channel.ask(MessageFrames::request(TOPIC, body)).await.map_err(failed)?;
+    match channel.receive().await.map_err(failed)? {
         StreamItem::Response { status, .. } => Ok(status),
         StreamItem::Error(message) => Err(ExchangeError::Refused { peer: to.clone(), message }),
         other => Err(unexpected(to, &other)),

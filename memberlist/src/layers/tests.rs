@@ -63,7 +63,7 @@ fn a_changed_byte_in_a_packet_is_detected() {
 }
 
 #[test]
-fn each_fault_has_its_own_reason() {
+fn each_error_has_its_own_reason() {
     let refused =
         |by: &Layers, packet: &[u8]| by.unwrap(&mut packet.to_vec()).unwrap_err().reason();
     let check = InboundLabel::Check;

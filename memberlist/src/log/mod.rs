@@ -127,9 +127,9 @@ impl RateLimitedLog {
         }
     }
 
-    pub(crate) fn address_fault(&mut self, fault: &AddressFault) {
+    pub(crate) fn address_error(&mut self, error: &AddressFault) {
         if let Some(more) = self.addresses.allow() {
-            warn!(more, "{fault}");
+            warn!(more, "{error}");
         }
     }
 
@@ -151,8 +151,8 @@ impl RateLimitedLog {
         let Some(more) = self.packets_lost.allow() else { return };
         match stray_ack {
             Some(from) if from.ip() == node.addr.ip() => {
-                let fault = AddressFault::Port { addr: node.addr, from: from.port() };
-                warn!(node = %Shown(&node.id), more, "{fault}");
+                let error = AddressFault::Port { addr: node.addr, from: from.port() };
+                warn!(node = %Shown(&node.id), more, "{error}");
             }
             Some(from) => warn!(node = %Shown(&node.id), addr = %node.addr, %from, more,
                 "a member answers from another address than it advertises: set its advertise address; or, behind a port \

@@ -19,8 +19,8 @@ use crate::error::{Closed, SendError};
 use crate::handle::Inner;
 use crate::stream::channel::Channel;
 use crate::stream::context::StreamContext;
+use crate::stream::error::ChannelError;
 use crate::stream::exchange::{open, unexpected};
-use crate::stream::fault::StreamFault;
 
 /// The reason why a message with a head has no receipt.
 enum Failure {
@@ -59,7 +59,7 @@ impl<T: Transport> Inner<T> {
             biased;
             () = self.commands.closed() => Err(Closed.into()),
             sent = sending => {
-                self.count_layer_fault(sent.as_ref().err()).await;
+                self.count_layer_error(sent.as_ref().err()).await;
                 Ok(sent?)
             }
         }
@@ -149,7 +149,7 @@ async fn send_with_head<T: Transport>(
         }
     };
     let channel = &mut lane.channel;
-    let failed = |fault| failure(peer, fault);
+    let failed = |error| failure(peer, error);
     let first = MessageFrames::request(TOPIC, head.encode());
     if !head.waits {
         channel.hold_back(first).map_err(failed)?;
@@ -176,7 +176,7 @@ where
         let (peer, message) = (peer.clone(), why.to_owned());
         Err(Failure::Refused(ExchangeError::Refused { peer, message }))
     };
-    match channel.receive().await.map_err(|fault| failure(peer, fault))? {
+    match channel.receive().await.map_err(|error| failure(peer, error))? {
         StreamItem::Response { status: TAKEN, body } => Ok(Some(body)),
         StreamItem::Response { status: WAIT | GO_ON, .. } => Ok(None),
         StreamItem::Response { status: WRONG_NODE, .. } => {
@@ -190,13 +190,13 @@ where
     }
 }
 
-fn failure(peer: &Peer, fault: StreamFault) -> Failure {
-    match fault {
-        StreamFault::Refused(_) => Failure::HeadUnsupported,
-        StreamFault::Layer(_) | StreamFault::Content(_) => {
-            Failure::Refused(fault.into_exchange_error(peer.clone()))
+fn failure(peer: &Peer, error: ChannelError) -> Failure {
+    match error {
+        ChannelError::Refused(_) => Failure::HeadUnsupported,
+        ChannelError::Layer(_) | ChannelError::Content(_) => {
+            Failure::Refused(error.into_exchange_error(peer.clone()))
         }
-        _ => Failure::Unconfirmed(fault.into_exchange_error(peer.clone())),
+        _ => Failure::Unconfirmed(error.into_exchange_error(peer.clone())),
     }
 }
 
@@ -210,10 +210,10 @@ async fn send_without_head<T: Transport>(
     payload: Bytes,
 ) -> Result<(), ExchangeError> {
     let mut channel = open(transport, context, peer, dialect, context.timeout, None).await?;
-    let fault = |fault: StreamFault| fault.into_exchange_error(peer.clone());
-    channel.ask(MessageFrames::user(dialect, payload)).await.map_err(fault)?;
+    let failed = |error: ChannelError| error.into_exchange_error(peer.clone());
+    channel.ask(MessageFrames::user(dialect, payload)).await.map_err(failed)?;
     if dialect == Dialect::Hashicorp {
-        channel.finish().await.map_err(fault)?;
+        channel.finish().await.map_err(failed)?;
     }
     loop {
         match channel.receive().await {
@@ -223,8 +223,8 @@ async fn send_without_head<T: Transport>(
                 return Err(ExchangeError::Refused { peer: peer.clone(), message });
             }
             Ok(other) => return Err(unexpected(peer, &other)),
-            Err(StreamFault::Eof) if dialect == Dialect::Hashicorp => return Ok(()),
-            Err(error) => return Err(fault(error)),
+            Err(ChannelError::Eof) if dialect == Dialect::Hashicorp => return Ok(()),
+            Err(error) => return Err(failed(error)),
         }
     }
 }

@@ -18,7 +18,7 @@ use crate::delegate::UserMessage;
 use crate::messages::Delivery;
 use crate::stream::channel::Channel;
 use crate::stream::context::StreamContext;
-use crate::stream::fault::StreamFault;
+use crate::stream::error::ChannelError;
 
 /// The queue of the application.
 pub(crate) type Application = mpsc::Sender<Box<Delivery>>;
@@ -67,7 +67,7 @@ pub(crate) async fn serve<S>(
     mut head: Bytes,
     application: &Application,
     slots: &MessageSlots,
-) -> Result<Option<DropReason>, StreamFault>
+) -> Result<Option<DropReason>, ChannelError>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
@@ -84,8 +84,8 @@ where
             Ok(_) => {
                 return Err(StreamError::Malformed("no head follows a reliable message").into());
             }
-            Err(StreamFault::Eof | StreamFault::Stalled(_)) => return Ok(None),
-            Err(fault) => return Err(fault),
+            Err(ChannelError::Eof | ChannelError::Stalled(_)) => return Ok(None),
+            Err(error) => return Err(error),
         };
     }
 }
@@ -97,7 +97,7 @@ async fn serve_one<S>(
     peer: &Peer,
     head: Head,
     application: &Application,
-) -> Result<Outcome, StreamFault>
+) -> Result<Outcome, ChannelError>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
@@ -153,7 +153,7 @@ pub(crate) async fn deliver_without_head<S>(
     peer: &Peer,
     payload: Bytes,
     application: &Application,
-) -> Result<(), StreamFault>
+) -> Result<(), ChannelError>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
@@ -173,7 +173,7 @@ async fn confirm<S, E>(
     context: &StreamContext,
     delivering: impl Future<Output = Result<(), E>>,
     receipt: &'static [u8],
-) -> Result<bool, StreamFault>
+) -> Result<bool, ChannelError>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {

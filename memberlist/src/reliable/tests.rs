@@ -17,7 +17,7 @@ use crate::delegate::UserMessage;
 use crate::messages::Delivery;
 use crate::stream::channel::Channel;
 use crate::stream::context::StreamContext;
-use crate::stream::fault::StreamFault;
+use crate::stream::error::ChannelError;
 
 fn id(name: &str) -> NodeId {
     NodeId::new(name).unwrap()
@@ -42,7 +42,7 @@ struct Receiver {
     messages: mpsc::Receiver<Box<Delivery>>,
 }
 
-type Served = JoinHandle<Result<Option<DropReason>, StreamFault>>;
+type Served = JoinHandle<Result<Option<DropReason>, ChannelError>>;
 
 impl Receiver {
     fn new(capacity: usize) -> Self {

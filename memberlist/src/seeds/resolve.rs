@@ -21,7 +21,7 @@ pub(crate) struct Resolver {
 }
 
 /// Returns the reason if a text can be neither an IP address nor a host name.
-pub(crate) fn host_fault(host: &str) -> Option<&'static str> {
+pub(crate) fn host_error(host: &str) -> Option<&'static str> {
     let is_word = !host.chars().any(|c| c.is_whitespace() || c.is_control());
     (!is_word).then_some("a host has no spaces or control characters")
 }
@@ -39,8 +39,8 @@ impl Resolver {
     /// # Errors
     /// Returns a text with the reason if the seed names a service without SRV records, or its host is invalid.
     pub(crate) async fn targets(&self, seed: &JoinAddress) -> Result<Vec<Vec<Target>>, String> {
-        if let Some(fault) = host_fault(seed.host()) {
-            return Err(fault.to_owned());
+        if let Some(error) = host_error(seed.host()) {
+            return Err(error.to_owned());
         }
         #[cfg(feature = "dns")]
         if seed.host().starts_with('_') {

@@ -7,7 +7,7 @@ use memberlist_protocol::keys::{self, Nonce};
 use memberlist_protocol::wire::stream::StreamItem;
 use rand::TryRng;
 
-use super::fault::StreamFault;
+use super::error::ChannelError;
 
 /// The topic of a challenge, and of its answer.
 pub(crate) const TOPIC: u16 = 7;
@@ -17,7 +17,7 @@ pub(crate) fn is_needed_for(request: &StreamItem) -> bool {
     !matches!(request, StreamItem::Ping { .. } | StreamItem::Request { topic: keys::TOPIC, .. })
 }
 
-pub(crate) fn random_nonce() -> Result<Nonce, StreamFault> {
+pub(crate) fn random_nonce() -> Result<Nonce, ChannelError> {
     let mut bytes = Nonce::default();
     match rand::rngs::SysRng.try_fill_bytes(&mut bytes) {
         Ok(()) => Ok(bytes),

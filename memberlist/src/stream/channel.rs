@@ -20,7 +20,7 @@ use crate::layers::{KeyName, LayerError, StreamReader, StreamWriter};
 use crate::meter::{Open, Role};
 use crate::stream::challenge;
 use crate::stream::context::StreamContext;
-use crate::stream::fault::StreamFault;
+use crate::stream::error::ChannelError;
 use crate::stream::memory::{Excess, Share, StreamMemory};
 
 /// The size of one read, and the least number of bytes that a peer must send within a timeout.
@@ -141,18 +141,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Channel<S> {
     ///
     /// A peer that rejects the request may close the stream before it has read all of it. In that case, the peer's
     /// answer is returned, because it explains more than the error of the failed write.
-    pub(crate) async fn ask(&mut self, question: MessageFrames) -> Result<(), StreamFault> {
+    pub(crate) async fn ask(&mut self, question: MessageFrames) -> Result<(), ChannelError> {
         let error = match self.send(question).await {
-            Err(StreamFault::Io(error)) => error,
+            Err(ChannelError::Io(error)) => error,
             sent => return sent,
         };
         match self.receive().await {
-            Ok(StreamItem::Error(message)) | Err(StreamFault::Refused(message)) => {
-                Err(StreamFault::Refused(message))
+            Ok(StreamItem::Error(message)) | Err(ChannelError::Refused(message)) => {
+                Err(ChannelError::Refused(message))
             }
-            Err(StreamFault::Busy(busy)) => Err(StreamFault::Busy(busy)),
+            Err(ChannelError::Busy(busy)) => Err(ChannelError::Busy(busy)),
             // A TLS alert, such as the rejection of this node's certificate.
-            Err(StreamFault::Io(alert)) if alert.kind() == io::ErrorKind::InvalidData => {
+            Err(ChannelError::Io(alert)) if alert.kind() == io::ErrorKind::InvalidData => {
                 Err(alert.into())
             }
             _ => Err(self.unanswered(error)),
@@ -161,17 +161,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Channel<S> {
 
     /// Converts an error into one that lists possible causes, if the peer closed the stream without an
     /// answer.
-    fn unanswered(&self, error: io::Error) -> StreamFault {
+    fn unanswered(&self, error: io::Error) -> ChannelError {
         use io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset};
         let hung_up = matches!(error.kind(), BrokenPipe | ConnectionAborted | ConnectionReset);
         match hung_up && self.dialled.is_some() && self.received == 0 {
-            true => StreamFault::Reset(error),
+            true => ChannelError::Reset(error),
             false => error.into(),
         }
     }
 
     /// Writes one message, part by part.
-    pub(crate) async fn send(&mut self, message: MessageFrames) -> Result<(), StreamFault> {
+    pub(crate) async fn send(&mut self, message: MessageFrames) -> Result<(), ChannelError> {
         let mut message = message.compressed(self.context.compression);
         self.outbound.answer(&self.inbound, self.dialect());
         while self.wrap_next(&mut message)? {
@@ -191,7 +191,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Channel<S> {
     }
 
     /// Keeps a short message, to write it together with the next message.
-    pub(crate) fn hold_back(&mut self, mut message: MessageFrames) -> Result<(), StreamFault> {
+    pub(crate) fn hold_back(&mut self, mut message: MessageFrames) -> Result<(), ChannelError> {
         while self.wrap_next(&mut message)? {
             self.held_back.append(&mut self.out);
         }
@@ -199,7 +199,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Channel<S> {
     }
 
     /// Puts the next record of a message into `out`, with its layers. Returns false after the last one.
-    fn wrap_next(&mut self, message: &mut MessageFrames) -> Result<bool, StreamFault> {
+    fn wrap_next(&mut self, message: &mut MessageFrames) -> Result<bool, ChannelError> {
         let dialect = self.dialect();
         let (number, wrote_preamble) = (&mut self.number, &mut self.wrote_preamble);
         let any = self.outbound.wrap(&mut self.out, |out| {
@@ -215,7 +215,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Channel<S> {
     }
 
     /// Closes the writing side of the stream.
-    pub(crate) async fn finish(&mut self) -> Result<(), StreamFault> {
+    pub(crate) async fn finish(&mut self) -> Result<(), ChannelError> {
         timeout(self.context.timeout, self.stream.shutdown())
             .await
             .map_err(|_| self.stalled())??;
@@ -226,7 +226,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Channel<S> {
     ///
     /// If a TCP connection is closed with unread bytes, it is reset, and the peer may lose the answer (RFC
     /// 1122 section 4.2.2.13).
-    pub(crate) async fn finish_refused(&mut self) -> Result<(), StreamFault> {
+    pub(crate) async fn finish_refused(&mut self) -> Result<(), ChannelError> {
         self.finish().await?;
         let (mut buf, mut drained) = (vec![0; READ_BYTES], 0);
         let drain = async {
@@ -248,7 +248,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Channel<S> {
     /// - `Refused` if an encrypted answer was expected and an unencrypted rejection arrived. Any other
     ///   unencrypted answer is an error as well.
     /// - `Busy` if the peer cannot serve the request now. This may be the answer to any request.
-    pub(crate) async fn receive(&mut self) -> Result<StreamItem, StreamFault> {
+    pub(crate) async fn receive(&mut self) -> Result<StreamItem, ChannelError> {
         if let Some(early) = self.early.take() {
             return Ok(*early);
         }
@@ -262,17 +262,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Channel<S> {
         }
         let received = match received {
             received if self.inbound.is_refusal() => Err(refusal_in(received)),
-            Ok(StreamItem::Busy(busy)) if self.dialled.is_some() => Err(StreamFault::Busy(busy)),
+            Ok(StreamItem::Busy(busy)) if self.dialled.is_some() => Err(ChannelError::Busy(busy)),
             received => received,
         };
-        if let (Err(StreamFault::Layer(error)), Some(addr)) = (&received, self.dialled_at) {
+        if let (Err(ChannelError::Layer(error)), Some(addr)) = (&received, self.dialled_at) {
             self.context.layers.warn(addr, "rejected an answer", error);
         }
         received
     }
 
     /// Reads the request of a stream that a peer has opened, and checks that it is no recording: see [`challenge`].
-    pub(crate) async fn receive_fresh(&mut self) -> Result<StreamItem, StreamFault> {
+    pub(crate) async fn receive_fresh(&mut self) -> Result<StreamItem, ChannelError> {
         let request = self.receive().await?;
         let is_protected =
             self.messages.answers_challenge() && self.inbound.opened_with().is_some();
@@ -294,7 +294,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Channel<S> {
                 payload @ StreamItem::User(_) if self.early.is_none() => {
                     self.early = Some(payload.into())
                 }
-                _ => return Err(StreamFault::Replayed),
+                _ => return Err(ChannelError::Replayed),
             }
         }
         self.received += counted;
@@ -306,11 +306,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Channel<S> {
     pub(crate) async fn receive_next(
         &mut self,
         within: Duration,
-    ) -> Result<StreamItem, StreamFault> {
+    ) -> Result<StreamItem, ChannelError> {
         self.received = 0;
         let request = self.receive_any(within).await?;
         match self.inbound.opened_with() {
-            Some(key) if !self.context.layers.sealing.has_key(key) => Err(StreamFault::Eof),
+            Some(key) if !self.context.layers.sealing.has_key(key) => Err(ChannelError::Eof),
             _ => Ok(request),
         }
     }
@@ -324,7 +324,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Channel<S> {
     }
 
     /// `within` limits the time until the first progress.
-    async fn receive_any(&mut self, within: Duration) -> Result<StreamItem, StreamFault> {
+    async fn receive_any(&mut self, within: Duration) -> Result<StreamItem, ChannelError> {
         let mut buf = Vec::new();
         let (mut deadline, mut progress) = (Instant::now() + within, 0);
         loop {
@@ -347,7 +347,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Channel<S> {
                 continue;
             }
             if self.received > self.context.max_question_bytes && self.dialled.is_none() {
-                return Err(StreamFault::TooMuch);
+                return Err(ChannelError::TooMuch);
             }
             let wanted = if buf.is_empty() { FIRST_READ_BYTES } else { READ_BYTES };
             buf.clear();
@@ -361,7 +361,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Channel<S> {
                     return Err(StreamError::Truncated.into());
                 }
                 self.messages.finish()?;
-                return Err(StreamFault::Eof);
+                return Err(ChannelError::Eof);
             }
             self.received += len;
             self.context.meter.stream_bytes(0, len);
@@ -377,7 +377,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Channel<S> {
     }
 
     /// Sends the reason of a rejection. It is encrypted only if the peer has proved that it has a key.
-    pub(crate) async fn refuse(&mut self, text: &str) -> Result<(), StreamFault> {
+    pub(crate) async fn refuse(&mut self, text: &str) -> Result<(), ChannelError> {
         match self.inbound.opened_with() {
             Some(_) => self.send_error(text).await,
             None => self.refuse_in_plaintext(text).await,
@@ -388,7 +388,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Channel<S> {
     ///
     /// The peer could not decrypt the text. Also, non-members must not be able to make this node encrypt
     /// messages.
-    pub(crate) async fn refuse_in_plaintext(&mut self, text: &str) -> Result<(), StreamFault> {
+    pub(crate) async fn refuse_in_plaintext(&mut self, text: &str) -> Result<(), ChannelError> {
         self.outbound.refuse_in_plaintext();
         self.send_error(text).await
     }
@@ -399,7 +399,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Channel<S> {
     }
 
     /// Sends an error instead of another answer.
-    pub(crate) async fn send_error(&mut self, text: &str) -> Result<(), StreamFault> {
+    pub(crate) async fn send_error(&mut self, text: &str) -> Result<(), ChannelError> {
         self.send(MessageFrames::error(self.dialect(), text)).await
     }
 
@@ -423,7 +423,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Channel<S> {
     }
 
     /// Reads a step of a delta sync, and reserves its memory until it is merged.
-    pub(crate) async fn read_sync(&mut self, body: &[u8]) -> Result<SyncBody, StreamFault> {
+    pub(crate) async fn read_sync(&mut self, body: &[u8]) -> Result<SyncBody, ChannelError> {
         let mut body = SyncBody::read(body, &self.context.sync_limits);
         self.charge(body.records()).await?;
         self.settle();
@@ -432,13 +432,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Channel<S> {
     }
 
     /// Reserves memory for the received and decoded data. Waits if there is none.
-    async fn charge(&mut self, decoded_nodes: usize) -> Result<(), StreamFault> {
+    async fn charge(&mut self, decoded_nodes: usize) -> Result<(), ChannelError> {
         let content = self.received.max(self.messages.pending_bytes());
         let held = content.saturating_add(decoded_nodes.saturating_mul(NODE_BYTES));
         let growing = self.share.grow_to(held.saturating_sub(FREE_BYTES), &self.context.memory);
         let grown = timeout(self.context.timeout, growing).await;
         self.excess = self.share.excess();
-        grown.map_err(|_| StreamFault::NoMemory(self.context.timeout))
+        grown.map_err(|_| ChannelError::NoMemory(self.context.timeout))
     }
 
     /// Returns the right to exceed the memory limit, if it is no longer needed. This is called when a message is
@@ -461,12 +461,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Channel<S> {
         self.context.meter.push_pull(role, began.elapsed(), self.sent, self.received);
     }
 
-    fn stalled(&self) -> StreamFault {
-        StreamFault::Stalled(self.context.timeout)
+    fn stalled(&self) -> ChannelError {
+        ChannelError::Stalled(self.context.timeout)
     }
 
-    fn too_late(&self, deadline: Instant) -> StreamFault {
-        if Instant::now() < deadline { StreamFault::GaveWay } else { self.stalled() }
+    fn too_late(&self, deadline: Instant) -> ChannelError {
+        if Instant::now() < deadline { ChannelError::GaveWay } else { self.stalled() }
     }
 }
 
@@ -496,15 +496,15 @@ async fn in_time<R>(
 
 /// Converts an unencrypted answer into an error, where an encrypted answer was expected. Only the text of a rejection
 /// is passed on.
-fn refusal_in(received: Result<StreamItem, StreamFault>) -> StreamFault {
+fn refusal_in(received: Result<StreamItem, ChannelError>) -> ChannelError {
     match received {
         Ok(StreamItem::Error(text)) => {
-            StreamFault::Refused(format!("unauthenticated answer: {text}"))
+            ChannelError::Refused(format!("unauthenticated answer: {text}"))
         }
-        Ok(_) | Err(StreamFault::Eof | StreamFault::Content(_)) => {
+        Ok(_) | Err(ChannelError::Eof | ChannelError::Content(_)) => {
             LayerError::PlaintextRefused.into()
         }
-        Err(fault) => fault,
+        Err(error) => error,
     }
 }
 
@@ -542,7 +542,7 @@ mod tests {
             (received, began.elapsed())
         };
         let (_, (received, took)) = tokio::join!(trickle, received);
-        assert!(matches!(received, Err(StreamFault::Stalled(_))), "{received:?}");
+        assert!(matches!(received, Err(ChannelError::Stalled(_))), "{received:?}");
         assert!(took <= 2 * context.timeout, "{took:?}");
     }
 

@@ -21,7 +21,7 @@ use crate::layers::KeyName;
 use crate::log::macros::error;
 use crate::stream::channel::Channel;
 use crate::stream::context::StreamContext;
-use crate::stream::fault::StreamFault;
+use crate::stream::error::ChannelError;
 
 /// The status of a successful response.
 pub(crate) const DONE: u8 = 0;
@@ -70,11 +70,11 @@ pub(crate) async fn push_pull<T: Transport>(
 ) -> Result<StreamResponse, ExchangeError> {
     let began = Instant::now();
     let mut channel = open(transport, context, peer, dialect, context.timeout, None).await?;
-    let fault = |fault: StreamFault| fault.into_exchange_error(peer.clone());
-    let own = own_state(context, dialect, peer.name.clone(), join, records).map_err(fault)?;
+    let failed = |error: ChannelError| error.into_exchange_error(peer.clone());
+    let own = own_state(context, dialect, peer.name.clone(), join, records).map_err(failed)?;
     let answer = match channel.ask(own).await {
         Ok(()) => channel.receive().await,
-        Err(fault) => Err(fault),
+        Err(error) => Err(error),
     };
     match answer {
         Ok(StreamItem::PushPull(state)) => {
@@ -85,8 +85,8 @@ pub(crate) async fn push_pull<T: Transport>(
             Err(ExchangeError::Refused { peer: peer.clone(), message })
         }
         Ok(other) => Err(unexpected(peer, &other)),
-        Err(StreamFault::Busy(busy)) => Ok(StreamResponse::Busy(busy)),
-        Err(other) => Err(fault(other)),
+        Err(ChannelError::Busy(busy)) => Ok(StreamResponse::Busy(busy)),
+        Err(other) => Err(failed(other)),
     }
 }
 
@@ -99,11 +99,11 @@ pub(crate) async fn sync<T: Transport>(
     body: Bytes,
 ) -> Result<StreamResponse, ExchangeError> {
     let mut channel = open(transport, context, peer, dialect, context.timeout, None).await?;
-    let fault = |fault: StreamFault| fault.into_exchange_error(peer.clone());
-    channel.ask(MessageFrames::request(SYNC_TOPIC, body)).await.map_err(fault)?;
-    match channel.receive().await.map_err(fault)? {
+    let failed = |error: ChannelError| error.into_exchange_error(peer.clone());
+    channel.ask(MessageFrames::request(SYNC_TOPIC, body)).await.map_err(failed)?;
+    match channel.receive().await.map_err(failed)? {
         StreamItem::Response { status: DONE, body } => {
-            let body = channel.read_sync(&body).await.map_err(fault)?;
+            let body = channel.read_sync(&body).await.map_err(failed)?;
             Ok(StreamResponse::Sync(body))
         }
         StreamItem::Error(message) => Err(ExchangeError::Refused { peer: peer.clone(), message }),
@@ -120,14 +120,17 @@ pub(crate) fn own_state(
     to: Option<NodeId>,
     join: bool,
     records: Vec<SnapshotRecord>,
-) -> Result<MessageFrames, StreamFault> {
+) -> Result<MessageFrames, ChannelError> {
     let start = PushPullStart { from: context.own.clone(), to, join };
     let user_state = application_state(context, join)?;
     Ok(MessageFrames::push_pull(dialect, start, records.into(), user_state))
 }
 
 /// Returns the application's state.
-pub(crate) fn application_state(context: &StreamContext, join: bool) -> Result<Bytes, StreamFault> {
+pub(crate) fn application_state(
+    context: &StreamContext,
+    join: bool,
+) -> Result<Bytes, ChannelError> {
     let asked = catch_unwind(AssertUnwindSafe(|| context.delegate.local_state(join)));
     asked.map_err(|_| {
         if let Some(more) = context.panics.allow() {
@@ -136,18 +139,18 @@ pub(crate) fn application_state(context: &StreamContext, join: bool) -> Result<B
                 "the application's delegate panicked in local_state; no states were exchanged"
             );
         }
-        StreamFault::NoState
+        ChannelError::NoState
     })
 }
 
 /// Runs an exchange and turns a panic into an error, so that its caller gets a result.
 pub(crate) async fn catch_panic<R, E>(
     exchange: impl Future<Output = Result<R, E>>,
-    into_error: impl FnOnce(StreamFault) -> E,
+    into_error: impl FnOnce(ChannelError) -> E,
 ) -> Result<R, E> {
     AssertUnwindSafe(exchange).catch_unwind().await.unwrap_or_else(|_| {
         error!("an exchange over a stream panicked");
-        Err(into_error(StreamFault::Panicked))
+        Err(into_error(ChannelError::Panicked))
     })
 }
 
@@ -162,13 +165,13 @@ pub(crate) async fn stream_ping<T: Transport>(
 ) -> Result<StreamResponse, ExchangeError> {
     let exchange = async {
         let mut channel = open(transport, context, peer, dialect, within, None).await?;
-        let fault = |fault: StreamFault| fault.into_exchange_error(peer.clone());
+        let failed = |error: ChannelError| error.into_exchange_error(peer.clone());
         let node = peer.name.as_ref().map_or("", NodeId::as_str);
         let source = Some(PingSource { node: context.own.as_str(), addr: source });
         let native = context.format.announces_native();
         let ping = Ping { sequence, node, source, native };
-        channel.ask(MessageFrames::ping(dialect, &ping)).await.map_err(fault)?;
-        match channel.receive().await.map_err(fault)? {
+        channel.ask(MessageFrames::ping(dialect, &ping)).await.map_err(failed)?;
+        match channel.receive().await.map_err(failed)? {
             StreamItem::Ack { sequence: acked, .. } if acked == sequence => {
                 Ok(StreamResponse::Ack { sequence })
             }

@@ -21,8 +21,8 @@ use tokio::time::{sleep, timeout};
 
 use crate::command::Command;
 use crate::stream::context::StreamContext;
+use crate::stream::error::ChannelError;
 use crate::stream::exchange::{DONE, destination, open, unexpected};
-use crate::stream::fault::StreamFault;
 
 /// The time between two keepalives of the opener. Many proxies close a connection after 30 s without data.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(25);
@@ -109,13 +109,13 @@ async fn open_idle<T: Transport>(
 ) -> Result<IdleStream, ExchangeError> {
     let mut channel =
         open(transport, context, peer, Dialect::Native, context.timeout, None).await?;
-    let fault = |fault: StreamFault| fault.into_exchange_error(peer.clone());
+    let failed = |error: ChannelError| error.into_exchange_error(peer.clone());
     let own = Bytes::copy_from_slice(context.own.as_str().as_bytes());
-    channel.ask(MessageFrames::request(WATCH_TOPIC, own)).await.map_err(fault)?;
-    match channel.receive().await.map_err(fault)? {
+    channel.ask(MessageFrames::request(WATCH_TOPIC, own)).await.map_err(failed)?;
+    match channel.receive().await.map_err(failed)? {
         StreamItem::Response { status: DONE, .. } => {
             let idle = transport.make_idle(channel.into_stream(), Some(&destination(peer))).await;
-            idle.map_err(|error| fault(error.into()))
+            idle.map_err(|error| failed(error.into()))
         }
         StreamItem::Error(message) => Err(ExchangeError::Refused { peer: peer.clone(), message }),
         other => Err(unexpected(peer, &other)),

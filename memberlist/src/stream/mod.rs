@@ -9,7 +9,7 @@
 pub(crate) mod challenge;
 pub(crate) mod channel;
 pub(crate) mod context;
+pub(crate) mod error;
 pub(crate) mod exchange;
-pub(crate) mod fault;
 pub(crate) mod idle;
 pub(crate) mod memory;

@@ -16,8 +16,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::stream::channel::Channel;
 use crate::stream::context::StreamContext;
+use crate::stream::error::ChannelError;
 use crate::stream::exchange::{application_state, open, unexpected};
-use crate::stream::fault::StreamFault;
 
 #[cfg(test)]
 mod tests;
@@ -28,7 +28,7 @@ pub(crate) use memberlist_protocol::user_state::TOPIC;
 const DONE: u8 = 0;
 
 /// Returns the state of this node's application.
-fn own_state(context: &StreamContext) -> Result<Bytes, StreamFault> {
+fn own_state(context: &StreamContext) -> Result<Bytes, ChannelError> {
     let state = application_state(context, false)?;
     let (len, limit) = (state.len(), context.limits.max_user_bytes);
     if len > limit {
@@ -45,7 +45,7 @@ pub(crate) async fn exchange<T: Transport>(
     context: &StreamContext,
     peer: &Peer,
 ) -> Result<StreamResponse, ExchangeError> {
-    let state = own_state(context).map_err(|fault| fault.into_exchange_error(peer.clone()))?;
+    let state = own_state(context).map_err(|error| error.into_exchange_error(peer.clone()))?;
     if !state.is_empty() {
         let within = context.timeout;
         let mut channel = open(transport, context, peer, Dialect::Native, within, None).await?;
@@ -63,7 +63,7 @@ async fn ask<S>(
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    let fault = |fault: StreamFault| fault.into_exchange_error(peer.clone());
+    let failed = |error: ChannelError| error.into_exchange_error(peer.clone());
     let bad = |message: &str| ExchangeError::BadAnswer {
         peer: peer.clone(),
         message: message.to_owned(),
@@ -74,7 +74,7 @@ where
     let Some(request) = Request::new(context.own.clone(), to.clone(), state, merged) else {
         return Ok(());
     };
-    channel.ask(MessageFrames::request(TOPIC, request.body())).await.map_err(fault)?;
+    channel.ask(MessageFrames::request(TOPIC, request.body())).await.map_err(failed)?;
     let answer = response(channel, peer).await?;
     let next = request.read_answer(&answer).map_err(|error| bad(&error.to_string()))?;
     if let Some(digest) = next.follows {
@@ -86,7 +86,7 @@ where
         let _ = context.user_states.merge(&to, digest, state);
     }
     if let Some(state) = next.wanted {
-        channel.ask(MessageFrames::request(TOPIC, state)).await.map_err(fault)?;
+        channel.ask(MessageFrames::request(TOPIC, state)).await.map_err(failed)?;
         if !response(channel, peer).await?.is_empty() {
             return Err(bad("unexpected data in the receipt for an application state"));
         }
@@ -104,7 +104,7 @@ where
             Err(ExchangeError::Refused { peer: peer.clone(), message })
         }
         Ok(other) => Err(unexpected(peer, &other)),
-        Err(fault) => Err(fault.into_exchange_error(peer.clone())),
+        Err(error) => Err(error.into_exchange_error(peer.clone())),
     }
 }
 
@@ -116,7 +116,7 @@ pub(crate) async fn serve<S>(
     context: &StreamContext,
     peer: &Peer,
     body: &[u8],
-) -> Result<Option<DropReason>, StreamFault>
+) -> Result<Option<DropReason>, ChannelError>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
@@ -130,9 +130,9 @@ where
     };
     let state = match own_state(context) {
         Ok(state) => state,
-        Err(fault) => {
-            let sent = channel.send_error(&fault.to_string()).await;
-            return sent.and(Err(fault));
+        Err(error) => {
+            let sent = channel.send_error(&error.to_string()).await;
+            return sent.and(Err(error));
         }
     };
     let states = &context.user_states;

@@ -119,8 +119,8 @@ fn commands_do_not_wait_for_seeds_in_the_file() {
 }
 
 #[test]
-fn all_faults_of_a_file_are_reported_with_suggestions() {
-    let folder = Folder::new("faults");
+fn all_errors_of_a_file_are_reported_with_suggestions() {
+    let folder = Folder::new("errors");
     let file = folder.file("a.toml");
     let cases = [
         (

@@ -138,7 +138,7 @@ fn anchors(page: &str) -> HashSet<String> {
 }
 
 /// Returns why a link is broken. Links to other sites are not checked.
-fn link_fault(page: &Path, target: &str) -> Option<String> {
+fn link_error(page: &Path, target: &str) -> Option<String> {
     if target.contains("://") {
         return None;
     }
@@ -159,25 +159,25 @@ fn link_fault(page: &Path, target: &str) -> Option<String> {
 /// Skips the pages of the manual. They link to items of the crate, which rustdoc checks.
 #[test]
 fn links_between_documents_are_valid() {
-    let mut faults = Vec::new();
+    let mut errors = Vec::new();
     for page in all_files("md") {
         if page.parent().is_some_and(|folder| folder.ends_with("memberlist/src/guide")) {
             continue;
         }
         let text = fs::read_to_string(&page).unwrap();
         for target in prose(&text).flat_map(link_targets) {
-            if let Some(fault) = link_fault(&page, target) {
-                faults.push(format!("{}: {target}: {fault}", page.display()));
+            if let Some(error) = link_error(&page, target) {
+                errors.push(format!("{}: {target}: {error}", page.display()));
             }
         }
     }
-    assert!(faults.is_empty(), "{}", faults.join("\n"));
+    assert!(errors.is_empty(), "{}", errors.join("\n"));
 }
 
 #[test]
 fn broken_links_are_found() {
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../README.md");
-    let is_broken = |target| link_fault(&page, target).is_some();
+    let is_broken = |target| link_error(&page, target).is_some();
     assert!(is_broken("docs/MISSING.md"));
     assert!(is_broken("docs/WIRE.md#no-such-heading"));
     assert!(!is_broken("docs/WIRE.md#hashicorps-format"));

@@ -50,12 +50,12 @@ impl<'de> Visitor<'de> for ReadEncryption {
     }
 
     fn visit_map<M: MapAccess<'de>>(self, mut map: M) -> Result<Encryption, M::Error> {
-        let (mut written, mut faults) = (Written::default(), Faults::default());
-        read_map(&mut map, "encryption.", FIELDS, &mut faults, |name, map, faults| {
+        let (mut written, mut errors) = (Written::default(), Faults::default());
+        read_map(&mut map, "encryption.", FIELDS, &mut errors, |name, map, errors| {
             let taken = match name {
                 _ if is_key(name) => {
                     map.next_value::<IgnoredAny>()?;
-                    faults.rule(
+                    errors.rule(
                         "encryption.",
                         "(a key)",
                         "is not the name of a setting; put keys into `keys`",
@@ -70,11 +70,11 @@ impl<'de> Visitor<'de> for ReadEncryption {
                 _ => return Ok(false),
             };
             if let Err(rule) = taken {
-                faults.rule("encryption.", name, rule);
+                errors.rule("encryption.", name, rule);
             }
             Ok(true)
         })?;
-        faults.into_result()?;
+        errors.into_result()?;
         written.into_encryption().map_err(M::Error::custom)
     }
 

@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::address::JoinAddress;
 use crate::config::{Config, InboundLabel};
-use crate::seeds::resolve::host_fault;
+use crate::seeds::resolve::host_error;
 
 // Fields that are read and written by the macro.
 human_fields!(Config {
@@ -94,16 +94,16 @@ impl<'de> Visitor<'de> for ReadConfig {
     }
 
     fn visit_map<M: MapAccess<'de>>(self, mut map: M) -> Result<Config, M::Error> {
-        let (mut config, mut faults) = (Config::lan(""), Faults::default());
+        let (mut config, mut errors) = (Config::lan(""), Faults::default());
         let known: Vec<&str> = Config::FIELDS.iter().chain(OTHERS).copied().chain([ZONE]).collect();
         let mut zone: Option<String> = None;
-        read_map(&mut map, "", &known, &mut faults, |name, map, faults| {
+        read_map(&mut map, "", &known, &mut errors, |name, map, errors| {
             match name {
                 "name" => config.name = map.next_value()?,
                 "meta" => config.meta = map.next_value::<Meta>()?.0,
                 ZONE => zone = Some(map.next_value()?),
                 "protocol" => {
-                    let seed = ConfigSeed { path: "protocol.", faults };
+                    let seed = ConfigSeed { path: "protocol.", faults: errors };
                     config.protocol = map.next_value_seed(seed)?;
                 }
                 #[cfg(feature = "encryption")]
@@ -118,30 +118,30 @@ impl<'de> Visitor<'de> for ReadConfig {
         })?;
         if let Some(zone) = zone {
             if !config.protocol.zone.is_empty() && config.protocol.zone != zone {
-                faults.rule("", ZONE, "differs from `protocol.zone`; write only one of them");
+                errors.rule("", ZONE, "differs from `protocol.zone`; write only one of them");
             }
             config.protocol.zone = zone;
             let all = config.protocol.validate().err().into_iter().flat_map(|error| error.faults);
-            for fault in all.filter(|fault| fault.field == ZONE) {
-                faults.rule("", fault.field, fault.rule);
+            for error in all.filter(|error| error.field == ZONE) {
+                errors.rule("", error.field, error.rule);
             }
         }
-        // Faults in `seeds` are added below, because their texts name the invalid entry.
-        for fault in config.faults().into_iter().filter(|fault| fault.field != "seeds") {
-            faults.rule("", fault.field, fault.rule);
+        // Errors in `seeds` are added below, because their texts name the invalid entry.
+        for error in config.own_errors().into_iter().filter(|error| error.field != "seeds") {
+            errors.rule("", error.field, error.rule);
         }
-        for fault in config.seeds.iter().filter_map(|seed| seed_fault(seed, config.default_port)) {
-            faults.rule("", "seeds", &format!("has an invalid entry: {fault}"));
+        for error in config.seeds.iter().filter_map(|seed| seed_error(seed, config.default_port)) {
+            errors.rule("", "seeds", &format!("has an invalid entry: {error}"));
         }
-        faults.into_result().map(|()| config)
+        errors.into_result().map(|()| config)
     }
 }
 
-/// Returns the fault in an entry of `seeds`, if it has one.
-fn seed_fault(seed: &str, default_port: u16) -> Option<String> {
+/// Returns the error in an entry of `seeds`, if it has one.
+fn seed_error(seed: &str, default_port: u16) -> Option<String> {
     match JoinAddress::parse(seed, default_port) {
         Err(error) => Some(error.to_string()),
-        Ok(address) => host_fault(address.host()).map(|fault| format!("{seed:?}: {fault}")),
+        Ok(address) => host_error(address.host()).map(|error| format!("{seed:?}: {error}")),
     }
 }
 
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn all_faults_are_reported_together() {
+    fn all_errors_are_reported_together() {
         let error = read(
             r#"{"lable": "blue", "join_concurrency": 0, "event_capacity": 0, "seeds": 7,
                 "protocol": {"gossip_node": 4, "retransmit_mult": 0}}"#,

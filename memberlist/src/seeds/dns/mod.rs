@@ -101,15 +101,15 @@ impl Lookup {
         });
         let in_time = match resolvers {
             Ok(resolvers) => answers.query(&resolvers, &unknown, self.settings.timeout).await,
-            Err(fault) => {
-                answers.fault = Some(fault);
+            Err(error) => {
+                answers.error = Some(error);
                 true
             }
         };
         match answers {
             Answers { found, .. } if !found.is_empty() => Ok(found),
             _ if !in_time => Err(self.no_answer()),
-            Answers { fault, .. } => Err(fault.unwrap_or_else(|| NO_RECORDS.to_owned())),
+            Answers { error, .. } => Err(error.unwrap_or_else(|| NO_RECORDS.to_owned())),
         }
     }
 
@@ -195,7 +195,7 @@ fn from_hosts(hosts: &Hosts, host: &str) -> Vec<IpAddr> {
 struct Answers {
     found: Vec<Weighted>,
     /// The most important error.
-    fault: Option<String>,
+    error: Option<String>,
 }
 
 impl Answers {
@@ -238,11 +238,11 @@ impl Answers {
 
     /// Stores the most important error. An error about missing records matters least.
     fn note(&mut self, error: &NetError, target: &Target, named: bool) {
-        if self.fault.is_some() && is_unknown(error) {
+        if self.error.is_some() && is_unknown(error) {
             return;
         }
-        let fault = describe(error);
-        self.fault = Some(if named { format!("{}: {fault}", target.host) } else { fault });
+        let message = describe(error);
+        self.error = Some(if named { format!("{}: {message}", target.host) } else { message });
     }
 }
 

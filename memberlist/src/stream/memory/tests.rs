@@ -15,8 +15,8 @@ use super::*;
 use crate::stream::channel::{Channel, FREE_BYTES, NODE_BYTES};
 use crate::stream::context::StreamContext;
 use crate::stream::context::testing::MEMORY_BYTES;
+use crate::stream::error::ChannelError;
 use crate::stream::exchange::own_state;
-use crate::stream::fault::StreamFault;
 
 fn context() -> StreamContext {
     StreamContext::testing("own", Default::default())
@@ -33,7 +33,7 @@ fn records(n: usize) -> Vec<SnapshotRecord> {
         .collect()
 }
 
-type Received = Result<(StreamItem, Channel<DuplexStream>), StreamFault>;
+type Received = Result<(StreamItem, Channel<DuplexStream>), ChannelError>;
 
 /// Receives a message over a new stream.
 async fn received(context: &StreamContext, message: MessageFrames, dialect: Dialect) -> Received {
@@ -139,7 +139,7 @@ async fn a_silent_stream_gives_way_to_a_waiting_one() {
         began
     };
     let ((silent, ended), waited_from) = tokio::join!(silent, others);
-    assert!(matches!(silent, Err(StreamFault::GaveWay)), "{silent:?}");
+    assert!(matches!(silent, Err(ChannelError::GaveWay)), "{silent:?}");
     assert!(ended - waited_from < context.timeout * 3 / 4, "{:?}", ended - waited_from);
 }
 
@@ -193,7 +193,7 @@ async fn compressed_content_counts_with_its_decompressed_size() {
     // One more message may exceed the limit. The next one waits.
     let second = user(700_000).await.unwrap();
     user(60_000).await.unwrap();
-    assert!(matches!(user(700_000).await, Err(StreamFault::NoMemory(_))));
+    assert!(matches!(user(700_000).await, Err(ChannelError::NoMemory(_))));
     drop(first);
     user(700_000).await.unwrap();
     drop(second);
@@ -210,7 +210,7 @@ async fn small_states_need_no_share_and_huge_ones_leave_the_common_memory() {
     assert_eq!(context.memory.available(), all);
     received_state(&context, 2000).await.unwrap();
     let second = received_state(&context, 2 * MEMORY_BYTES / NODE_BYTES).await;
-    assert!(matches!(second, Err(StreamFault::NoMemory(_))));
+    assert!(matches!(second, Err(ChannelError::NoMemory(_))));
     drop((small, huge));
     assert_eq!(context.memory.available(), all);
 }

@@ -7,12 +7,12 @@ async fn served(
     side: &Side,
     from: Peer,
     requests: Vec<MessageFrames>,
-) -> (Result<StreamItem, StreamFault>, Result<(), StreamFault>) {
+) -> (Result<StreamItem, ChannelError>, Result<(), ChannelError>) {
     let (near, far) = duplex(1 << 16);
     let answering = answer(far, side.context.clone(), from);
     let asking = async {
         let mut channel = Side::new("a", "").dial(near);
-        let mut last = Err(StreamFault::Eof);
+        let mut last = Err(ChannelError::Eof);
         for request in requests {
             channel.ask(request).await?;
             last = channel.receive().await;
@@ -106,7 +106,7 @@ async fn states_with_a_wrong_digest_are_rejected_and_change_nothing() {
     // A peer that closes the stream early changes nothing either.
     let (answer, ended) = served(&b, unverified(), vec![asked()]).await;
     assert!(matches!(answer, Ok(StreamItem::Response { status: DONE, .. })), "{answer:?}");
-    assert!(matches!(ended, Err(StreamFault::Eof)), "{ended:?}");
+    assert!(matches!(ended, Err(ChannelError::Eof)), "{ended:?}");
     assert_eq!((b.held("a"), b.merged().len()), (None, 0));
     let (answer, ended) = served(&b, unverified(), vec![asked(), request("x")]).await;
     assert!(matches!(answer, Ok(StreamItem::Response { status: DONE, .. })), "{answer:?}");
@@ -164,7 +164,7 @@ async fn received_states_count_towards_the_memory_limit() {
     let requests = || vec![request(asked.clone()), request(state.clone())];
     let others = b.context.memory.take_all();
     let (_, ended) = served(&b, unverified(), requests()).await;
-    assert!(matches!(ended, Err(StreamFault::NoMemory(_))), "{ended:?}");
+    assert!(matches!(ended, Err(ChannelError::NoMemory(_))), "{ended:?}");
     drop(others);
     served(&b, unverified(), requests()).await.1.unwrap();
     assert_eq!(b.context.memory.available(), all);

@@ -97,14 +97,14 @@ fn request(body: impl Into<Bytes>) -> MessageFrames {
 }
 
 /// Answers one request as a node does.
-async fn answer<S>(stream: S, context: StreamContext, from: Peer) -> Result<(), StreamFault>
+async fn answer<S>(stream: S, context: StreamContext, from: Peer) -> Result<(), ChannelError>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
     let mut channel = Channel::accepted(stream, context.clone());
     let StreamItem::Request { topic: TOPIC, body } = channel.receive().await? else { panic!() };
     let served = serve(&mut channel, &context, &from, &body).await;
-    if let Err(StreamFault::Content(error)) = &served {
+    if let Err(ChannelError::Content(error)) = &served {
         channel.refuse(&error.to_string()).await?;
         channel.finish_refused().await?;
     }

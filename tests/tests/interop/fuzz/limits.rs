@@ -1,6 +1,6 @@
 //! The documented limits, and the messages that this library must return for the fields that Go has decoded.
 //!
-//! This code does not use the library's own functions, so that it can find their faults.
+//! This code does not use the library's own functions, so that it can find their bugs.
 
 use std::net::{IpAddr, SocketAddr};
 

@@ -66,12 +66,12 @@ impl Case {
         self.inputs.len() == fields.len() && fields.iter().all(|f| self.inputs.contains_key(*f))
     }
 
-    pub(crate) fn fault(&self, fault: &str) -> Mismatch {
+    pub(crate) fn error(&self, error: &str) -> Mismatch {
         Mismatch {
             case: self.name.clone(),
             field: "case".to_owned(),
             expected: "a case that can be run".to_owned(),
-            got: fault.to_owned(),
+            got: error.to_owned(),
         }
     }
 
@@ -144,19 +144,19 @@ fn join(at: &str, field: &str) -> String {
 
 /// Reads all cases of a file.
 pub(crate) fn read_file(path: &Path) -> Result<Vec<Case>, Mismatch> {
-    let fault = |got: String| Mismatch {
+    let invalid = |got: String| Mismatch {
         case: path.file_name().unwrap_or_default().to_string_lossy().into_owned(),
         field: "file".to_owned(),
         expected: "a list of cases {name, description, inputs, hex, expect?}".to_owned(),
         got,
     };
-    let text = std::fs::read_to_string(path).map_err(|error| fault(error.to_string()))?;
-    let values: Value = serde_json::from_str(&text).map_err(|error| fault(error.to_string()))?;
-    let list = values.as_array().ok_or_else(|| fault("no list".to_owned()))?;
+    let text = std::fs::read_to_string(path).map_err(|error| invalid(error.to_string()))?;
+    let values: Value = serde_json::from_str(&text).map_err(|error| invalid(error.to_string()))?;
+    let list = values.as_array().ok_or_else(|| invalid("no list".to_owned()))?;
     if list.is_empty() {
-        return Err(fault("no case".to_owned()));
+        return Err(invalid("no case".to_owned()));
     }
-    let read = |value: &Value| Case::read(value).ok_or_else(|| fault(value.to_string()));
+    let read = |value: &Value| Case::read(value).ok_or_else(|| invalid(value.to_string()));
     list.iter().map(read).collect()
 }
 

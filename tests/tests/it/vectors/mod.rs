@@ -68,8 +68,8 @@ fn vectors_captured_from_go() {
 fn run_one(case: &Case, mismatches: &mut Vec<Mismatch>) {
     match run(case) {
         Some(Ok(found)) => mismatches.extend(found),
-        Some(Err(fault)) => mismatches.push(case.fault(&fault)),
-        None => mismatches.push(case.fault("unknown kind of case: add a runner for its fields")),
+        Some(Err(error)) => mismatches.push(case.error(&error)),
+        None => mismatches.push(case.error("unknown kind of case: add a runner for its fields")),
     }
 }
 

@@ -84,7 +84,7 @@ fn run_cut(case: &Case) -> Outcome {
     let (whole, bytes) = (hex_field(case, "of")?, captured(case)?);
     let mut found = Vec::new();
     if !whole.starts_with(&bytes) {
-        found.push(case.fault("hex is not the beginning of inputs.of"));
+        found.push(case.error("hex is not the beginning of inputs.of"));
     }
     let got = match PacketReader::default().read(WireFormat::Hashicorp, &bytes) {
         Ok(_) => {
@@ -124,7 +124,7 @@ fn run_checksum(case: &Case) -> Outcome {
         damaged[at] ^= 0x40;
         let read = reader.read(WireFormat::Hashicorp, &damaged);
         if !matches!(read, Err(PacketError::Checksum { .. })) {
-            found.push(case.fault("a changed byte is not detected"));
+            found.push(case.error("a changed byte is not detected"));
         }
     }
     found.extend(nothing_more(case));
@@ -144,7 +144,7 @@ fn run_lzw(case: &Case) -> Outcome {
     match case.inputs.get("input") {
         Some(input) => found.extend(case.compare(input, &json!(content))),
         None if generated.contains(&content) => {}
-        None => found.push(case.fault("neither of the contents that the note describes")),
+        None => found.push(case.error("neither of the contents that the note describes")),
     }
     found.extend(nothing_more(case));
     Ok(found)

@@ -151,7 +151,7 @@ fn run_question(case: &Case) -> Outcome {
     };
     match (expect, &item) {
         (None, StreamItem::Ping { .. }) => {}
-        (None, other) => found.push(case.fault(&format!("{other:?} in place of a ping"))),
+        (None, other) => found.push(case.error(&format!("{other:?} in place of a ping"))),
         (Some(expect), item) => {
             let shown = |item: &StreamItem| json!(format!("{item:?}"));
             found.extend(case.compare(&shown(&expect), &shown(item)));

@@ -10,7 +10,7 @@ use crate::layers::LayerError;
 
 /// The reason why a stream cannot continue.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum StreamFault {
+pub(crate) enum ChannelError {
     #[error("{0}")]
     Io(#[from] io::Error),
     #[error(
@@ -49,7 +49,7 @@ pub(crate) enum StreamFault {
     Panicked,
 }
 
-impl StreamFault {
+impl ChannelError {
     pub(crate) fn into_exchange_error(self, peer: Peer) -> ExchangeError {
         match self {
             // The peer's answer is not the cause of these errors.
@@ -66,7 +66,7 @@ impl StreamFault {
             Self::Busy(Busy { retry_after, .. }) => {
                 ExchangeError::Busy { peer, attempts: 1, retry_after }
             }
-            fault => ExchangeError::BadAnswer { peer, message: fault.to_string() },
+            error => ExchangeError::BadAnswer { peer, message: error.to_string() },
         }
     }
 }
