@@ -34,10 +34,10 @@ type Node = Memberlist<QuicTransport>;
 type Failure = Box<dyn Error + Send + Sync>;
 
 const NODES: usize = 5;
-/// The pause between two messages from one node to another.
-const PAUSE: Duration = Duration::from_millis(20);
-/// The pause between two broadcasts of one node.
-const BROADCAST_PAUSE: Duration = Duration::from_millis(200);
+/// The interval between two messages from one node to another.
+const MESSAGE_INTERVAL: Duration = Duration::from_millis(20);
+/// The interval between two broadcasts of one node.
+const BROADCAST_INTERVAL: Duration = Duration::from_millis(200);
 /// The messages that each node must receive from each other one between two steps.
 const MESSAGES_BETWEEN: usize = 50;
 /// The longest time to wait. It is sufficient on a busy machine.
@@ -147,7 +147,7 @@ impl Cluster {
         for node in &self.nodes {
             node.transport().reload(tls(node.name(), issuer, trusted)?)?;
             // In a real cluster, the nodes also change one after another.
-            sleep(PAUSE).await;
+            sleep(MESSAGE_INTERVAL).await;
         }
         let messages = self.await_messages().await?;
         let (handshakes, took) = (self.handshakes() - before, began.elapsed().as_secs_f64());
@@ -276,7 +276,7 @@ async fn send(from: Node, to: String, traffic: Arc<Traffic>) -> Result<usize, Fa
             return Err(traffic.failed.get_or_init(|| error).as_str().into());
         }
         sent += 1;
-        sleep(PAUSE).await;
+        sleep(MESSAGE_INTERVAL).await;
     }
     Ok(sent)
 }
@@ -287,7 +287,7 @@ async fn broadcast(from: Node, traffic: Arc<Traffic>) -> Result<usize, Failure> 
     while !traffic.stop.load(Ordering::Relaxed) {
         from.broadcast(format!("{} to all: {sent}", from.name())).await?;
         sent += 1;
-        sleep(BROADCAST_PAUSE).await;
+        sleep(BROADCAST_INTERVAL).await;
     }
     Ok(sent)
 }

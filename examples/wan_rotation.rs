@@ -38,8 +38,8 @@ type Arrived = BTreeMap<String, usize>;
 
 const NODES: usize = 6;
 const ROTATIONS: usize = 4;
-/// The pause between two messages from one node to another.
-const PAUSE: Duration = Duration::from_millis(50);
+/// The interval between two messages from one node to another.
+const MESSAGE_INTERVAL: Duration = Duration::from_millis(50);
 /// A text that makes messages long enough for compression.
 const FILLER: &str = " and so on, and so forth, as in a text that says the same again";
 /// The longest time to wait. It is sufficient on a busy machine.
@@ -178,7 +178,7 @@ async fn send(from: Node, to: String, stop: Arc<AtomicBool>) -> Result<usize, Fa
         let outcome = from.send_reliable(&to, text).await;
         outcome.map_err(|error| format!("{} to {to}: {error}", from.name()))?;
         sent += 1;
-        sleep(PAUSE).await;
+        sleep(MESSAGE_INTERVAL).await;
     }
     Ok(sent)
 }

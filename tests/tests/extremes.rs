@@ -96,17 +96,17 @@ async fn live(change: impl Fn(&mut Config)) -> Result<(), StartError> {
     let a = Builder::new(config("a")).delegate(App).start(bind(&network)).await?;
     let (builder, mut messages) = Builder::new(config("b")).messages();
     let b = builder.start(bind(&network)).await?;
-    let patience = Duration::from_secs(2);
+    let limit = Duration::from_secs(2);
     let mut events = a.subscribe();
     // These operations may fail, because some settings prevent them.
-    let _ = tokio::time::timeout(patience, b.join([a.addr().to_string()])).await;
-    let _ = tokio::time::timeout(patience, a.send_reliable("b", "hello")).await;
-    let _ = tokio::time::timeout(patience, a.broadcast("hello")).await;
-    let _ = tokio::time::timeout(patience, a.update_meta("m")).await;
-    let _ = tokio::time::timeout(patience, a.ping("b")).await;
-    let _ = tokio::time::timeout(patience, messages.next()).await;
+    let _ = tokio::time::timeout(limit, b.join([a.addr().to_string()])).await;
+    let _ = tokio::time::timeout(limit, a.send_reliable("b", "hello")).await;
+    let _ = tokio::time::timeout(limit, a.broadcast("hello")).await;
+    let _ = tokio::time::timeout(limit, a.update_meta("m")).await;
+    let _ = tokio::time::timeout(limit, a.ping("b")).await;
+    let _ = tokio::time::timeout(limit, messages.next()).await;
     b.shutdown().await;
-    let ended = tokio::time::timeout(patience, async { while events.next().await.is_some() {} });
+    let ended = tokio::time::timeout(limit, async { while events.next().await.is_some() {} });
     let _ = ended.await;
     a.stats().await.expect("the node still runs");
     Ok(())

@@ -27,7 +27,7 @@ impl Shared {
         let mut acceptor = lock(&self.acceptor);
         keep_waker(&mut acceptor.waker, cx);
         loop {
-            std::task::ready!(acceptor.poll_pause(cx));
+            std::task::ready!(acceptor.poll_backoff(cx));
             let count = sockets.tcp.len();
             let first = acceptor.next_listener;
             let accepted = (first..first + count).map(|at| at % count).find_map(|at| match sockets
@@ -43,7 +43,7 @@ impl Shared {
             acceptor.next_listener = at + 1;
             match accepted {
                 Ok((tcp, from)) => {
-                    acceptor.pause = Duration::ZERO;
+                    acceptor.backoff = Duration::ZERO;
                     if let Some(admitted) = self.admit(tcp, canonical_addr(from)) {
                         return Poll::Ready(Ok(admitted));
                     }
@@ -51,7 +51,7 @@ impl Shared {
                 Err(error) => {
                     self.counters.streams_accept_errors.add_one();
                     if !concerns_one_peer(&error) {
-                        acceptor.start_pause();
+                        acceptor.start_backoff();
                         acceptor.warn(&error);
                     }
                 }

@@ -28,8 +28,8 @@ use crate::stream::QuicStream;
 
 /// The maximum number of connections that may send their token at the same time.
 const MAX_UNKNOWN: usize = 64;
-/// The pause after an error of the listener, such as too many open files.
-const ERROR_PAUSE: Duration = Duration::from_millis(100);
+/// The backoff after an error of the listener, such as too many open files.
+const ERROR_BACKOFF: Duration = Duration::from_millis(100);
 /// The byte with which the dialling side requests a token.
 const REQUEST: u8 = 1;
 
@@ -69,7 +69,7 @@ impl IdleListener {
     pub(crate) async fn run(self: Arc<Self>) {
         while let Some(accepted) = poll_fn(|cx| self.poll_accept(cx)).await {
             let Ok(stream) = accepted else {
-                sleep(ERROR_PAUSE).await;
+                sleep(ERROR_BACKOFF).await;
                 continue;
             };
             match Arc::clone(&self.unknown).try_acquire_owned() {

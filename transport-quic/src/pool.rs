@@ -199,7 +199,7 @@ impl Pool {
         self.peers.get(&addr).map_or(0, |peer| peer.reported_packet_bytes)
     }
 
-    /// Returns the error of the last dial, if the pause after this dial has not ended. Packets without a connection
+    /// Returns the error of the last dial, if the backoff after this dial has not ended. Packets without a connection
     /// fail with this error.
     pub(crate) fn recent_failure(&self, addr: SocketAddr) -> Option<DialError> {
         self.peers.get(&addr)?.failure.as_ref()?.error().cloned()
@@ -258,7 +258,7 @@ impl Pool {
         self.pending.discard(addr)
     }
 
-    /// Stores a failure. Until the pause after it ends, packets to this address fail at once.
+    /// Stores a failure. Until the backoff after it ends, packets to this address fail at once.
     pub(crate) fn fail(&mut self, addr: SocketAddr, error: DialError) {
         let Some(peer) = self.peers.get_mut(&addr) else { return };
         // A dial without an answer has already taken a long time, so its backoff starts anew.

@@ -20,8 +20,8 @@ use crate::hello::{HELLO_BYTES, Hello, Purpose};
 use crate::shared::Shared;
 use crate::stream::Link;
 
-/// The pause after an error that does not concern one connection, such as too many open files.
-const ERROR_PAUSE: Duration = Duration::from_millis(100);
+/// The backoff after an error that does not concern one connection, such as too many open files.
+const ERROR_BACKOFF: Duration = Duration::from_millis(100);
 
 /// Accepts connections until the task is aborted.
 pub(crate) async fn accept_connections(shared: Arc<Shared>, listener: TcpListener) {
@@ -37,9 +37,9 @@ pub(crate) async fn accept_connections(shared: Arc<Shared>, listener: TcpListene
                 } else if !concerns_one_peer(&error) {
                     shared.warn(|| {
                         tracing::warn!(target: "memberlist", %error,
-                            "cannot accept connections; retrying after a pause");
+                            "cannot accept connections; retrying after a backoff");
                     });
-                    sleep(ERROR_PAUSE).await;
+                    sleep(ERROR_BACKOFF).await;
                 }
                 continue;
             }

@@ -25,7 +25,7 @@ use crate::wire::Control;
 /// How long the system repeats data that the peer does not confirm.
 #[cfg(target_os = "linux")]
 const UNCONFIRMED_TIMEOUT: Duration = Duration::from_secs(15);
-/// The pauses after a handshake that the peer has ended. Each one is twice as long as the one before.
+/// The backoffs after a handshake that the peer has ended. Each one is twice as long as the one before.
 const FIRST_RETRY: Duration = Duration::from_millis(50);
 const LAST_RETRY: Duration = Duration::from_millis(400);
 /// The longest time for which a handshake counts towards the limit of simultaneous ones. A silent peer then delays no
@@ -43,10 +43,10 @@ impl Shared {
         name: Option<&str>,
         purpose: Purpose,
     ) -> Result<(Link, PeerFacts), DialError> {
-        let mut pause = FIRST_RETRY;
+        let mut backoff = FIRST_RETRY;
         loop {
             match self.connect(to, name, purpose).await {
-                Err(error) if error.is_cut_off() && pause <= LAST_RETRY => sleep(pause).await,
+                Err(error) if error.is_cut_off() && backoff <= LAST_RETRY => sleep(backoff).await,
                 Err(error) => {
                     if let DialError::Refused { text, .. } = &error {
                         self.reloader.note_failure(to.ip(), text);
@@ -55,7 +55,7 @@ impl Shared {
                 }
                 connected => return connected,
             }
-            pause *= 2;
+            backoff *= 2;
         }
     }
 

@@ -57,7 +57,7 @@ mod unix {
     const MAX_REQUEST_BYTES: u64 = 4 + MAX_LINE_BYTES as u64 + 2;
     /// The longest time to receive a command.
     const MAX_REQUEST_TIME: Duration = Duration::from_secs(10);
-    const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
+    const ACCEPT_BACKOFF: Duration = Duration::from_secs(1);
 
     /// An open socket. Dropping it removes its file.
     pub(crate) struct Socket {
@@ -160,7 +160,7 @@ mod unix {
                 }
                 Err(error) => {
                     warn!(%error, "cannot accept clients on the control socket; retrying in 1 s");
-                    sleep(ACCEPT_PAUSE).await;
+                    sleep(ACCEPT_BACKOFF).await;
                 }
             }
         }

@@ -13,8 +13,8 @@ use tokio::sync::mpsc;
 /// The maximum length of a line in bytes, without the line break.
 pub(crate) const MAX_LINE_BYTES: usize = 64 * 1024;
 
-/// The pause between two attempts to read while the agent is in the background.
-const BACKGROUND_PAUSE: Duration = Duration::from_millis(500);
+/// The interval between two attempts to read while the agent is in the background.
+const BACKGROUND_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A line of the input.
 #[derive(Debug)]
@@ -75,7 +75,7 @@ fn next_line(input: &mut impl BufRead) -> io::Result<Option<Line>> {
         let buffer = match input.fill_buf() {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
             Err(error) if is_in_background(&error) => {
-                thread::sleep(BACKGROUND_PAUSE);
+                thread::sleep(BACKGROUND_RETRY_INTERVAL);
                 continue;
             }
             buffer => buffer?,

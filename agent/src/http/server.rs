@@ -13,8 +13,8 @@ use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
 
-/// The pause after an error that does not concern one connection, such as too many open files.
-const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
+/// The backoff after an error that does not concern one connection, such as too many open files.
+const ACCEPT_BACKOFF: Duration = Duration::from_secs(1);
 
 /// The limits of a server.
 #[derive(Clone, Copy, Debug)]
@@ -52,7 +52,7 @@ pub(crate) async fn serve(
             Err(error) if concerns_one_peer(&error) => continue,
             Err(error) => {
                 tracing::warn!(%error, "cannot accept HTTP connections; retrying in 1 s");
-                sleep(ACCEPT_PAUSE).await;
+                sleep(ACCEPT_BACKOFF).await;
                 continue;
             }
         };

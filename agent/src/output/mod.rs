@@ -28,8 +28,8 @@ use self::report::Report;
 
 /// The number of reports that wait to be written.
 const QUEUE: usize = 256;
-/// The pause before a write is repeated, if the output does not block and its reader is slow.
-const BUSY_PAUSE: Duration = Duration::from_millis(10);
+/// The backoff before a write is repeated, if the output does not block and its reader is slow.
+const WRITE_BACKOFF: Duration = Duration::from_millis(10);
 
 /// An entry of the queue.
 pub(crate) enum Entry {
@@ -206,7 +206,7 @@ fn write_some(output: &mut impl Write, bytes: &[u8]) -> io::Result<usize> {
         match output.write(bytes) {
             Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => thread::sleep(BUSY_PAUSE),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => thread::sleep(WRITE_BACKOFF),
             written => return written,
         }
     }

@@ -17,8 +17,8 @@ use crate::display::Display;
 
 /// The reliable messages of each node before the rotation, and again after it.
 const MESSAGES_AROUND: usize = 10;
-/// The pause of a node between two messages.
-const PAUSE: Duration = Duration::from_millis(10);
+/// The interval between two messages of a node.
+const MESSAGE_INTERVAL: Duration = Duration::from_millis(10);
 /// Every fifth message is a broadcast.
 const BROADCAST_EVERY: usize = 5;
 /// The longest time to wait for the last broadcasts.
@@ -40,11 +40,13 @@ pub(crate) struct Rotation {
 pub(crate) async fn rotate(
     cluster: &mut Cluster,
     display: &Display,
-    patience: Duration,
+    step_timeout: Duration,
 ) -> Result<Rotation, Box<dyn Error>> {
     // Earlier suspicions must not count for the rotation.
     let watch = Arc::clone(&cluster.watch);
-    watch.until("no node is suspected before the rotation", patience, || cluster.agrees()).await?;
+    watch
+        .until("no node is suspected before the rotation", step_timeout, || cluster.agrees())
+        .await?;
     let suspected_before = suspicions(cluster).await?;
     let deaths_before = watch.seen().false_deaths.len();
 
@@ -57,7 +59,7 @@ pub(crate) async fn rotate(
         display.show(cluster);
         received() >= around
     };
-    watch.until("messages flow", patience, flow).await?;
+    watch.until("messages flow", step_timeout, flow).await?;
 
     let new = SecretKey::generate(KeySize::Bits256)?;
     let began = Instant::now();
@@ -74,7 +76,7 @@ pub(crate) async fn rotate(
         display.show(cluster);
         received() >= so_far + around
     };
-    watch.until("messages flow under the new key", patience, flow_on).await?;
+    watch.until("messages flow under the new key", step_timeout, flow_on).await?;
     stop.store(true, Ordering::Relaxed);
     let Sent { reliable, broadcasts } = sum(senders).await?;
 
@@ -82,7 +84,7 @@ pub(crate) async fn rotate(
         display.show(cluster);
         received() >= reliable
     };
-    watch.until("every reliable message arrives", patience, all_came).await?;
+    watch.until("every reliable message arrives", step_timeout, all_came).await?;
     let copies = broadcasts * (nodes.len() - 1);
     // Broadcasts may be lost, so this may fail.
     let all_copies = || watch.seen().traffic.broadcasts >= copies;
@@ -201,7 +203,7 @@ async fn send_messages<T: Transport>(
             node.send_reliable(to, payload).await?;
             sent.reliable += 1;
         }
-        sleep(PAUSE).await;
+        sleep(MESSAGE_INTERVAL).await;
     }
     Ok(sent)
 }

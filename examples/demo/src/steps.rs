@@ -44,26 +44,26 @@ async fn live(
     display: &Display,
     summary: &mut Summary,
 ) -> Result<(), Box<dyn Error>> {
-    let patience = Patience::new(flags);
-    summary.converge_s = Some(converge(cluster, display, &patience).await?);
-    summary.broadcast_s = Some(broadcast(cluster, display, &patience).await?);
-    summary.meta_s = Some(meta(cluster, display, &patience).await?);
+    let timeouts = Timeouts::new(flags);
+    summary.converge_s = Some(converge(cluster, display, &timeouts).await?);
+    summary.broadcast_s = Some(broadcast(cluster, display, &timeouts).await?);
+    summary.meta_s = Some(meta(cluster, display, &timeouts).await?);
     if flags.encrypt {
-        summary.rotation = Some(rotate(cluster, display, patience.update).await?);
+        summary.rotation = Some(rotate(cluster, display, timeouts.update).await?);
     }
-    fail(cluster, display, &patience, summary).await?;
-    summary.rejoin_s = Some(rejoin(cluster, display, &patience).await?);
-    summary.leave_s = Some(leave(cluster, display, &patience).await?);
+    fail(cluster, display, &timeouts, summary).await?;
+    summary.rejoin_s = Some(rejoin(cluster, display, &timeouts).await?);
+    summary.leave_s = Some(leave(cluster, display, &timeouts).await?);
     Ok(())
 }
 
 /// The longest times of the steps. They are long, so that the demo also succeeds on a busy machine.
-struct Patience {
+struct Timeouts {
     update: Duration,
     detection: Duration,
 }
 
-impl Patience {
+impl Timeouts {
     fn new(flags: &Flags) -> Self {
         let protocol = match flags.preset {
             Preset::Local => memberlist::protocol::Config::local(),
@@ -86,7 +86,7 @@ impl Patience {
 async fn converge(
     cluster: &Cluster,
     display: &Display,
-    patience: &Patience,
+    timeouts: &Timeouts,
 ) -> Result<f64, Box<dyn Error>> {
     let began = Instant::now();
     let seed = cluster.seed_addr();
@@ -100,7 +100,7 @@ async fn converge(
         display.show(cluster);
         cluster.agrees()
     };
-    cluster.watch.until("all nodes know each other", patience.update, holds).await?;
+    cluster.watch.until("all nodes know each other", timeouts.update, holds).await?;
     let took = began.elapsed();
     display.done(&format!("{} nodes joined and agree", cluster.slots.len()), took);
     Ok(took.as_secs_f64())
@@ -109,7 +109,7 @@ async fn converge(
 async fn broadcast(
     cluster: &Cluster,
     display: &Display,
-    patience: &Patience,
+    timeouts: &Timeouts,
 ) -> Result<f64, Box<dyn Error>> {
     let began = Instant::now();
     cluster.node(0)?.broadcast(HELLO).await?;
@@ -118,7 +118,7 @@ async fn broadcast(
         display.show(cluster);
         cluster.watch.seen().messages.len() >= others
     };
-    cluster.watch.until("all nodes have the message", patience.update, holds).await?;
+    cluster.watch.until("all nodes have the message", timeouts.update, holds).await?;
     let took = began.elapsed();
     display.done(&format!("a broadcast reached {others} nodes"), took);
     Ok(took.as_secs_f64())
@@ -127,7 +127,7 @@ async fn broadcast(
 async fn meta(
     cluster: &Cluster,
     display: &Display,
-    patience: &Patience,
+    timeouts: &Timeouts,
 ) -> Result<f64, Box<dyn Error>> {
     let began = Instant::now();
     let name = cluster.slots[1].name.clone();
@@ -140,7 +140,7 @@ async fn meta(
             .running()
             .all(|node| node.member(&name).is_some_and(|member| member.node.meta == "role=leader"))
     };
-    cluster.watch.until("all nodes know the new meta", patience.update, holds).await?;
+    cluster.watch.until("all nodes know the new meta", timeouts.update, holds).await?;
     let took = began.elapsed();
     update.await??;
     display.done(&format!("all nodes know that {name} is role=leader"), took);
@@ -150,7 +150,7 @@ async fn meta(
 async fn fail(
     cluster: &mut Cluster,
     display: &Display,
-    patience: &Patience,
+    timeouts: &Timeouts,
     summary: &mut Summary,
 ) -> Result<(), Box<dyn Error>> {
     let victim = cluster.slots.len() - 1;
@@ -165,7 +165,7 @@ async fn fail(
         display.show(cluster);
         watch.seen().suspected_at.is_some()
     };
-    watch.until("a node suspects it or declares it dead", patience.detection, suspected).await?;
+    watch.until("a node suspects it or declares it dead", timeouts.detection, suspected).await?;
     let took = since(watch.seen().suspected_at).unwrap_or_default();
     summary.suspect_s = Some(took.as_secs_f64());
     display.done(&format!("a node has noticed the end of {name}"), took);
@@ -174,13 +174,13 @@ async fn fail(
         display.show(cluster);
         cluster.all_see(&name, NodeState::Dead)
     };
-    watch.until("all nodes know that it is dead", patience.detection, all).await?;
+    watch.until("all nodes know that it is dead", timeouts.detection, all).await?;
     let took = began.elapsed();
     summary.detect_first_s = since(watch.seen().dead_at).map(|first| first.as_secs_f64());
     summary.detect_all_s = Some(took.as_secs_f64());
     display.done(&format!("all nodes know that {name} is dead"), took);
     watch
-        .until("all nodes have reported its death", patience.update, || cluster.all_reported())
+        .until("all nodes have reported its death", timeouts.update, || cluster.all_reported())
         .await?;
 
     // The member that declared it dead has the most details.
@@ -196,7 +196,7 @@ async fn fail(
 async fn rejoin(
     cluster: &mut Cluster,
     display: &Display,
-    patience: &Patience,
+    timeouts: &Timeouts,
 ) -> Result<f64, Box<dyn Error>> {
     let victim = cluster.slots.len() - 1;
     let name = cluster.slots[victim].name.clone();
@@ -206,7 +206,7 @@ async fn rejoin(
         display.show(cluster);
         cluster.agrees()
     };
-    cluster.watch.until("all nodes list it as alive", patience.update, holds).await?;
+    cluster.watch.until("all nodes list it as alive", timeouts.update, holds).await?;
     let took = began.elapsed();
     display.done(&format!("{name} was restarted, and all nodes list it as alive"), took);
     Ok(took.as_secs_f64())
@@ -215,17 +215,17 @@ async fn rejoin(
 async fn leave(
     cluster: &mut Cluster,
     display: &Display,
-    patience: &Patience,
+    timeouts: &Timeouts,
 ) -> Result<f64, Box<dyn Error>> {
     let leaver = cluster.slots.len() - 2;
     let name = cluster.slots[leaver].name.clone();
     let began = Instant::now();
-    cluster.node(leaver)?.leave(patience.update).await?;
+    cluster.node(leaver)?.leave(timeouts.update).await?;
     let holds = || {
         display.show(cluster);
         cluster.all_see(&name, NodeState::Left)
     };
-    cluster.watch.until("all nodes know that it left", patience.update, holds).await?;
+    cluster.watch.until("all nodes know that it left", timeouts.update, holds).await?;
     let took = began.elapsed();
     display.done(&format!("{name} left, and all nodes know it"), took);
     Ok(took.as_secs_f64())

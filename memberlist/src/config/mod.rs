@@ -46,9 +46,9 @@ pub struct Config {
     /// joins a cluster only when `join` is called. See also [`seed_check_interval`](Self::seed_check_interval) and
     /// [`set_seeds`](crate::Memberlist::set_seeds).
     pub seeds: Vec<String>,
-    /// The longest pause between two attempts to join the seeds. Default: 30 s. At least 1 s, at most 1 day.
+    /// The longest backoff between two attempts to join the seeds. Default: 30 s. At least 1 s, at most 1 day.
     ///
-    /// The first pause is 1 s. Each further pause is twice as long as the one before.
+    /// The first backoff is 1 s. Each further backoff is twice as long as the one before.
     pub seed_retry_interval: Duration,
     /// The longest time between two checks of the seeds while the node has members. Default: 15 s. Zero disables them.
     ///

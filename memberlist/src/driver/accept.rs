@@ -141,7 +141,7 @@ pub(crate) async fn accept_streams<T: Transport>(
                 if let Some(more) = warning_limit.allow() {
                     warn!(%error, more, "could not accept a stream");
                 }
-                tokio::time::sleep(backoff.pause()).await;
+                tokio::time::sleep(backoff.next_delay()).await;
             }
         }
     }
@@ -482,13 +482,13 @@ impl Server {
             return channel.send_error(&text).await;
         }
         let (asker, join) = (state.from.clone(), state.join);
-        let patience = match channel.dialect() {
+        let max_wait = match channel.dialect() {
             // A native peer can be asked to retry, so it waits only for a short time. In Go's format, the answer is
             // only an error text, and the join of the peer fails.
             Dialect::Native => self.context.timeout / 30,
             Dialect::Hashicorp => self.context.timeout / 3,
         };
-        let (records, state) = match self.wait_to_serve(peer.clone(), state, patience).await {
+        let (records, state) = match self.wait_to_serve(peer.clone(), state, max_wait).await {
             Some(Ok(served)) => served,
             Some(Err(ExchangeError::Busy { .. })) => {
                 return self.send_busy(channel, asker, join).await;
@@ -540,20 +540,20 @@ impl Server {
 
     /// Waits until the state machine has served the push/pull. Returns `None` after shutdown.
     ///
-    /// `patience` limits only the time in the queue. A delegate that needs longer to decide would otherwise make each
+    /// `max_wait` limits only the time in the queue. A delegate that needs longer to decide would otherwise make each
     /// attempt end as "busy".
     async fn wait_to_serve(
         &self,
         peer: Peer,
         state: RemoteState,
-        patience: Duration,
+        max_wait: Duration,
     ) -> Option<Result<Served, ExchangeError>> {
         let (reply, answer) = oneshot::channel();
         let (started, mut start) = oneshot::channel();
-        let busy = ExchangeError::Busy { peer: peer.clone(), attempts: 1, retry_after: patience };
+        let busy = ExchangeError::Busy { peer: peer.clone(), attempts: 1, retry_after: max_wait };
         let command = Command::ServePushPull(QueuedPushPull { peer, state, started, reply });
         self.commands.upgrade()?.send(command.into()).await.ok()?;
-        if tokio::time::timeout(patience, &mut start).await.is_err() {
+        if tokio::time::timeout(max_wait, &mut start).await.is_err() {
             // The start may have come just after the timeout.
             start.close();
             if start.try_recv().is_err() {

@@ -67,7 +67,7 @@ const COMMANDS_PER_TURN: usize = 64;
 /// The maximum number of packet batches that are handled before overdue timers.
 const CATCH_UP_TURNS: usize = 64;
 /// The maximum total time for which the packets of one turn wait for room in the network's buffers.
-const SEND_PATIENCE: Duration = Duration::from_millis(20);
+const MAX_SEND_WAIT: Duration = Duration::from_millis(20);
 /// If timers are at least this late, the runtime may not have checked its sockets yet. The node's task then yields to
 /// it first.
 const STALE_SOCKETS: Duration = Duration::from_millis(10);
@@ -297,8 +297,8 @@ impl<T: Transport> Driver<T> {
             Err(RecvError::Closed) => return Flow::Shutdown(None),
             Err(error) => {
                 self.log.unreceivable(&error);
-                let pause = self.receive_backoff.pause();
-                self.receive_paused_until = Some(tokio::time::Instant::now() + pause);
+                let delay = self.receive_backoff.next_delay();
+                self.receive_paused_until = Some(tokio::time::Instant::now() + delay);
             }
         }
         Flow::Continue
@@ -557,7 +557,7 @@ impl<T: Transport> Driver<T> {
     /// cannot answer pings.
     async fn send_packets(&mut self, wrapping: Wrapping) {
         let mut packet = SEND_BUFFER.take();
-        let mut patience = SEND_PATIENCE;
+        let mut wait_budget = MAX_SEND_WAIT;
         let uses_rtt = self.machine.config().probe_timeout_round_trips > 0;
         loop {
             let transport = &*self.transport;
@@ -578,7 +578,7 @@ impl<T: Transport> Driver<T> {
                 continue;
             }
             let sending = self.transport.send_packet(&to, &packet);
-            match send_within(&mut patience, sending).await {
+            match send_within(&mut wait_budget, sending).await {
                 None => drop(self.shared.packets_dropped.fetch_add(1, Ordering::Relaxed)),
                 Some(Ok(()) | Err(SendError::Closed)) => {}
                 Some(Err(error)) => {

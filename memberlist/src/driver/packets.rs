@@ -78,21 +78,21 @@ pub(crate) fn take_packet(
     }
 }
 
-/// Waits until a packet is sent, for at most `patience`, and subtracts the waiting time from `patience`. Returns `None`
+/// Waits until a packet is sent, for at most `budget`, and subtracts the waiting time from `budget`. Returns `None`
 /// if the time ran out.
 pub(crate) async fn send_within<R>(
-    patience: &mut Duration,
+    budget: &mut Duration,
     sending: impl Future<Output = R>,
 ) -> Option<R> {
     let mut sending = std::pin::pin!(sending);
     if let Poll::Ready(sent) = poll_fn(|cx| Poll::Ready(sending.as_mut().poll(cx))).await {
         return Some(sent);
     }
-    if patience.is_zero() {
+    if budget.is_zero() {
         return None;
     }
     let began = tokio::time::Instant::now();
-    let sent = tokio::time::timeout(*patience, sending).await.ok();
-    *patience = patience.saturating_sub(began.elapsed());
+    let sent = tokio::time::timeout(*budget, sending).await.ok();
+    *budget = budget.saturating_sub(began.elapsed());
     sent
 }

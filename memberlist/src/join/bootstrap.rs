@@ -2,7 +2,7 @@
 //!
 //! The node may start before the other members, or before the host names of the seeds resolve. So it retries:
 //!
-//! - One attempt runs at a time. The pause between two attempts grows from [`FIRST_PAUSE`] to
+//! - One attempt runs at a time. The backoff between two attempts grows from [`FIRST_BACKOFF`] to
 //!   [`Config::seed_retry_interval`](crate::Config::seed_retry_interval).
 //! - The first attempt is always made. Later attempts are made only while the node has no other members, and has not
 //!   left.
@@ -28,8 +28,8 @@ use crate::seeds::Seeds;
 use crate::seeds::resolve::Resolver;
 use crate::seeds::tasks::SeedTasks;
 
-/// The pause after the first attempt. Each further pause is twice as long.
-const FIRST_PAUSE: Duration = Duration::from_secs(1);
+/// The backoff after the first attempt. Each further backoff is twice as long.
+const FIRST_BACKOFF: Duration = Duration::from_secs(1);
 /// The interval at which an attempt checks whether the application still has a handle.
 const HANDLE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The number of handles that this task has during an attempt.
@@ -106,12 +106,12 @@ async fn join_while_alone<T: Transport>(
     longest: Duration,
     mut rng: StdRng,
 ) {
-    let mut pause = FIRST_PAUSE.min(longest);
+    let mut backoff = FIRST_BACKOFF.min(longest);
     // The application may wait for the results. So the first attempt is made even if the node is no longer
     // alone.
     let mut is_first = true;
     loop {
-        // This reference is dropped before the pause, so that the node ends with the application's last handle.
+        // This reference is dropped before the backoff, so that the node ends with the application's last handle.
         let Some(inner) = node.upgrade().filter(|inner| !inner.commands.is_closed()) else {
             return;
         };
@@ -120,14 +120,14 @@ async fn join_while_alone<T: Transport>(
         is_first = false;
         match tries {
             true => tokio::select! {
-                () = attempt(&node, &seeds, pause >= longest) => {}
+                () = attempt(&node, &seeds, backoff >= longest) => {}
                 () = abandoned(&inner) => return,
             },
-            false => pause = FIRST_PAUSE.min(longest),
+            false => backoff = FIRST_BACKOFF.min(longest),
         }
-        let wait = pause.mul_f64(rng.random_range(0.75..1.25));
+        let wait = backoff.mul_f64(rng.random_range(0.75..1.25));
         if is_alone(&node) {
-            pause = (pause * 2).min(longest);
+            backoff = (backoff * 2).min(longest);
         }
         drop((node, inner));
         sleep(wait).await;

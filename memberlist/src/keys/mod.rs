@@ -56,8 +56,8 @@ const ROUNDS: usize = 3;
 const ROTATION_STEPS: usize = 32 + 3 * memberlist_security::MAX_KEYS;
 /// The maximum number of times that the keys are listed until two lists in a row agree.
 const MAX_LISTS: usize = 4;
-/// The pause before a removal if the node does not probe, and so has no probe interval.
-const PAUSE: Duration = Duration::from_secs(1);
+/// The delay before a removal if the node does not probe, and so has no probe interval.
+const DEFAULT_STEP_DELAY: Duration = Duration::from_secs(1);
 
 /// The keys of a cluster, managed from one member: see [`Memberlist::keys`](crate::Memberlist::keys).
 ///
@@ -326,15 +326,15 @@ impl<'m, T: Transport> Keys<'m, T> {
     /// - [`KeysError::Left`] if this node has left the cluster.
     pub async fn rotate_to(&self, key: SecretKey) -> Result<KeyReport, KeysError> {
         let probe_interval = self.inner.config.protocol.probe_interval;
-        let pause = if probe_interval.is_zero() { PAUSE } else { probe_interval };
+        let delay = if probe_interval.is_zero() { DEFAULT_STEP_DELAY } else { probe_interval };
         let name = key.fingerprint();
-        let ended = self.rotate_with(Rotation::new(key, name.to_bytes()), pause).await;
+        let ended = self.rotate_with(Rotation::new(key, name.to_bytes()), delay).await;
         if ended == Err(KeysError::Unsettled) {
             // If both callers repeat their rotations at once, these must not block each other again. So each caller
-            // waits for a different part of the pause, which depends on its key.
+            // waits for a different part of the delay, which depends on its key.
             let [high, low, ..] = name.to_bytes();
             let share = u32::from(u16::from_be_bytes([high, low]));
-            tokio::time::sleep(pause / (1 << 16) * share).await;
+            tokio::time::sleep(delay / (1 << 16) * share).await;
         }
         ended
     }
@@ -342,7 +342,7 @@ impl<'m, T: Transport> Keys<'m, T> {
     async fn rotate_with(
         &self,
         mut rotation: Rotation<SecretKey>,
-        pause: Duration,
+        delay: Duration,
     ) -> Result<KeyReport, KeysError> {
         for _ in 0..ROTATION_STEPS {
             self.check_present()?;
@@ -350,7 +350,7 @@ impl<'m, T: Transport> Keys<'m, T> {
             match rotation.next(&report.table()).map_err(|_| KeysError::Unsettled)? {
                 Step::Done => return Ok(warn_of_lockouts(self.surveyed(report).await)),
                 Step::Look => {}
-                Step::Pause(times) => tokio::time::sleep(pause.saturating_mul(times)).await,
+                Step::Pause(times) => tokio::time::sleep(delay.saturating_mul(times)).await,
                 Step::Ask(requests) => {
                     if let Some(KeyRequest::Remove(key, _)) = requests.values().next() {
                         if !self.may_remove(Fingerprint::from_bytes(*key), &report).await? {

@@ -91,9 +91,9 @@ impl RateLimitedLog {
         }
     }
 
-    /// Logs that a timer of this node fired `late`. `patience` is the time for which this node waits for answers.
-    pub(crate) fn stalled(&mut self, late: Duration, patience: Duration) {
-        if late < patience {
+    /// Logs that a timer of this node fired `late`. `timeout` is the time for which this node waits for answers.
+    pub(crate) fn stalled(&mut self, late: Duration, timeout: Duration) {
+        if late < timeout {
             return debug!(?late, "a timer fired late");
         }
         if let Some(more) = self.stalls.allow() {

@@ -112,21 +112,21 @@ pub(super) async fn send<T: Transport>(
             Err(Failure::Unreached(error)) if give_up_at.is_none() => return Err(error),
             Err(Failure::Unreached(error) | Failure::Unconfirmed(error)) => error,
         };
-        let pause = pause_after(&error, &mut backoff);
+        let delay = retry_delay(&error, &mut backoff);
         let give_up_at = *give_up_at.get_or_insert_with(|| Instant::now() + context.timeout);
-        if Instant::now() + pause >= give_up_at {
+        if Instant::now() + delay >= give_up_at {
             return Err(error);
         }
-        sleep(pause).await;
+        sleep(delay).await;
         // A message that was already delivered need not be sent again.
         head.waits = true;
     }
 }
 
-fn pause_after(error: &ExchangeError, backoff: &mut Backoff) -> Duration {
+fn retry_delay(error: &ExchangeError, backoff: &mut Backoff) -> Duration {
     match error {
         ExchangeError::Busy { retry_after, .. } => *retry_after,
-        _ => backoff.pause(),
+        _ => backoff.next_delay(),
     }
 }
 

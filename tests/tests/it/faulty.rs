@@ -81,7 +81,7 @@ async fn a_network_without_room_delays_a_node_only_once() {
 
 /// The node keeps running, and tries its sockets again about once a second.
 #[tokio::test(start_paused = true)]
-async fn broken_sockets_are_retried_with_pauses() {
+async fn broken_sockets_are_retried_with_backoff() {
     let broken = Arc::new(CannotReceive::default());
     let node = start(&MemoryNetwork::new(1), "a", broken.clone()).await;
     sleep(Duration::from_secs(30)).await;

@@ -118,8 +118,8 @@ async fn occupy(
     seed: &Memberlist<MemoryTransport>,
     dialect: Dialect,
 ) -> impl AsyncRead + Send + Unpin + use<> {
-    let patience = Duration::from_secs(5);
-    let mut stream = from.open_stream(&seed.addr().into(), patience).await.unwrap();
+    let limit = Duration::from_secs(5);
+    let mut stream = from.open_stream(&seed.addr().into(), limit).await.unwrap();
     let start = PushPullStart { from: NodeId::new("idle").unwrap(), to: None, join: false };
     let mut question = MessageFrames::push_pull(dialect, start, [].into(), Default::default());
     let (mut bytes, mut number) = (Vec::new(), FrameNumber::default());

@@ -18,7 +18,7 @@ const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long `close` then waits until the peers are informed.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(300);
 const CHECK_INTERVAL: Duration = Duration::from_millis(2);
-/// The maximum number of pauses for reading the datagrams that have arrived.
+/// The maximum number of sleeps for reading the datagrams that have arrived.
 const MAX_READ_CHECKS: usize = 5;
 
 impl Shared {

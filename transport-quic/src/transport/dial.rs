@@ -25,19 +25,19 @@ const RESTART_AFTER: Duration = Duration::from_millis(1500);
 /// would delay each other until all of them start again.
 const DIALS_AT_A_TIME: usize = 2;
 
-/// The number of pauses after which an unfinished handshake no longer counts towards [`DIALS_AT_A_TIME`].
+/// The number of sleeps after which an unfinished handshake no longer counts towards [`DIALS_AT_A_TIME`].
 ///
-/// Timers are up to 1 ms late, so ten pauses of 5 ms take up to 60 ms. If peers are far away or silent, each permit
-/// starts about 16 handshakes a second. On a busy machine, each pause takes longer, so fewer handshakes start.
-const PERMIT_PAUSES: usize = 10;
-const PERMIT_PAUSE: Duration = Duration::from_millis(5);
+/// Timers are up to 1 ms late, so ten sleeps of 5 ms take up to 60 ms. If peers are far away or silent, each permit
+/// starts about 16 handshakes a second. On a busy machine, each sleep takes longer, so fewer handshakes start.
+const PERMIT_SLEEPS: usize = 10;
+const PERMIT_SLEEP: Duration = Duration::from_millis(5);
 
 /// The time to handle answers that arrived while this process was delayed.
 const LATE_ANSWER: Duration = Duration::from_millis(20);
 /// A timer that is late by this time shows that the host is overloaded.
 const OVERLOADED: Duration = Duration::from_millis(5);
 /// How long an overloaded host waits for a late answer, as a multiple of the lateness of its last timer, and in total.
-const PAUSE_PER_LATENESS: u32 = 9;
+const WAIT_PER_LATENESS: u32 = 9;
 const MAX_LATE_ANSWER: Duration = Duration::from_secs(2);
 
 /// The interval for checking whether the peer has accepted the handshake, which takes one round trip.
@@ -199,17 +199,17 @@ impl Dial {
     async fn wait_for_late_answer(&self) -> Option<Arc<Conn>> {
         self.unanswered.as_ref()?;
         let began = Instant::now();
-        let mut pause = LATE_ANSWER;
+        let mut wait = LATE_ANSWER;
         loop {
-            let due = Instant::now() + pause;
-            sleep(pause).await;
+            let due = Instant::now() + wait;
+            sleep(wait).await;
             let late = due.elapsed();
             let answered = self.answered_since();
             let left = MAX_LATE_ANSWER.saturating_sub(began.elapsed());
             if answered.is_some() || late < OVERLOADED || left.is_zero() {
                 return answered;
             }
-            pause = (late * PAUSE_PER_LATENESS).min(left);
+            wait = (late * WAIT_PER_LATENESS).min(left);
         }
     }
 
@@ -324,8 +324,8 @@ impl Shared {
 }
 
 async fn until_permit_expires() {
-    for _ in 0..PERMIT_PAUSES {
-        sleep(PERMIT_PAUSE).await;
+    for _ in 0..PERMIT_SLEEPS {
+        sleep(PERMIT_SLEEP).await;
     }
 }
 

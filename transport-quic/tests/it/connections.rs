@@ -128,7 +128,7 @@ async fn packets_wait_for_a_connection_in_a_bounded_queue() {
     assert_eq!(node.stats().packets_dropped_waiting, 10);
     let error = node.send_packet(&silent_addr, b"x").await.unwrap_err();
     assert!(error.to_string().contains("no answer"), "{error}");
-    // After a pause the node dials again.
+    // After the backoff, the node dials again.
     until("the next dial fails", || {
         let _ = futures_ready(node.send_packet(&silent_addr, b"x"));
         node.stats().dials_failed == 2

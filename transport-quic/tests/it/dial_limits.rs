@@ -24,7 +24,7 @@ fn silent(number: u32) -> Destination {
 
 async fn send_to_silent(node: &QuicTransport, numbers: std::ops::Range<u32>) {
     for number in numbers {
-        // Fails during the pause after a failed dial.
+        // Fails during the backoff after a failed dial.
         let _ = node.send_packet(&silent(number), b"x").await;
     }
 }

@@ -20,8 +20,8 @@ use crate::lock;
 
 /// The number of ports to try if a TCP port is free and the UDP port of the same number is not.
 const PORT_ATTEMPTS: u32 = 20;
-/// The pause after a failed accept, for example without a free file descriptor.
-const ERROR_PAUSE: Duration = Duration::from_millis(10);
+/// The backoff after a failed accept, for example without a free file descriptor.
+const ERROR_BACKOFF: Duration = Duration::from_millis(10);
 /// How long TCP data waits for the end of its connection, if trailing bytes are enabled.
 const END_WAIT: Duration = Duration::from_millis(20);
 
@@ -214,7 +214,7 @@ async fn accept_connections(shared: Arc<Shared>, listener: TcpListener) {
     let mut connections = JoinSet::new();
     loop {
         let Ok((mut client, _)) = listener.accept().await else {
-            sleep(ERROR_PAUSE).await;
+            sleep(ERROR_BACKOFF).await;
             continue;
         };
         while connections.try_join_next().is_some() {}

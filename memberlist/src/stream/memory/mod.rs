@@ -26,7 +26,7 @@ pub(crate) struct StreamMemory {
     excess: Arc<Semaphore>,
     waiting: Mutex<Waiting>,
     /// The time for which a stream may exceed the limit while others wait.
-    patience: Duration,
+    max_excess_time: Duration,
 }
 
 #[derive(Default)]
@@ -57,19 +57,19 @@ impl StreamMemory {
             common: Arc::new(Semaphore::new(kibibytes(limit_bytes))),
             excess: Arc::new(Semaphore::new(1)),
             waiting: Mutex::default(),
-            patience: stream_timeout / 2,
+            max_excess_time: stream_timeout / 2,
         }
     }
 
     /// Returns whether the stream with this right must end, because other streams have waited too long for memory.
     pub(crate) fn needs_back(&self, excess: &Excess) -> bool {
         let since = self.waiting().since.map(|since| since.max(excess.since));
-        since.is_some_and(|since| since.elapsed() >= self.patience)
+        since.is_some_and(|since| since.elapsed() >= self.max_excess_time)
     }
 
     /// Returns the interval for calls of [`needs_back`](Self::needs_back) while no data arrives.
     pub(crate) fn check_interval(&self) -> Duration {
-        self.patience / 8
+        self.max_excess_time / 8
     }
 
     /// Returns the free part of the limit, in KiB.

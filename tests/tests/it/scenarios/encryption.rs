@@ -288,7 +288,7 @@ pub(crate) async fn key_changes_that_would_cut_off_members_are_rejected(setup: S
 
 /// Meanwhile one member is down, and a new node joins.
 pub(crate) async fn a_key_rotation_loses_no_messages(setup: Setup) {
-    let patient = |mut config: Config| {
+    let with_long_timeouts = |mut config: Config| {
         // On a busy machine, a shorter suspicion could declare a live member dead.
         config.protocol.suspicion_mult = 10;
         config
@@ -296,10 +296,11 @@ pub(crate) async fn a_key_rotation_loses_no_messages(setup: Setup) {
     let cluster = Cluster::new(setup);
     let mut nodes = Vec::new();
     for i in 0..4 {
-        let config = patient(encrypted(&format!("n{i}"), &[1]));
+        let config = with_long_timeouts(encrypted(&format!("n{i}"), &[1]));
         nodes.push(cluster.start(Builder::new(config)).await);
     }
-    let (builder, mut messages) = Builder::new(patient(encrypted("receiver", &[1]))).messages();
+    let (builder, mut messages) =
+        Builder::new(with_long_timeouts(encrypted("receiver", &[1]))).messages();
     let receiver = cluster.start(builder).await;
     nodes.push(receiver.clone());
     join_all(&nodes).await;
@@ -330,7 +331,8 @@ pub(crate) async fn a_key_rotation_loses_no_messages(setup: Setup) {
     // A node that has only the old key joins when the new one is already in use.
     assert!(keys(&nodes[1]).install(key(2)).await.is_complete());
     assert!(keys(&nodes[1]).activate(fingerprint(2)).await.unwrap().is_complete());
-    let newcomer = cluster.start(Builder::new(patient(encrypted("newcomer", &[1])))).await;
+    let newcomer =
+        cluster.start(Builder::new(with_long_timeouts(encrypted("newcomer", &[1])))).await;
     newcomer.join([nodes[0].addr().to_string()]).await.unwrap();
     until("the new node encrypts with the new key", || held(&newcomer)[0] == fingerprint(2)).await;
     let all: Vec<&TestNode> = survivors.iter().copied().chain([&newcomer]).collect();
@@ -344,12 +346,14 @@ pub(crate) async fn a_key_rotation_loses_no_messages(setup: Setup) {
     assert!(all.iter().all(|node| held(node) == [fingerprint(2)]));
 
     // The member that was down returns with the old key. It cannot join, and reports the reason.
-    let back = cluster.start_at(away, Builder::new(patient(encrypted("n3", &[1])))).await;
+    let back =
+        cluster.start_at(away, Builder::new(with_long_timeouts(encrypted("n3", &[1])))).await;
     let error = back.join([nodes[0].addr().to_string()]).await.unwrap_err();
     let ExchangeError::Refused { message, .. } = reason(&error) else { panic!("{error}") };
     assert!(message.contains("no key of the peer"), "{message}");
     back.shutdown().await;
-    let back = cluster.start_at(away, Builder::new(patient(encrypted("n3", &[2])))).await;
+    let back =
+        cluster.start_at(away, Builder::new(with_long_timeouts(encrypted("n3", &[2])))).await;
     back.join([nodes[0].addr().to_string()]).await.unwrap();
     let all: Vec<&TestNode> = all.into_iter().chain([&back]).collect();
     agree(&all).await;
