@@ -213,7 +213,7 @@ fn spoken(message: &UserMessage) -> String {
     String::from_utf8_lossy(&message.payload).replace(char::is_control, "?")
 }
 
-/// Reads standard input on a separate thread. The read cannot be cancelled, and must not delay the end of the process.
+/// Reads standard input on a separate thread. The read cannot be cancelled, and must not delay the exit of the process.
 fn typed_lines() -> mpsc::Receiver<String> {
     let (sender, receiver) = mpsc::channel(1);
     std::thread::spawn(move || {

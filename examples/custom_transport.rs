@@ -1,7 +1,7 @@
-//! A custom transport over Unix domain sockets in one folder.
+//! A custom transport over Unix domain sockets in one directory.
 //!
 //! Members have an IP address and a port. So a transport over anything else must map these to its own addresses. Here
-//! the node `10.0.0.1:7946` has two sockets in the folder, whose names contain this address: a datagram socket for
+//! the node `10.0.0.1:7946` has two sockets in the directory, whose names contain this address: a datagram socket for
 //! packets, and a listening socket for streams.
 //!
 //! Comments explain the less obvious requirements of `Transport`. The program checks the transport with the library's
@@ -34,9 +34,9 @@ mod unix {
     const LOST: [ErrorKind; 3] =
         [ErrorKind::WouldBlock, ErrorKind::ConnectionRefused, ErrorKind::NotFound];
 
-    /// The transport of a node. All nodes of a cluster use the same folder.
+    /// The transport of a node. All nodes of a cluster use the same directory.
     struct UnixTransport {
-        folder: PathBuf,
+        dir: PathBuf,
         addr: SocketAddr,
         packets: UnixDatagram,
         /// The same socket, for sending without the runtime. See `send_packet`.
@@ -47,13 +47,13 @@ mod unix {
     }
 
     impl UnixTransport {
-        fn bind(folder: &Path, addr: SocketAddr) -> io::Result<Self> {
+        fn bind(dir: &Path, addr: SocketAddr) -> io::Result<Self> {
             let addr = canonical_addr(addr);
-            let packets = StdDatagram::bind(socket(folder, addr, "packets"))?;
+            let packets = StdDatagram::bind(socket(dir, addr, "packets"))?;
             packets.set_nonblocking(true)?;
-            let streams = UnixListener::bind(socket(folder, addr, "streams"))?;
+            let streams = UnixListener::bind(socket(dir, addr, "streams"))?;
             Ok(Self {
-                folder: folder.to_owned(),
+                dir: dir.to_owned(),
                 addr,
                 sender: packets.try_clone()?,
                 packets: UnixDatagram::from_std(packets)?,
@@ -72,8 +72,8 @@ mod unix {
             // This must happen only once. After that, another transport may use the same names.
             if !self.closed.send_replace(true) {
                 for of in ["packets", "streams"] {
-                    // An error means that the folder was removed.
-                    let _ = std::fs::remove_file(socket(&self.folder, self.addr, of));
+                    // An error means that the directory was removed.
+                    let _ = std::fs::remove_file(socket(&self.dir, self.addr, of));
                 }
             }
         }
@@ -96,7 +96,7 @@ mod unix {
             }
             // tokio's `send_to` would wait while the queue of the receiver is full. A transport must drop the packet
             // then.
-            match self.sender.send_to(packet, socket(&self.folder, to, "packets")) {
+            match self.sender.send_to(packet, socket(&self.dir, to, "packets")) {
                 Ok(_) => Ok(()),
                 Err(error) if LOST.contains(&error.kind()) => Ok(()),
                 Err(source) => Err(SendError::Io { to, source }),
@@ -137,7 +137,7 @@ mod unix {
             within: Duration,
         ) -> Result<UnixStream, OpenError> {
             let to = canonical_addr(to.addr);
-            let dial = UnixStream::connect(socket(&self.folder, to, "streams"));
+            let dial = UnixStream::connect(socket(&self.dir, to, "streams"));
             tokio::select! {
                 biased;
                 () = self.closed() => Err(OpenError::Closed),
@@ -179,8 +179,8 @@ mod unix {
     }
 
     /// Returns the path of a node's socket, for packets or for streams.
-    fn socket(folder: &Path, addr: SocketAddr, of: &str) -> PathBuf {
-        folder.join(format!("{addr}.{of}"))
+    fn socket(dir: &Path, addr: SocketAddr, of: &str) -> PathBuf {
+        dir.join(format!("{addr}.{of}"))
     }
 
     /// Returns the node that has this packet socket.
@@ -189,9 +189,9 @@ mod unix {
     }
 
     pub(crate) async fn run() -> Result<(), Box<dyn Error>> {
-        let (mut out, folder, last_port) = (io::stdout(), tempfile::tempdir()?, Cell::new(1024));
+        let (mut out, dir, last_port) = (io::stdout(), tempfile::tempdir()?, Cell::new(1024));
         let fresh = || SocketAddr::from(([10, 0, 0, 1], last_port.replace(last_port.get() + 1)));
-        let bind = |addr: Option<_>| UnixTransport::bind(folder.path(), addr.unwrap_or_else(fresh));
+        let bind = |addr: Option<_>| UnixTransport::bind(dir.path(), addr.unwrap_or_else(fresh));
         // This panics with the requirement that is not met. In your own crate, call it in a test.
         conformance::check(async |addr| bind(addr).expect("two sockets")).await;
         writeln!(out, "the transport has passed the conformance suite")?;

@@ -1,7 +1,7 @@
 //! Service discovery. Members announce a service in their meta. A consumer updates a table from events, and serves it
 //! as a web page.
 //!
-//! The meta of a member is up to 512 bytes, which all members receive. Here it is a text such as `web=10.0.0.1:8080`.
+//! The meta of a member is up to 512 bytes, which all members receive. Here it is a string such as `web=10.0.0.1:8080`.
 //! The page is at `/`, and has the same content as JSON at `/services.json`.
 //!
 //! Without arguments, the program starts three services and the page. It stops one service, waits until the page does

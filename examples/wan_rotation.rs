@@ -40,7 +40,7 @@ const NODES: usize = 6;
 const ROTATIONS: usize = 4;
 /// The interval between two messages from one node to another.
 const MESSAGE_INTERVAL: Duration = Duration::from_millis(50);
-/// A text that makes messages long enough for compression.
+/// Filler that makes messages long enough for compression.
 const FILLER: &str = " and so on, and so forth, as in a text that says the same again";
 /// The longest time to wait. It is sufficient on a busy machine.
 const BOUND: Duration = Duration::from_secs(120);

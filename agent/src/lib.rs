@@ -239,7 +239,7 @@ async fn end(
     }
     tokio::select! {
         biased;
-        // A signal during the leave: do not wait, and let the end of the process close everything.
+        // A signal during the leave: do not wait, and let the exit of the process close everything.
         () = signals.again() => {
             reporters.iter().for_each(JoinHandle::abort);
             return ExitCode::from(FAILED);

@@ -48,7 +48,7 @@ struct Flags {
     /// The name of this process, unique in the cluster.
     #[arg(long)]
     name: Option<String>,
-    /// The folder with the pages, one file for each. All processes use the same folder.
+    /// The directory with the pages, one file for each. All processes use the same directory.
     #[arg(long, default_value = "pages")]
     data: PathBuf,
     /// The address of the web service.
@@ -98,7 +98,7 @@ impl Service {
         Some((member.id().to_string(), announced.http))
     }
 
-    /// Returns the file of a page, unless its name could lead to another folder.
+    /// Returns the file of a page, unless its name could lead to another directory.
     fn file(&self, page: &str) -> Option<PathBuf> {
         let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_".contains(c);
         (!page.is_empty() && page.chars().all(is_plain)).then(|| self.data.join(page))

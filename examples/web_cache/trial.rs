@@ -75,7 +75,7 @@ async fn start(name: &str, data: &std::path::Path, seed: Option<&str>) -> Result
     let mut child = command.stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
     let output = child.stdout.take().ok_or("no output")?;
     let mut lines = BufReader::new(output).lines();
-    let ready = lines.next_line().await?.ok_or("the process has ended")?;
+    let ready = lines.next_line().await?.ok_or("the process has exited")?;
     say(&format!("{name}: {ready}"));
     // Its further lines are shown, too.
     let name = name.to_owned();

@@ -2,11 +2,11 @@
 //!
 //! The form is `[name/]host[:port]`, as in Go memberlist:
 //!
-//! - The text before the first `/` is the expected name of the node.
+//! - The string before the first `/` is the expected name of the node.
 //! - The host is an IP address or a host name. An IPv6 address with a port needs brackets.
 //! - The port is a decimal number. Without one, the default port applies.
 //!
-//! This module only parses texts. It does not resolve host names.
+//! This module only parses strings. It does not resolve host names.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -19,11 +19,11 @@ pub struct JoinAddress {
     port: u16,
 }
 
-/// A text that is not a join address. The caller has to correct it.
+/// A string that is not a join address. The caller has to correct it.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum AddressError {
-    /// The text begins with `/`.
+    /// The string begins with `/`.
     #[error(
         "\"{address}\" has no node name before the \"/\"; write \"name/host:port\", or leave the \
          \"/\" out"
@@ -51,16 +51,16 @@ pub enum AddressError {
     Port {
         /// The whole text.
         address: String,
-        /// The text in the place of the port.
+        /// The string in the place of the port.
         port: String,
     },
 }
 
 impl JoinAddress {
-    /// Parses `[name/]host[:port]`. White space around the text is ignored.
+    /// Parses `[name/]host[:port]`. White space around the string is ignored.
     ///
     /// # Errors
-    /// Fails if the text has another form. A host that does not exist is no error.
+    /// Fails if the string has another form. A host that does not exist is no error.
     pub fn parse(address: &str, default_port: u16) -> Result<Self, AddressError> {
         let (name, place) = match address.trim().split_once('/') {
             Some(("", _)) => {
@@ -95,7 +95,7 @@ impl JoinAddress {
         &self.host
     }
 
-    /// Returns the port. Without a port in the text, this is the default port.
+    /// Returns the port. Without a port in the string, this is the default port.
     pub fn port(&self) -> u16 {
         self.port
     }
@@ -116,7 +116,7 @@ impl fmt::Display for JoinAddress {
     }
 }
 
-/// Returns whether the text has a port after the host.
+/// Returns whether the string has a port after the host.
 ///
 /// Any text after a single colon counts as a port, even if it is empty or not a number. An IPv6 address without
 /// brackets has no port.
@@ -128,7 +128,7 @@ pub fn has_port(place: &str) -> bool {
     place.bytes().filter(|&byte| byte == b':').count() == 1
 }
 
-/// Returns the text with a port. If it has none, the default port is added.
+/// Returns the string with a port. If it has none, the default port is added.
 #[doc(hidden)]
 pub fn ensure_port(place: &str, default_port: u16) -> String {
     if has_port(place) {

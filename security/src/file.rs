@@ -103,7 +103,7 @@ fn advice(error: &io::Error) -> &'static str {
     match error.kind() {
         // Saving replaces the file, which fails if the file itself is a mount point.
         io::ErrorKind::ResourceBusy => {
-            "; if the file itself is mounted into a container, mount its folder instead"
+            "; if the file itself is mounted into a container, mount its directory instead"
         }
         _ => "",
     }
@@ -137,7 +137,7 @@ impl KeyringFile {
     ///
     /// - On Unix, only the owner can read the new file.
     /// - A symbolic link at `path` is replaced by the file.
-    /// - If the folder cannot be synced, for example because it is not readable, the file is saved and a warning is
+    /// - If the directory cannot be synced, for example because it is not readable, the file is saved and a warning is
     ///   logged. After a crash of the system, the old file may then be back.
     ///
     /// # Errors
@@ -149,7 +149,7 @@ impl KeyringFile {
             return Err(KeyringFileError::Empty { path: path.to_owned() });
         }
         let unwritable = |error| KeyringFileError::Unwritable { path: path.to_owned(), error };
-        replace(path, render(keys).as_bytes(), sync_folder).map_err(unwritable)
+        replace(path, render(keys).as_bytes(), sync_dir).map_err(unwritable)
     }
 
     /// Removes temporary files that killed processes have left during [`save`](Self::save), and returns their number.
@@ -157,13 +157,13 @@ impl KeyringFile {
     /// Only files with the name pattern of temporary files are removed, and only if they are older than a minute.
     ///
     /// # Errors
-    /// Fails if the folder cannot be read, or a file cannot be removed.
+    /// Fails if the directory cannot be read, or a file cannot be removed.
     pub fn remove_leftovers(path: impl AsRef<Path>) -> io::Result<usize> {
         let path = path.as_ref();
         let Some(name) = path.file_name() else { return Ok(0) };
         let name = name.to_string_lossy();
         let mut removed = 0;
-        for entry in fs::read_dir(folder_of(path))? {
+        for entry in fs::read_dir(dir_of(path))? {
             let entry = entry?;
             if !is_temporary(&entry.file_name().to_string_lossy(), &name) {
                 continue;
@@ -247,28 +247,28 @@ fn render(keys: &[SecretKey]) -> Zeroizing<String> {
     text
 }
 
-fn folder_of(path: &Path) -> &Path {
+fn dir_of(path: &Path) -> &Path {
     match path.parent() {
-        Some(folder) if !folder.as_os_str().is_empty() => folder,
+        Some(dir) if !dir.as_os_str().is_empty() => dir,
         _ => Path::new("."),
     }
 }
 
-/// Writes a temporary file beside `path` and renames it to `path`. If the folder cannot be synced afterwards, the
+/// Writes a temporary file beside `path` and renames it to `path`. If the directory cannot be synced afterwards, the
 /// file is still replaced.
 fn replace(
     path: &Path,
     text: &[u8],
-    sync_folder: impl FnOnce(&Path) -> io::Result<()>,
+    sync_dir: impl FnOnce(&Path) -> io::Result<()>,
 ) -> io::Result<()> {
-    let folder = folder_of(path);
+    let dir = dir_of(path);
     let name = path.file_name().ok_or(io::ErrorKind::InvalidInput)?;
-    let temporary = Temporary::create(folder, &name.to_string_lossy())?;
+    let temporary = Temporary::create(dir, &name.to_string_lossy())?;
     temporary.fill(text)?;
     temporary.become_file(path)?;
-    if let Err(error) = sync_folder(folder) {
+    if let Err(error) = sync_dir(dir) {
         warn!(target: "memberlist", path = %path.display(), %error,
-            "the keyring file is saved, but its folder cannot be synced; after a system crash, the old file may be back");
+            "the keyring file is saved, but its directory cannot be synced; after a system crash, the old file may be back");
     }
     Ok(())
 }
@@ -291,10 +291,10 @@ struct Temporary {
 }
 
 impl Temporary {
-    fn create(folder: &Path, name: &str) -> io::Result<Self> {
+    fn create(dir: &Path, name: &str) -> io::Result<Self> {
         let mut random = [0; 8];
         fill_random(&mut random).map_err(|RandomnessError(text)| io::Error::other(text))?;
-        let path = folder.join(temporary_name(name, u64::from_le_bytes(random)));
+        let path = dir.join(temporary_name(name, u64::from_le_bytes(random)));
         // `create_new` fails if another user has placed a file or link there.
         let mut options = OpenOptions::new();
         options.write(true).create_new(true);
@@ -348,14 +348,14 @@ fn open_to_others(_: &fs::Metadata) -> bool {
     false
 }
 
-/// Makes sure that the new name survives a crash. Only Unix can sync folders.
+/// Makes sure that the new name survives a crash. Only Unix can sync directories.
 #[cfg(unix)]
-fn sync_folder(folder: &Path) -> io::Result<()> {
-    File::open(folder)?.sync_all()
+fn sync_dir(dir: &Path) -> io::Result<()> {
+    File::open(dir)?.sync_all()
 }
 
 #[cfg(not(unix))]
-fn sync_folder(_: &Path) -> io::Result<()> {
+fn sync_dir(_: &Path) -> io::Result<()> {
     Ok(())
 }
 

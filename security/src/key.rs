@@ -108,7 +108,7 @@ impl SecretKey {
 
     /// Parses a key in base64 with the standard alphabet and padding, as `serf keygen` and `consul keygen` print it.
     ///
-    /// Surrounding white space is ignored. A text of 32 hexadecimal digits is also valid base64, for a key of 24
+    /// Surrounding white space is ignored. A string of 32 hexadecimal digits is also valid base64, for a key of 24
     /// bytes.
     ///
     /// # Errors

@@ -107,7 +107,7 @@ impl Snapshot {
     }
 }
 
-/// Returns whether a text is empty, or at least half of its lines are those of a snapshot. The last one may be cut off.
+/// Returns whether a string is empty, or at least half of its lines are those of a snapshot. The last one may be cut off.
 fn is_snapshot(text: &str) -> bool {
     let lines = text.split_inclusive('\n').filter(|line| !line.trim().is_empty());
     let (comments, entries): (Vec<_>, Vec<_>) = lines.partition(|line| line.starts_with('#'));
@@ -148,8 +148,8 @@ mod tests {
 
     #[test]
     fn a_file_that_is_no_snapshot_stays_unchanged() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("file");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("file");
         for text in ["{\"node_name\": \"a\"}", "# notes\n", "a: 1\nb: 2\nclock: 3\n", "c\0l\0o\0"] {
             fs::write(&path, text).unwrap();
             assert!(Snapshot::open(&path, true).is_err(), "{text:?}");
@@ -159,22 +159,22 @@ mod tests {
             fs::write(&path, text).unwrap();
             assert!(Snapshot::open(&path, true).is_ok(), "{text:?}");
         }
-        assert!(Snapshot::open(folder.path(), true).is_err());
+        assert!(Snapshot::open(dir.path(), true).is_err());
     }
 
     #[cfg(unix)]
     #[test]
     fn a_symbolic_link_and_the_mode_of_its_target_stay() {
         use std::os::unix::fs::{PermissionsExt, symlink};
-        let folder = tempfile::tempdir().unwrap();
-        let link = folder.path().join("link");
+        let dir = tempfile::tempdir().unwrap();
+        let link = dir.path().join("link");
         symlink("target", &link).unwrap();
         Snapshot::open(&link, true).unwrap();
         fs::set_permissions(&link, fs::Permissions::from_mode(0o600)).unwrap();
         Snapshot { clocks: [7; 3], ..Snapshot::default() }.write(&link).unwrap();
         assert!(link.is_symlink());
         assert_eq!(fs::metadata(&link).unwrap().permissions().mode() & 0o777, 0o600);
-        assert_eq!(Snapshot::open(&folder.path().join("target"), true).unwrap().clocks, [7; 3]);
+        assert_eq!(Snapshot::open(&dir.path().join("target"), true).unwrap().clocks, [7; 3]);
     }
 
     #[test]
@@ -195,8 +195,8 @@ mod tests {
 
     #[test]
     fn a_written_file_is_read_back() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("snapshot");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("snapshot");
         assert_eq!(Snapshot::open(&path, false).unwrap(), Snapshot::default());
         let alive = BTreeMap::from([("a".to_owned(), "[::1]:7946".parse().unwrap())]);
         let snapshot = Snapshot { alive, clocks: [1, 2, 3] };

@@ -21,14 +21,14 @@ struct GoSerf {
 
 impl GoSerf {
     fn start(flags: &[&str]) -> Self {
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/serf-codec");
+        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/serf-codec");
         // Each test builds its own file. Go cannot replace a program that another test runs.
         let program = Path::new(env!("CARGO_TARGET_TMPDIR"))
             .join(format!("serf-codec{}", flags.first().unwrap_or(&"")));
         let built = Command::new("go")
             .args(["build", "-buildvcs=false", "-o"])
             .args([&program, Path::new(".")])
-            .current_dir(folder)
+            .current_dir(dir)
             .status()
             .expect("`go` cannot be run; install Go");
         assert!(built.success(), "`go build` failed in tests/serf-codec");
@@ -85,7 +85,7 @@ impl Random for bool {
     }
 }
 
-/// Returns the length of a text or payload. MessagePack has other forms from 32, 256 and 65,536 bytes.
+/// Returns the length of a string or payload. MessagePack has other forms from 32, 256 and 65,536 bytes.
 fn random_len(rng: &mut StdRng) -> usize {
     match rng.random_range(0..1000) {
         0 => rng.random_range(65_500..65_600),

@@ -111,7 +111,7 @@ impl Process {
         self.event(answer)
     }
 
-    /// Waits until the process has ended. Returns its exit status and the lines that the test has not taken.
+    /// Waits until the process has exited. Returns its exit status and the lines that the test has not taken.
     pub fn end(mut self) -> (ExitStatus, Vec<Value>) {
         let deadline = Instant::now() + BOUND;
         loop {

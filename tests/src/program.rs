@@ -122,10 +122,10 @@ pub fn cluster_with<const N: usize>(
     agents
 }
 
-/// A temporary folder of one test. It is removed on drop.
-pub struct Folder(PathBuf);
+/// A temporary directory of one test. It is removed on drop.
+pub struct TempDir(PathBuf);
 
-impl Folder {
+impl TempDir {
     /// Creates the directory. The name must be unique in this process.
     pub fn new(name: &str) -> Self {
         let path = std::env::temp_dir().join(format!("agent-{name}-{}", std::process::id()));
@@ -139,9 +139,9 @@ impl Folder {
     }
 }
 
-impl Drop for Folder {
+impl Drop for TempDir {
     fn drop(&mut self) {
-        // A folder that stays does not disturb other tests.
+        // A directory that stays does not disturb other tests.
         let _ = fs::remove_dir_all(&self.0);
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, Sleep, sleep};
 
-/// The backoff after an error that does not concern one connection, such as too many open files. Each further error
+/// The backoff after an error that does not concern one connection, such as exhausted file descriptors. Each further error
 /// doubles it, up to [`LONGEST_BACKOFF`]. Go's `net/http` does the same.
 const FIRST_BACKOFF: Duration = Duration::from_millis(5);
 const LONGEST_BACKOFF: Duration = Duration::from_secs(1);

@@ -41,7 +41,7 @@ pub type NetStream = TimedStream<TcpStream>;
 ///   skipped. A packet that fills the buffer to its last byte may be truncated, so it is dropped, unless the buffer
 ///   has 65,535 bytes or more.
 /// - **Accepting** never returns [`RecvError::Io`]. Errors of one connection are counted and skipped. After other
-///   errors, such as too many open files, it backs off for 5 ms, and doubles the backoff each time up to 1 s.
+///   errors, such as exhausted file descriptors, it backs off for 5 ms, and doubles the backoff each time up to 1 s.
 /// - **Close** closes the sockets before it returns. Dropping the transport does the same. Open streams stay open.
 ///
 /// Call its methods within the tokio runtime in which it was bound.

@@ -31,10 +31,10 @@ pub struct QuicConfig {
     /// when the machine's addresses change.
     pub advertise_addr: Option<SocketAddr>,
 
-    /// Whether this node also listens on the TCP port with the number of its UDP port, so that all nodes know its crash
+    /// Whether this node also listens on the TCP port with the number of its UDP port, so that all nodes detect its crash
     /// within half a second. Default `false`: probes find the crash after some seconds.
     ///
-    /// QUIC alone cannot show the end of a process. Only nodes with this setting watch each other. No message uses the TCP
+    /// QUIC alone cannot show the exit of a process. Only nodes with this setting watch each other. No message uses the TCP
     /// port, and only peers with a valid certificate can keep a connection to it. Firewalls must let it pass; if they do
     /// not, probes find the crashes.
     pub shows_crashes: bool,
@@ -64,7 +64,7 @@ pub struct QuicConfig {
     ///
     /// The transport sends no keep-alive packets, since probes and gossip keep connections open.
     ///
-    /// If lower, most probes may need a new handshake: one round trip, and about 1 ms of processor time on each side.
+    /// If lower, most probes may need a new handshake: one round trip, and about 1 ms of CPU time on each side.
     /// If higher, unused connections occupy memory for longer.
     pub idle_timeout: Duration,
 

@@ -1,6 +1,6 @@
-//! TCP connections that show the end of a process.
+//! TCP connections that show the exit of a process.
 //!
-//! When a process ends, the kernel closes its TCP connections, but sends nothing for its UDP socket. So a node with
+//! When a process exits, the kernel closes its TCP connections, but sends nothing for its UDP socket. So a node with
 //! [`shows_crashes`](crate::QuicConfig::shows_crashes) also listens on the TCP port with the number of its UDP port. An
 //! idle stream is a TCP connection to that port. The peers agree on it over QUIC, so only peers with a valid
 //! certificate can open one:
@@ -28,7 +28,7 @@ use crate::stream::QuicStream;
 
 /// The maximum number of connections that may send their token at the same time.
 const MAX_UNKNOWN: usize = 64;
-/// The backoff after an error of the listener, such as too many open files.
+/// The backoff after an error of the listener, such as exhausted file descriptors.
 const ERROR_BACKOFF: Duration = Duration::from_millis(100);
 /// The byte with which the dialling side requests a token.
 const REQUEST: u8 = 1;

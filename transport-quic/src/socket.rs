@@ -27,7 +27,7 @@ const QUIC_VERSION_1: [u8; 4] = [0, 0, 0, 1];
 /// sent.
 pub(crate) struct Socket {
     udp: RwLock<Option<Arc<UdpSocket>>>,
-    /// The features that the system supports on this socket. Segmentation offload is switched off at its first error.
+    /// The features that the system supports on this socket. Segmentation offload is disabled at its first error.
     state: UdpSocketState,
     local: SocketAddr,
     counters: Arc<Counters>,

@@ -20,7 +20,7 @@ use crate::hello::{HELLO_BYTES, Hello, Purpose};
 use crate::shared::Shared;
 use crate::stream::Link;
 
-/// The backoff after an error that does not concern one connection, such as too many open files.
+/// The backoff after an error that does not concern one connection, such as exhausted file descriptors.
 const ERROR_BACKOFF: Duration = Duration::from_millis(100);
 
 /// Accepts connections until the task is aborted.

@@ -51,7 +51,7 @@ memberlist_transport::counters! {
         handshakes_timed_out,
         /// Handshakes of peers that were closed because too many were in progress.
         handshakes_dropped_over_limit,
-        /// Errors when accepting connections, such as too many open files.
+        /// Errors when accepting connections, such as exhausted file descriptors.
         accept_errors,
         /// Connections refused because the limit was reached for their source.
         connections_refused_over_limit,

@@ -83,7 +83,7 @@ impl TcpLink {
         Self { trust: Trust::of(&link, reloaded), link, is_idle: false }
     }
 
-    /// Makes reads return the end of the stream if the peer's process ends.
+    /// Makes reads return the end of the stream if the peer's process exits.
     ///
     /// Its kernel then closes the connection, but nobody sends `close_notify`. For data, such an end is an error, since
     /// somebody may have cut the connection.

@@ -46,7 +46,7 @@ pub fn explain(error: io::Error) -> io::Error {
     }
 }
 
-/// Returns whether a text is one of these descriptions.
+/// Returns whether a string is one of these descriptions.
 pub(crate) fn is_rejection(text: &str) -> bool {
     text.starts_with(SENT) || text.starts_with(RECEIVED)
 }

@@ -160,7 +160,7 @@ impl TlsConfig {
 
     /// Uses custom rustls configurations, for example with keys in hardware or one-sided TLS.
     ///
-    /// This function sets the ALPN protocol, and switches off resumption and 0-RTT.
+    /// This function sets the ALPN protocol, and disables resumption and 0-RTT.
     ///
     /// The client's verifier receives the member's name. For the seeds of a join, whose names are unknown, it
     /// receives the IP address. The server's verifier decides on peers that dial this node.
@@ -304,7 +304,7 @@ impl std::fmt::Debug for TlsConfig {
     }
 }
 
-/// Returns the cryptography for all connections. Its first cipher suite has the hash that processors compute fastest.
+/// Returns the cryptography for all connections. Its first cipher suite has the hash that CPUs compute fastest.
 fn provider() -> CryptoProvider {
     let mut provider = rustls::crypto::ring::default_provider();
     provider

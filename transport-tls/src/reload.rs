@@ -217,7 +217,7 @@ impl Reloader {
         result
     }
 
-    /// Stores the error of a connection for [`status`](Self::status), if it is a text of [`alerts`].
+    /// Stores the error of a connection for [`status`](Self::status), if it comes from [`alerts`].
     pub fn note_failure(&self, peer: IpAddr, text: &str) {
         if alerts::is_rejection(text) {
             let rejections = &mut lock(&self.0.state).rejections;

@@ -18,7 +18,7 @@ const UNNAMED: &[i32] = &[];
 /// Returns whether an error of `accept` or `recv_from` concerns one peer, and not the socket.
 ///
 /// Systems report by these calls that a connection ended before it was accepted, or that an earlier packet did not
-/// arrive. The caller repeats the call at once. After any other error, such as too many open files, it waits first.
+/// arrive. The caller repeats the call at once. After any other error, such as exhausted file descriptors, it waits first.
 pub fn concerns_one_peer(error: &io::Error) -> bool {
     use io::ErrorKind as Kind;
     let named = matches!(

@@ -180,7 +180,7 @@ pub trait Transport: Send + Sync + 'static {
         &self,
     ) -> impl Future<Output = Result<(Self::Stream, Source), RecvError>> + Send;
 
-    /// Returns whether this transport shows that a peer's process has ended. Nodes use this to detect crashes at once.
+    /// Returns whether this transport shows that a peer's process has exited. Nodes use this to detect crashes at once.
     ///
     /// Then the operating system closes the [idle streams](Self::make_idle) of a process that ends, and
     /// [`check_process`](Self::check_process) is refused. The default is `false`: probes find the crashes.

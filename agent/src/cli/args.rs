@@ -70,7 +70,7 @@ pub(crate) struct Args {
     #[arg(long, value_enum)]
     preset: Option<Preset>,
 
-    /// A text that this node announces to all members
+    /// A string that this node announces to all members
     #[arg(long, value_name = "TEXT")]
     meta: Option<String>,
 
@@ -89,7 +89,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "ADDR:PORT", value_parser = address::parse_with_port)]
     pub(crate) http: Option<SocketAddr>,
 
-    /// The socket on which operators talk to this agent, with "memberlist-agent members" and other commands. Only
+    /// The control socket of this agent, for "memberlist-agent members" and other commands. Only
     /// the user of the agent and root can use it. Default: a file that these commands find
     #[arg(long, value_name = "PATH")]
     pub(crate) socket: Option<PathBuf>,

@@ -13,13 +13,13 @@ use memberlist::quic::{ClusterCa, TlsConfig, TlsError};
 
 use crate::text_file;
 
-/// Makes certificates for development: a CA, unless the folder has one, and a certificate for each node. They are
+/// Makes certificates for development: a CA, unless the directory has one, and a certificate for each node. They are
 /// valid for 90 days. Anybody who has ca.key can admit nodes. It is needed to make more certificates, not to run
 /// nodes.
 #[derive(Parser, Debug)]
 #[command(bin_name = "memberlist-agent certs")]
 pub(crate) struct Certs {
-    /// The folder for ca.pem and ca.key, and for NAME.pem and NAME.key of each node. Created if missing
+    /// The directory for ca.pem and ca.key, and for NAME.pem and NAME.key of each node. Created if missing
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
 
@@ -124,7 +124,7 @@ impl Certs {
         }
     }
 
-    /// Reads the CA of the folder, if it has one.
+    /// Reads the CA of the directory, if it has one.
     fn existing_ca(&self) -> Result<Option<ClusterCa>, String> {
         let [cert, key] = ["pem", "key"].map(|extension| self.file(CA, extension));
         let read = |path: &Path| match fs::read(path) {

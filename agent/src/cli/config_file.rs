@@ -218,9 +218,7 @@ fn flags(agent: &Value, known: &[&str]) -> Result<Vec<OsString>, String> {
                 Value::Bool(false) => {}
                 Value::String(text) => flags.push(format!("{flag}={text}")),
                 Value::Number(number) => flags.push(format!("{flag}={number}")),
-                _ => {
-                    errors.rule("agent.", name, "is not a text, a number or a switch (true, false)")
-                }
+                _ => errors.rule("agent.", name, "is not a string, a number or a boolean"),
             }
         }
     }

@@ -11,7 +11,7 @@ use super::certs::Certs;
 use super::security::Keygen;
 use crate::control::remote;
 
-/// Prints a text that packages install beside the program.
+/// Prints a file that packages install beside the program.
 #[derive(Parser, Debug)]
 #[command(name = "memberlist-agent")]
 pub(crate) enum Print {
@@ -102,7 +102,7 @@ impl Print {
         }
         let mut output = std::io::stdout().lock();
         let written = output.write_all(&text).and_then(|()| output.flush());
-        written.map_err(|error| format!("could not write the text: {error}"))?;
+        written.map_err(|error| format!("could not write the output: {error}"))?;
         Ok(ExitCode::SUCCESS)
     }
 }

@@ -25,7 +25,7 @@ pub(crate) struct TlsFlags {
     #[arg(long, value_name = "FILE")]
     tls_ca: Option<PathBuf>,
 
-    /// Revocation lists of the CAs, as PEM or DER. They may also stand in the file of --tls-ca
+    /// Revocation lists of the CAs, as PEM or DER. They may also be in the file of --tls-ca
     #[arg(long, value_name = "FILE")]
     tls_crl: Option<PathBuf>,
 
@@ -34,8 +34,8 @@ pub(crate) struct TlsFlags {
     #[arg(long)]
     bind_name: bool,
 
-    /// With QUIC, also listen on the TCP port of the same number, so that the other nodes with this flag know a crash of this
-    /// one within half a second. Firewalls must let TCP pass
+    /// With QUIC, also listen on the TCP port of the same number, so that other nodes with this flag detect a crash of
+    /// this node within half a second. Firewalls must let TCP pass
     #[arg(long)]
     pub(crate) show_crashes: bool,
 }

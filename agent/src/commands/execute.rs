@@ -189,7 +189,7 @@ fn changed(
             names.join(", ")
         ));
     }
-    // A value that is not valid JSON, such as `2s`, is a text.
+    // A value that is not valid JSON, such as `2s`, is a string.
     let value = serde_json::from_str(value).unwrap_or_else(|_| value.into());
     fields.insert(field.to_owned(), value);
     serde_json::from_value(Value::Object(fields)).map_err(|error| error.to_string())

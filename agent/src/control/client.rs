@@ -13,7 +13,7 @@ use tokio::net::UnixStream;
 use tokio::time::timeout;
 
 use super::remote::Remote;
-use super::socket::{Answer, file_stem, folders};
+use super::socket::{Answer, file_stem, socket_dirs};
 use crate::commands::UNKNOWN_COMMAND;
 use crate::output::sanitize::{clean, without_keys};
 
@@ -106,8 +106,8 @@ impl Remote {
 
     /// Returns the socket of the only wanted agent. The user's own agents come before those of the system.
     async fn find_agent(&self) -> Result<PathBuf, String> {
-        for folder in folders() {
-            let mut found = agents_in(&folder, self.agent.as_deref()).await;
+        for dir in socket_dirs() {
+            let mut found = agents_in(&dir, self.agent.as_deref()).await;
             // An agent that does not answer counts too, since the command may be meant for it.
             if found.len() > 1 {
                 let name = |it: Found| it.name.unwrap_or_else(|_| it.path.display().to_string());
@@ -138,8 +138,8 @@ fn is_unknown_command(answer: &str) -> bool {
 }
 
 /// Returns the agents with a socket in this directory that have the wanted name, or may have it.
-async fn agents_in(folder: &Path, wanted: Option<&str>) -> Vec<Found> {
-    let Ok(entries) = fs::read_dir(folder) else { return Vec::new() };
+async fn agents_in(dir: &Path, wanted: Option<&str>) -> Vec<Found> {
+    let Ok(entries) = fs::read_dir(dir) else { return Vec::new() };
     let may_be_wanted = |path: &PathBuf| {
         let file = path.file_name().unwrap_or_default().to_string_lossy();
         let Some(stem) = file.strip_suffix(".sock") else { return false };
@@ -200,8 +200,8 @@ async fn connect(path: &Path, trust: RootTrusts) -> io::Result<UnixStream> {
     let own = nix::unistd::geteuid();
     let real = fs::canonicalize(path).unwrap_or_default();
     let is_only_writer = |user: u32, level: usize| {
-        let folder = real.ancestors().nth(level).and_then(|folder| folder.metadata().ok());
-        folder.is_some_and(|folder| folder.uid() == user && folder.mode() & 0o022 == 0)
+        let dir = real.ancestors().nth(level).and_then(|dir| dir.metadata().ok());
+        dir.is_some_and(|dir| dir.uid() == user && dir.mode() & 0o022 == 0)
     };
     let is_trusted = match trust {
         RootTrusts::Service => is_only_writer(peer, 1) && is_only_writer(0, 2),

@@ -42,7 +42,7 @@ mod unix {
     use tracing::{info, warn};
 
     use super::*;
-    use crate::control::socket::{Answer, EVENTS, file_stem, folders};
+    use crate::control::socket::{Answer, EVENTS, file_stem, socket_dirs};
     use crate::control::stdin::{Line, MAX_LINE_BYTES};
     use crate::output::report::Report;
     use crate::output::{Entry, Output};
@@ -87,10 +87,10 @@ mod unix {
                     let opened = listen(path).map(|listener| (path.to_owned(), listener));
                     opened.map_err(|error| format!("--socket {}: {error}", path.display()))?
                 }
-                None => match listen_in_own_folder(name) {
+                None => match listen_in_own_dir(name) {
                     Ok(opened) => opened,
                     Err(error) => {
-                        info!(%error, "operators cannot talk to this agent; set --socket");
+                        info!(%error, "could not open the control socket; set --socket");
                         return Ok(None);
                     }
                 },
@@ -106,22 +106,22 @@ mod unix {
         }
     }
 
-    fn listen_in_own_folder(name: &str) -> io::Result<(PathBuf, UnixListener)> {
-        let folder = folders().swap_remove(0);
-        DirBuilder::new().recursive(true).mode(0o700).create(&folder)?;
-        let found = fs::symlink_metadata(&folder)?;
-        // Another user may have created the folder in the folder for temporary files.
+    fn listen_in_own_dir(name: &str) -> io::Result<(PathBuf, UnixListener)> {
+        let dir = socket_dirs().swap_remove(0);
+        DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
+        let found = fs::symlink_metadata(&dir)?;
+        // Another user may have created the directory in the directory for temporary files.
         let is_own = found.is_dir() && found.uid() == nix::unistd::geteuid().as_raw();
         if !is_own || found.mode() & 0o077 != 0 {
-            let text = format!("{} can be used by other users", folder.display());
+            let text = format!("{} can be used by other users", dir.display());
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, text));
         }
         // Agents of several clusters may have the same name.
-        let path = folder.join(format!("{}.{}.sock", file_stem(name), std::process::id()));
+        let path = dir.join(format!("{}.{}.sock", file_stem(name), std::process::id()));
         Ok((path.clone(), listen(&path)?))
     }
 
-    /// Binds the socket with mode 0600. Replaces the socket of an agent that has ended.
+    /// Binds the socket with mode 0600. Replaces the socket of an agent that has exited.
     fn listen(path: &Path) -> io::Result<UnixListener> {
         match Probe::connect(path) {
             Ok(_) => return Err(io::Error::other("another agent uses this socket")),

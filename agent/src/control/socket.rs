@@ -22,10 +22,10 @@ pub(crate) struct Answer {
 /// The command that reports all events. Standard input does not have it, since standard output has the events anyway.
 pub(crate) const EVENTS: &str = "events";
 
-/// Returns the folders in which sockets of running agents may be. A new agent uses the first one.
-pub(crate) fn folders() -> Vec<PathBuf> {
-    let runtime = std::env::var_os("XDG_RUNTIME_DIR").filter(|folder| !folder.is_empty());
-    let runtime = runtime.map(|folder| Path::new(&folder).join("memberlist-agent"));
+/// Returns the directories in which sockets of running agents may be. A new agent uses the first one.
+pub(crate) fn socket_dirs() -> Vec<PathBuf> {
+    let runtime = std::env::var_os("XDG_RUNTIME_DIR").filter(|dir| !dir.is_empty());
+    let runtime = runtime.map(|dir| Path::new(&dir).join("memberlist-agent"));
     #[cfg(unix)]
     let own = match nix::unistd::geteuid() {
         root if root.is_root() => PathBuf::from("/run/memberlist-agent"),

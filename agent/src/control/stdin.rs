@@ -1,6 +1,6 @@
 //! Standard input, as lines.
 //!
-//! A separate thread reads it, because a blocked read cannot be cancelled and must not delay the end of the process.
+//! A separate thread reads it, because a blocked read cannot be cancelled and must not delay the exit of the process.
 //! The thread reads the next line when the agent has taken the previous one. While the agent is in the background of a
 //! terminal, it has no input.
 

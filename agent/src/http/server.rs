@@ -13,7 +13,7 @@ use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
 
-/// The backoff after an error that does not concern one connection, such as too many open files.
+/// The backoff after an error that does not concern one connection, such as exhausted file descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_secs(1);
 
 /// The limits of a server.

@@ -101,7 +101,7 @@ pub(crate) fn event_report(event: Event) -> Option<Report> {
     })
 }
 
-/// The application state of the agent: a text.
+/// The application state of the agent: a string.
 pub(crate) struct State {
     pub(crate) own: Bytes,
     pub(crate) output: Output,

@@ -498,7 +498,7 @@ mod tests {
     use crate::output::sanitize::controls_terminal;
 
     #[test]
-    fn texts_from_peers_cannot_control_the_terminal() {
+    fn strings_from_peers_cannot_control_the_terminal() {
         let text = "a\u{1b}[31m\n\u{9b}b\u{202e}c\u{2069}";
         let report = Report::Forgotten { name: text.to_owned() };
         for json in [true, false] {

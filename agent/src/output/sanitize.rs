@@ -25,7 +25,7 @@ pub(super) fn escape_json(json: &str) -> String {
     escaped
 }
 
-/// Escapes characters that control a terminal. Texts from peers may contain them.
+/// Escapes characters that control a terminal. Strings from peers may contain them.
 pub(crate) fn clean(text: &str) -> String {
     let mut clean = String::with_capacity(text.len());
     for c in text.chars() {

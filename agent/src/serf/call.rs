@@ -63,7 +63,7 @@ impl Call {
     }
 }
 
-/// Returns a text as a column. Tabs and line breaks separate columns and lines.
+/// Returns a string as a column. Tabs and line breaks separate columns and lines.
 fn column(text: &str) -> String {
     text.replace('\t', "\\t").replace('\n', "\\n")
 }

@@ -42,7 +42,7 @@ pub(crate) fn log_message(message: &[u8], sender: Option<&str>) -> bool {
     true
 }
 
-/// Returns the kind of a message of Serf's protocol. A text is never mistaken for such a message, because the first two
+/// Returns the kind of a message of Serf's protocol. A string is never mistaken for such a message, because the first two
 /// bytes of the message are not valid UTF-8.
 fn message_kind(message: &[u8]) -> Option<&'static str> {
     let [kind, FIX_MAP..0x90 | MAP_16, ..] = message else { return None };

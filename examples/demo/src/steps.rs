@@ -100,7 +100,7 @@ async fn converge(
         display.show(cluster);
         cluster.agrees()
     };
-    cluster.watch.until("all nodes know each other", timeouts.update, holds).await?;
+    cluster.watch.until("all nodes list each other", timeouts.update, holds).await?;
     let took = began.elapsed();
     display.done(&format!("{} nodes joined and agree", cluster.slots.len()), took);
     Ok(took.as_secs_f64())
@@ -140,10 +140,10 @@ async fn meta(
             .running()
             .all(|node| node.member(&name).is_some_and(|member| member.node.meta == "role=leader"))
     };
-    cluster.watch.until("all nodes know the new meta", timeouts.update, holds).await?;
+    cluster.watch.until("all nodes have the new meta", timeouts.update, holds).await?;
     let took = began.elapsed();
     update.await??;
-    display.done(&format!("all nodes know that {name} is role=leader"), took);
+    display.done(&format!("all nodes list {name} with role=leader"), took);
     Ok(took.as_secs_f64())
 }
 
@@ -168,17 +168,17 @@ async fn fail(
     watch.until("a node suspects it or declares it dead", timeouts.detection, suspected).await?;
     let took = since(watch.seen().suspected_at).unwrap_or_default();
     summary.suspect_s = Some(took.as_secs_f64());
-    display.done(&format!("a node has noticed the end of {name}"), took);
+    display.done(&format!("a node has detected the failure of {name}"), took);
 
     let all = || {
         display.show(cluster);
         cluster.all_see(&name, NodeState::Dead)
     };
-    watch.until("all nodes know that it is dead", timeouts.detection, all).await?;
+    watch.until("all nodes list it as dead", timeouts.detection, all).await?;
     let took = began.elapsed();
     summary.detect_first_s = since(watch.seen().dead_at).map(|first| first.as_secs_f64());
     summary.detect_all_s = Some(took.as_secs_f64());
-    display.done(&format!("all nodes know that {name} is dead"), took);
+    display.done(&format!("all nodes list {name} as dead"), took);
     watch
         .until("all nodes have reported its death", timeouts.update, || cluster.all_reported())
         .await?;
@@ -225,8 +225,8 @@ async fn leave(
         display.show(cluster);
         cluster.all_see(&name, NodeState::Left)
     };
-    cluster.watch.until("all nodes know that it left", timeouts.update, holds).await?;
+    cluster.watch.until("all nodes list it as left", timeouts.update, holds).await?;
     let took = began.elapsed();
-    display.done(&format!("{name} left, and all nodes know it"), took);
+    display.done(&format!("{name} left, and all nodes list it as left"), took);
     Ok(took.as_secs_f64())
 }

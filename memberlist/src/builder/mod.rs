@@ -340,7 +340,7 @@ fn random_number() -> Result<u64, StartError> {
 /// as an empty result.
 struct Decisions {
     delegate: Arc<dyn Delegate>,
-    /// Whether the transport's streams show the end of a process.
+    /// Whether the transport's streams show the exit of a process.
     idle_streams: bool,
     /// Whether each peer costs a connection.
     needs_connections: bool,

@@ -232,7 +232,7 @@ impl Encryption {
                 info!(path = %path.display(), removed, "removed temporary files beside the \
                 keyring file, left by a killed process")
             }
-            // The folder is unreadable or missing. Reading the file reports that.
+            // The directory is unreadable or missing. Reading the file reports that.
             Err(error) => {
                 debug!(path = %path.display(), %error, "could not look for temporary files \
                 beside the keyring file")

@@ -50,7 +50,7 @@ const MAX_BUSY_REQUEST_TIME: Duration = Duration::from_secs(2);
 const MAX_QUEUE_TIME: Duration = Duration::from_millis(50);
 /// The retry delay in busy answers to requests other than push/pulls.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
-/// The busy answer to peers that can read only a text.
+/// The busy answer to peers that can read only a string.
 const BUSY_TEXT: &str = "too many exchanges are in progress; retry later";
 
 /// The state that every stream task needs.

@@ -293,7 +293,7 @@ impl<T: Transport> Memberlist<T> {
     /// - the members that suspect it, and when the suspicion expires;
     /// - conclusions, such as a route that works in one direction only.
     ///
-    /// The [`Display`](std::fmt::Display) of the explanation is a text for operators. Returns `None` if this node has
+    /// The [`Display`](std::fmt::Display) of the explanation is a string for operators. Returns `None` if this node has
     /// no record of a member with this name.
     ///
     /// ```no_run
@@ -333,8 +333,8 @@ impl<T: Transport> Memberlist<T> {
 
     /// Changes settings of the protocol while the node runs.
     ///
-    /// Intervals, timeouts and multipliers can be changed. Probing, gossip and exchanges can be switched on
-    /// and off. Start from the current [`settings`](Self::settings).
+    /// Intervals, timeouts and multipliers can be changed. Probing, gossip and exchanges can be enabled
+    /// and disabled. Start from the current [`settings`](Self::settings).
     ///
     /// ```no_run
     /// # async fn example<T: memberlist::Transport>(node: memberlist::Memberlist<T>) -> Result<(), Box<dyn std::error::Error>> {
@@ -382,8 +382,8 @@ impl<T: Transport> Memberlist<T> {
 
     /// Joins a cluster through *seeds*, which are addresses of some of its members.
     ///
-    /// Pass one [`SocketAddr`] or text, or several of either. All seeds are tried at the same time, and each has its own
-    /// result. A text is written as `[name/]host[:port]`. The host is an IP address or a host name. The default port is
+    /// Pass one [`SocketAddr`] or string, or several of either. All seeds are tried at the same time, and each has its own
+    /// result. A string is written as `[name/]host[:port]`. The host is an IP address or a host name. The default port is
     /// [`Config::default_port`]. The name is optional, and says which node is expected at the address.
     ///
     /// A host name may have many addresses, of which up to 256 are used. The node contacts three of them at first, in
@@ -511,7 +511,7 @@ impl<T: Transport> Memberlist<T> {
     /// broadcast to each member itself, in rare cases more than once. In a mixed cluster, a member may receive a
     /// broadcast in both formats.
     ///
-    /// The payload is owned or static, since it is not copied. Pass a borrowed text as `text.to_owned()`.
+    /// The payload is owned or static, since it is not copied. Pass a borrowed string as `text.to_owned()`.
     ///
     /// # Errors
     /// Fails if the message does not fit into a packet, or this node has left.

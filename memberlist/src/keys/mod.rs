@@ -101,7 +101,7 @@ impl<'m, T: Transport> Keys<'m, T> {
         Some(Self { inner, local, forced: false })
     }
 
-    /// Switches off the checks of [`activate`](Self::activate) and [`remove`](Self::remove) that keep members
+    /// Disables the checks of [`activate`](Self::activate) and [`remove`](Self::remove) that keep members
     /// from being cut off.
     ///
     /// A forced rotation still protects live members, but locks out the [failed](KeyReport::failed) ones.

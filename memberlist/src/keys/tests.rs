@@ -162,9 +162,9 @@ async fn removing_a_missing_key_succeeds() {
 /// Otherwise a member could report a key as removed, and load it again at its next start.
 #[tokio::test]
 async fn listing_keys_waits_for_the_file() {
-    let folder = std::env::temp_dir().join(format!("memberlist-listed-{}", std::process::id()));
-    std::fs::create_dir_all(&folder).unwrap();
-    let file = folder.join("keyring.json");
+    let dir = std::env::temp_dir().join(format!("memberlist-listed-{}", std::process::id()));
+    std::fs::create_dir_all(&dir).unwrap();
+    let file = dir.join("keyring.json");
     let encryption = Encryption::from_file(&file, vec![key(2), key(1)]).unwrap();
     let sealing = Sealing::new(Some(&encryption), Version::V1);
     let keys = sealing.keys().unwrap();
@@ -180,7 +180,7 @@ async fn listing_keys_waits_for_the_file() {
     let (removed, listed) = tokio::join!(removing, listing);
     assert_eq!((removed.unwrap().len(), listed.unwrap().len()), (1, 1));
     assert_eq!(KeyringFile::load(&file).unwrap().keys.len(), 1);
-    std::fs::remove_dir_all(&folder).unwrap();
+    std::fs::remove_dir_all(&dir).unwrap();
 }
 
 /// A member that missed a rotation, or has keys that were installed by hand, does not send its primary key.

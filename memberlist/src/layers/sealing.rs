@@ -371,7 +371,7 @@ impl Keys {
     }
 }
 
-/// Makes the path absolute, so that it stays valid if the process changes its folder. If this fails, writing the file
+/// Makes the path absolute, so that it stays valid if the process changes its directory. If this fails, writing the file
 /// fails later and reports the reason.
 fn absolute_path(path: &Path) -> PathBuf {
     std::path::absolute(path).unwrap_or_else(|_| path.to_owned())

@@ -1,7 +1,7 @@
 //! Runs blocking calls on threads that the runtime does not wait for.
 //!
 //! When a tokio runtime ends, it waits for its own blocking threads. A name lookup by the system cannot be cancelled,
-//! and can take 30 s. On such a thread, it would delay the end of the program by this time.
+//! and can take 30 s. On such a thread, it would delay the exit of the program by this time.
 
 use std::io;
 use std::thread;

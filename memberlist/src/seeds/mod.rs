@@ -12,9 +12,9 @@ pub(crate) mod tasks;
 
 use std::net::SocketAddr;
 
-/// The seeds of a [join](crate::Memberlist::join): one address, one text, or several of either.
+/// The seeds of a [join](crate::Memberlist::join): one address, one string, or several of either.
 ///
-/// A text is written as `[name/]host[:port]`. The compiler finds `Form`, which only
+/// A string is written as `[name/]host[:port]`. The compiler finds `Form`, which only
 /// separates the implementations.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is no list of seeds",

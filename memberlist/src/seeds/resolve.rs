@@ -20,7 +20,7 @@ pub(crate) struct Resolver {
     dns: crate::seeds::dns::Lookup,
 }
 
-/// Returns the reason if a text can be neither an IP address nor a host name.
+/// Returns the reason if a string can be neither an IP address nor a host name.
 pub(crate) fn host_error(host: &str) -> Option<&'static str> {
     let is_word = !host.chars().any(|c| c.is_whitespace() || c.is_control());
     (!is_word).then_some("a host has no spaces or control characters")
@@ -37,7 +37,7 @@ impl Resolver {
     /// Returns the targets of a seed. Each group is a fallback for the groups before it.
     ///
     /// # Errors
-    /// Returns a text with the reason if the seed names a service without SRV records, or its host is invalid.
+    /// Returns a string with the reason if the seed names a service without SRV records, or its host is invalid.
     pub(crate) async fn targets(&self, seed: &JoinAddress) -> Result<Vec<Vec<Target>>, String> {
         if let Some(error) = host_error(seed.host()) {
             return Err(error.to_owned());
@@ -54,7 +54,7 @@ impl Resolver {
     /// come first.
     ///
     /// # Errors
-    /// Returns a text with the reason if there are none.
+    /// Returns a string with the reason if there are none.
     pub(crate) async fn addresses(&self, group: &[Target]) -> Result<Vec<SocketAddr>, String> {
         let literals: Option<Vec<Weighted>> = group.iter().map(Target::literal).collect();
         let mut found = match literals {

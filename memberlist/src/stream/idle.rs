@@ -1,4 +1,4 @@
-//! Idle streams, which show that the peer's process has ended. The state machine decides what follows from their end.
+//! Idle streams, which show that the peer's process has exited. The state machine decides what follows from their end.
 //!
 //! A stream begins with a request and its response. After that, it carries single bytes: keepalives, and a
 //! goodbye before it is closed on purpose. Each stream has a task of its own, which needs little memory.
@@ -52,7 +52,7 @@ impl Watchers {
         self.closing.notify_waiters();
     }
 
-    /// Ends all streams at once, as the end of the process does.
+    /// Ends all streams at once, as the exit of the process does.
     pub(crate) fn abort(&self) {
         lock(&self.tasks).abort_all();
     }

@@ -8,29 +8,29 @@ fn keys() -> Vec<SecretKey> {
     sizes.map(|size| SecretKey::generate(size).unwrap()).to_vec()
 }
 
-fn names(folder: &Path) -> Vec<String> {
-    let entries = fs::read_dir(folder).unwrap();
+fn names(dir: &Path) -> Vec<String> {
+    let entries = fs::read_dir(dir).unwrap();
     entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect()
 }
 
 fn load_text(text: impl AsRef<[u8]>) -> Result<KeyringFile, KeyringFileError> {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("keyring.json");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("keyring.json");
     fs::write(&path, text).unwrap();
     KeyringFile::load(path)
 }
 
 #[test]
 fn saved_keys_are_loaded() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("keyring.json");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("keyring.json");
     // The first save creates the file, and the second one replaces it.
     for keys in [keys(), keys()] {
         KeyringFile::save(&path, &keys).unwrap();
         let loaded = KeyringFile::load(&path).unwrap();
         assert_eq!(loaded.keys, keys);
         assert!(!loaded.open_to_others);
-        assert_eq!(names(folder.path()), ["keyring.json"]);
+        assert_eq!(names(dir.path()), ["keyring.json"]);
     }
 }
 
@@ -56,12 +56,12 @@ fn the_reserved_size_fits_a_full_keyring() {
 
 #[test]
 fn each_problem_has_its_own_error() {
-    let folder = tempfile::tempdir().unwrap();
-    let missing = KeyringFile::load(folder.path().join("nothing")).unwrap_err();
+    let dir = tempfile::tempdir().unwrap();
+    let missing = KeyringFile::load(dir.path().join("nothing")).unwrap_err();
     assert!(matches!(missing, KeyringFileError::Missing { .. }), "{missing}");
     #[cfg(unix)]
     {
-        let unreadable = KeyringFile::load(folder.path()).unwrap_err();
+        let unreadable = KeyringFile::load(dir.path()).unwrap_err();
         assert!(matches!(unreadable, KeyringFileError::Unreadable { .. }), "{unreadable}");
     }
     let large = load_text(vec![b' '; 64 * 1024 + 1]).unwrap_err();
@@ -96,7 +96,7 @@ fn files_with_byte_order_marks_and_crlf_are_read() {
 fn the_error_for_a_mounted_file_says_what_to_do() {
     let (path, error) = ("/keys/ring.json".into(), io::ErrorKind::ResourceBusy.into());
     let error = KeyringFileError::Unwritable { path, error }.to_string();
-    assert!(error.ends_with("mount its folder instead"), "{error}");
+    assert!(error.ends_with("mount its directory instead"), "{error}");
 }
 
 #[test]
@@ -125,24 +125,24 @@ fn errors_do_not_quote_the_file() {
 
 #[test]
 fn a_failed_save_leaves_only_the_old_file() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("keyring.json");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("keyring.json");
     KeyringFile::save(&path, &keys()).unwrap();
     let before = fs::read(&path).unwrap();
     let none = KeyringFile::save(&path, &[]).unwrap_err();
     assert!(matches!(none, KeyringFileError::Empty { .. }), "{none}");
     assert_eq!(fs::read(&path).unwrap(), before);
 
-    // There is a folder at the path, so the rename fails.
-    let taken = folder.path().join("folder");
+    // There is a directory at the path, so the rename fails.
+    let taken = dir.path().join("dir");
     fs::create_dir_all(taken.join("within")).unwrap();
     let error = KeyringFile::save(&taken, &keys()).unwrap_err();
     assert!(matches!(error, KeyringFileError::Unwritable { .. }), "{error}");
-    let mut left = names(folder.path());
+    let mut left = names(dir.path());
     left.sort();
-    assert_eq!(left, ["folder", "keyring.json"]);
+    assert_eq!(left, ["dir", "keyring.json"]);
 
-    for path in ["", "/", "no/such/folder/keyring.json"] {
+    for path in ["", "/", "no/such/dir/keyring.json"] {
         let error = KeyringFile::save(path, &keys()).unwrap_err();
         assert!(matches!(error, KeyringFileError::Unwritable { .. }), "{error}");
     }
@@ -152,8 +152,8 @@ fn a_failed_save_leaves_only_the_old_file() {
 #[test]
 fn only_the_owner_can_read_a_saved_file() {
     use std::os::unix::fs::PermissionsExt;
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("keyring.json");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("keyring.json");
     KeyringFile::save(&path, &keys()).unwrap();
     let mode = || fs::metadata(&path).unwrap().permissions().mode() & 0o777;
     assert_eq!(mode(), 0o600);
@@ -168,26 +168,26 @@ fn only_the_owner_can_read_a_saved_file() {
     assert_eq!(mode(), 0o600, "saving restricts the permissions again");
 }
 
-/// A folder without read permission cannot be opened to sync it.
+/// A directory without read permission cannot be opened to sync it.
 #[test]
-fn a_file_is_saved_even_if_its_folder_cannot_be_synced() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("keyring.json");
+fn a_file_is_saved_even_if_its_dir_cannot_be_synced() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("keyring.json");
     let keys = keys();
     let unreadable = |_: &Path| Err(io::ErrorKind::PermissionDenied.into());
     replace(&path, render(&keys).as_bytes(), unreadable).unwrap();
     assert_eq!(KeyringFile::load(&path).unwrap().keys, keys);
-    assert_eq!(names(folder.path()), ["keyring.json"]);
+    assert_eq!(names(dir.path()), ["keyring.json"]);
 }
 
 #[test]
 fn temporary_files_of_killed_processes_are_removed() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("keyring.json");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("keyring.json");
     KeyringFile::save(&path, &keys()).unwrap();
     let hour_ago = std::time::SystemTime::now() - Duration::from_secs(3600);
     let write = |name: &str, old: bool| {
-        let file = File::create(folder.path().join(name)).unwrap();
+        let file = File::create(dir.path().join(name)).unwrap();
         if old {
             file.set_modified(hour_ago).unwrap();
         }
@@ -207,9 +207,9 @@ fn temporary_files_of_killed_processes_are_removed() {
     assert_eq!(KeyringFile::remove_leftovers(&path).unwrap(), 0);
     let mut expected: Vec<_> = kept.iter().map(|(name, _)| (*name).to_owned()).collect();
     expected.push("keyring.json".to_owned());
-    let mut left = names(folder.path());
+    let mut left = names(dir.path());
     left.sort();
     expected.sort();
     assert_eq!(left, expected);
-    assert!(KeyringFile::remove_leftovers(folder.path().join("no/such/folder")).is_err());
+    assert!(KeyringFile::remove_leftovers(dir.path().join("no/such/dir")).is_err());
 }

@@ -7,8 +7,8 @@ use crate::nodes::{Agent, Member, wait};
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs Serf"]
 async fn a_name_in_use_costs_only_the_second_node() {
-    let folder = tempfile::tempdir().unwrap();
-    let (mut agents, members) = crate::pool(folder.path(), None).await;
+    let dir = tempfile::tempdir().unwrap();
+    let (mut agents, members) = crate::pool(dir.path(), None).await;
     let second = Member::start("go2", None).await;
     let refused = second.serf.join(agents[0].addr).await.unwrap_err();
     assert!(format!("{refused:?}").contains("NameNotFree"), "{refused:?}");
@@ -41,9 +41,9 @@ async fn a_name_in_use_costs_only_the_second_node() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs Serf"]
 async fn no_event_is_lost_while_all_agents_are_replaced() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let mut agents: Vec<_> =
-        (0..3).map(|i| Agent::start(&format!("n{i}"), folder.path(), None)).collect();
+        (0..3).map(|i| Agent::start(&format!("n{i}"), dir.path(), None)).collect();
     for agent in &agents {
         wait("an agent starts", || agent.status(&agent.name).is_some()).await;
         agent.run("join", &[&agents[0].addr.to_string()]);

@@ -19,8 +19,8 @@ use memberlist_serf::{Answer, KeyCommand, QueryOptions, Status};
 use crate::nodes::{Agent, BOUND, Member, wait};
 
 /// Starts three agents and twelve Rust members.
-async fn pool(folder: &Path, key: Option<&str>) -> (Vec<Agent>, Vec<Member>) {
-    let agents: Vec<_> = (0..3).map(|i| Agent::start(&format!("go{i}"), folder, key)).collect();
+async fn pool(dir: &Path, key: Option<&str>) -> (Vec<Agent>, Vec<Member>) {
+    let agents: Vec<_> = (0..3).map(|i| Agent::start(&format!("go{i}"), dir, key)).collect();
     for agent in &agents {
         wait("an agent starts", || agent.status(&agent.name).is_some()).await;
     }
@@ -124,8 +124,8 @@ async fn check_departures(agents: &[Agent], members: &mut Vec<Member>) {
 }
 
 async fn check(key: Option<&str>) {
-    let folder = tempfile::tempdir().unwrap();
-    let (agents, mut members) = pool(folder.path(), key).await;
+    let dir = tempfile::tempdir().unwrap();
+    let (agents, mut members) = pool(dir.path(), key).await;
     check_events(&agents, &members).await;
     check_queries(&agents, &members).await;
     if key.is_some() {

@@ -36,31 +36,31 @@ pub(crate) fn free_addr() -> SocketAddr {
 }
 
 impl Agent {
-    pub(crate) fn start(name: &str, folder: &Path, key: Option<&str>) -> Self {
-        Self::start_at(name, folder, key, free_addr(), &[])
+    pub(crate) fn start(name: &str, dir: &Path, key: Option<&str>) -> Self {
+        Self::start_at(name, dir, key, free_addr(), &[])
     }
 
     pub(crate) fn start_at(
         name: &str,
-        folder: &Path,
+        dir: &Path,
         key: Option<&str>,
         addr: SocketAddr,
         flags: &[String],
     ) -> Self {
-        Self::start_with_rpc(name, folder, key, addr, free_addr(), flags)
+        Self::start_with_rpc(name, dir, key, addr, free_addr(), flags)
     }
 
     pub(crate) fn start_with_rpc(
         name: &str,
-        folder: &Path,
+        dir: &Path,
         key: Option<&str>,
         addr: SocketAddr,
         rpc: SocketAddr,
         flags: &[String],
     ) -> Self {
-        let events = folder.join(format!("{name}.events"));
+        let events = dir.join(format!("{name}.events"));
         fs::write(&events, "").unwrap();
-        let log = folder.join(format!("{name}.log"));
+        let log = dir.join(format!("{name}.log"));
         let output = fs::File::create(&log).unwrap();
         let mut command = Command::new(program());
         command
@@ -75,7 +75,7 @@ impl Agent {
             .stderr(output);
         if let Some(key) = key {
             // With a file, Serf changes keys while it runs.
-            let file = folder.join(format!("{name}.keys"));
+            let file = dir.join(format!("{name}.keys"));
             fs::write(&file, format!("[{key:?}]")).unwrap();
             command.arg(format!("-keyring-file={}", file.display()));
         }

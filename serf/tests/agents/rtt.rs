@@ -67,7 +67,7 @@ fn printed_rtt(agent: &Agent, other: &str) -> Option<f64> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs Serf, and takes some minutes"]
 async fn estimated_round_trips_are_within_a_fifth() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let (binds, shown) = ([(); 6].map(|()| free_addr()), [(); 6].map(|()| free_addr()));
     let nodes: BTreeMap<_, _> = binds.iter().enumerate().map(|(i, addr)| (*addr, i)).collect();
     for (i, addr) in shown.iter().enumerate() {
@@ -76,7 +76,7 @@ async fn estimated_round_trips_are_within_a_fifth() {
     let (mut agents, mut members) = (Vec::new(), Vec::new());
     for i in 0..3 {
         let flags = [format!("-advertise={}", shown[i])];
-        let agent = Agent::start_at(&format!("n{i}"), folder.path(), None, binds[i], &flags);
+        let agent = Agent::start_at(&format!("n{i}"), dir.path(), None, binds[i], &flags);
         wait("an agent starts", || agent.status(&agent.name).is_some()).await;
         agent.run("join", &[&shown[0].to_string()]);
         agents.push(agent);

@@ -7,20 +7,20 @@ use std::os::unix::process::CommandExt;
 use std::process::{Command, Output, Stdio};
 
 use memberlist_tests::process::{BOUND, know_each_other, names};
-use memberlist_tests::program::{Agent, Folder, KEY, program};
+use memberlist_tests::program::{Agent, KEY, TempDir, program};
 use serde_json::Value;
 
-/// Starts an agent that keeps its socket in this folder.
-fn start(folder: &Folder, name: &'static str, more: &[&str]) -> Agent {
+/// Starts an agent that keeps its socket in this directory.
+fn start(dir: &TempDir, name: &'static str, more: &[&str]) -> Agent {
     let mut command = Command::new(program());
     command.args(["--name", name, "--bind", "127.0.0.1:0", "--preset", "local", "--json"]);
-    command.args(more).env("XDG_RUNTIME_DIR", folder.file(""));
+    command.args(more).env("XDG_RUNTIME_DIR", dir.file(""));
     Agent::spawn(name, command)
 }
 
-fn ask(folder: &Folder, command: &[&str]) -> Output {
+fn ask(dir: &TempDir, command: &[&str]) -> Output {
     let mut client = Command::new(program());
-    client.args(command).env("XDG_RUNTIME_DIR", folder.file("")).stdin(Stdio::null());
+    client.args(command).env("XDG_RUNTIME_DIR", dir.file("")).stdin(Stdio::null());
     client.output().unwrap()
 }
 
@@ -31,79 +31,79 @@ fn json(output: &Output) -> Value {
 
 #[test]
 fn operators_can_talk_to_a_running_agent() {
-    let folder = Folder::new("control");
-    // Agents of other tests may run, and use the folder of the system.
-    let none = ask(&folder, &["members", "--agent", "nobody"]);
+    let dir = TempDir::new("control");
+    // Agents of other tests may run, and use the directory of the system.
+    let none = ask(&dir, &["members", "--agent", "nobody"]);
     assert_eq!(none.status.code(), Some(1));
     assert!(String::from_utf8_lossy(&none.stderr).contains("no agent with the name nobody"));
 
-    let mut a = start(&folder, "a", &["--label", "blue"]);
-    let own = std::fs::read_dir(folder.file("memberlist-agent")).unwrap().next().unwrap().unwrap();
+    let mut a = start(&dir, "a", &["--label", "blue"]);
+    let own = std::fs::read_dir(dir.file("memberlist-agent")).unwrap().next().unwrap().unwrap();
     assert_eq!(own.metadata().unwrap().permissions().mode() & 0o777, 0o600);
-    let info = json(&ask(&folder, &["info", "--json"]));
+    let info = json(&ask(&dir, &["info", "--json"]));
     assert_eq!(
         (&info["event"], &info["name"], &info["label"]),
         (&"info".into(), &"a".into(), &"blue".into())
     );
 
     let mut events = Command::new(program());
-    events.args(["events", "--json", "--agent", "a"]).env("XDG_RUNTIME_DIR", folder.file(""));
+    events.args(["events", "--json", "--agent", "a"]).env("XDG_RUNTIME_DIR", dir.file(""));
     let mut events = events.stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(events.stdout.take().unwrap()).lines();
 
     let join = ["--label", "blue", "--join", &a.addr.clone()];
-    let b = start(&folder, "b", &join);
+    let b = start(&dir, "b", &join);
     let joined: Value = serde_json::from_str(&lines.next().unwrap().unwrap()).unwrap();
     assert_eq!((&joined["event"], &joined["name"]), (&"join".into(), &"b".into()));
     events.kill().unwrap();
     events.wait().unwrap();
 
     for (wrong, hint) in [("membrs", "`members`"), ("Members", "`members`")] {
-        let refused = ask(&folder, &[wrong]);
+        let refused = ask(&dir, &[wrong]);
         assert_eq!(refused.status.code(), Some(2));
         assert!(String::from_utf8_lossy(&refused.stderr).contains(hint), "{refused:?}");
     }
     let long = "x".repeat(70_000);
-    let cut = ask(&folder, &["send", "b", &long, "--agent", "a"]);
+    let cut = ask(&dir, &["send", "b", &long, "--agent", "a"]);
     assert!(String::from_utf8_lossy(&cut.stderr).contains("was skipped"), "{cut:?}");
-    let quoted = ask(&folder, &["explain", "unknown command", "--agent", "a"]);
+    let quoted = ask(&dir, &["explain", "unknown command", "--agent", "a"]);
     assert!(String::from_utf8_lossy(&quoted.stderr).contains("no member is called"), "{quoted:?}");
-    let unknown_flag = ask(&folder, &["members", "--agnt", "a"]);
+    let unknown_flag = ask(&dir, &["members", "--agnt", "a"]);
     assert_eq!(unknown_flag.status.code(), Some(2));
 
-    let several = String::from_utf8(ask(&folder, &["members"]).stderr).unwrap();
+    let several = String::from_utf8(ask(&dir, &["members"]).stderr).unwrap();
     assert!(several.contains("--agent"), "{several}");
     let mut both = [a, b];
     know_each_other(&mut both);
-    let members = json(&ask(&folder, &["members", "--json", "--agent=a"]));
+    let members = json(&ask(&dir, &["members", "--json", "--agent=a"]));
     assert_eq!(names(&members["members"]), ["a", "b"]);
-    let text = ask(&folder, &["explain", "b", "--agent", "a"]);
+    let text = ask(&dir, &["explain", "b", "--agent", "a"]);
     assert!(String::from_utf8_lossy(&text.stdout).contains("alive"), "{text:?}");
-    let unknown = ask(&folder, &["explain", "c", "--agent", "a"]);
+    let unknown = ask(&dir, &["explain", "c", "--agent", "a"]);
     assert_eq!((unknown.status.code(), unknown.stdout.len()), (Some(1), 0));
 
-    json(&ask(&folder, &["leave", "--json", "--agent", "b"]));
+    json(&ask(&dir, &["leave", "--json", "--agent", "b"]));
     let [left, b] = both;
     a = left;
     a.event_of("leave", "b");
-    assert_eq!(json(&ask(&folder, &["info", "--json", "--agent=b"]))["state"], "left");
-    json(&ask(&folder, &["broadcast", "--json", "--agent=a", "--", "--text"]));
+    assert_eq!(json(&ask(&dir, &["info", "--json", "--agent=b"]))["state"], "left");
+    json(&ask(&dir, &["broadcast", "--json", "--agent=a", "--", "--text"]));
     // The socket of a killed agent does not confuse the commands.
     drop(b);
-    assert!(ask(&folder, &["members"]).status.success());
+    assert!(ask(&dir, &["members"]).status.success());
 }
 
 #[test]
 fn a_given_socket_path_is_used_once() {
-    let folder = Folder::new("control-path");
-    let (path, file) = (folder.file("agent.sock"), folder.file("text"));
+    let dir = TempDir::new("control-path");
+    let (path, file) = (dir.file("agent.sock"), dir.file("text"));
     std::fs::write(&file, "text").unwrap();
-    let start = |name, path: &str| start(&folder, name, &["--socket", path]);
+    let start = |name, path: &str| start(&dir, name, &["--socket", path]);
     let a = start("a", &path);
-    assert_eq!(json(&ask(&folder, &["info", "--json", "--socket", &path]))["name"], "a");
+    assert_eq!(json(&ask(&dir, &["info", "--json", "--socket", &path]))["name"], "a");
     let flags = ["--name", "b", "--bind", "127.0.0.1:0", "--socket"];
     for (path, reason) in [(&path, "another agent uses this socket"), (&file, "another file")] {
-        let refused = ask(&folder, &[&flags[..], &[path]].concat());
+        let refused = ask(&dir, &[&flags[..], &[path]].concat());
         assert_eq!(refused.status.code(), Some(1));
         assert!(String::from_utf8_lossy(&refused.stderr).contains(reason), "{refused:?}");
     }
@@ -115,11 +115,11 @@ fn a_given_socket_path_is_used_once() {
 
 #[test]
 fn a_stopped_agent_blocks_no_command_for_another_one() {
-    let folder = Folder::new("control-stopped");
-    let [_a, b] = ["a", "b"].map(|name| start(&folder, name, &[]));
+    let dir = TempDir::new("control-stopped");
+    let [_a, b] = ["a", "b"].map(|name| start(&dir, name, &[]));
     b.signal("STOP");
-    assert_eq!(json(&ask(&folder, &["info", "--json", "--agent", "a"]))["name"], "a");
-    let refused = String::from_utf8(ask(&folder, &["leave"]).stderr).unwrap();
+    assert_eq!(json(&ask(&dir, &["info", "--json", "--agent", "a"]))["name"], "a");
+    let refused = String::from_utf8(ask(&dir, &["leave"]).stderr).unwrap();
     assert!(refused.contains("several agents"), "{refused}");
 }
 
@@ -137,15 +137,15 @@ fn subscribe(path: &str) -> (BufReader<UnixStream>, String) {
 
 #[test]
 fn clients_of_events_block_no_command_and_free_their_places() {
-    let folder = Folder::new("control-events");
-    let path = folder.file("a.sock");
-    let a = start(&folder, "a", &["--socket", &path]);
-    let mut both = [start(&folder, "b", &["--join", &a.addr]), a];
+    let dir = TempDir::new("control-events");
+    let path = dir.file("a.sock");
+    let a = start(&dir, "a", &["--socket", &path]);
+    let mut both = [start(&dir, "b", &["--join", &a.addr]), a];
     know_each_other(&mut both);
     let mut clients: Vec<_> = (0..32).map(|_| subscribe(&path)).collect();
     assert!(clients.iter().all(|(_, first)| first.contains("join") && first.contains("Z\"")));
     assert!(subscribe(&path).1.contains("32 clients"));
-    json(&ask(&folder, &["info", "--json", "--socket", &path]));
+    json(&ask(&dir, &["info", "--json", "--socket", &path]));
 
     both[0].say("meta new");
     let mut next = String::new();
@@ -176,11 +176,11 @@ fn earlier_agent(listener: &UnixListener, clients: usize) -> Vec<String> {
 
 #[test]
 fn an_agent_of_an_earlier_release_gets_the_command_as_a_line() {
-    let folder = Folder::new("control-earlier");
-    let path = folder.file("a.sock");
+    let dir = TempDir::new("control-earlier");
+    let path = dir.file("a.sock");
     let listener = UnixListener::bind(&path).unwrap();
     let agent = std::thread::spawn(move || earlier_agent(&listener, 2));
-    assert_eq!(ask(&folder, &["event", "a b", "c", "--socket", &path]).stdout, b"done\n");
+    assert_eq!(ask(&dir, &["event", "a b", "c", "--socket", &path]).stdout, b"done\n");
     assert_eq!(agent.join().unwrap()[1], "event \"a b\" c");
 }
 
@@ -188,15 +188,15 @@ fn an_agent_of_an_earlier_release_gets_the_command_as_a_line() {
 #[ignore = "needs root"]
 fn no_key_is_sent_to_the_socket_of_another_user() {
     const OWNER: u32 = 54322;
-    let folder = Folder::new("control-user");
-    let [copy, run, path] = ["agent", "run", "run/a.sock"].map(|name| folder.file(name));
+    let dir = TempDir::new("control-user");
+    let [copy, run, path] = ["agent", "run", "run/a.sock"].map(|name| dir.file(name));
     let set_mode =
         |path: &str, mode| std::fs::set_permissions(path, PermissionsExt::from_mode(mode)).unwrap();
     std::fs::create_dir(&run).unwrap();
     std::os::unix::fs::chown(&run, Some(OWNER), None).unwrap();
     set_mode(&run, 0o755);
     // Any user could have created `run`.
-    set_mode(&folder.file(""), 0o777);
+    set_mode(&dir.file(""), 0o777);
     // Other users may have no access to the build directory. A copy by this process could leave the file open in the
     // child of another test, and then it could not be executed.
     assert!(Command::new("cp").arg(program()).arg(&copy).status().unwrap().success());
@@ -216,14 +216,14 @@ fn no_key_is_sent_to_the_socket_of_another_user() {
     json(&install(OWNER));
     json(&run_as(0, &["members"]).output().unwrap());
     // Now `run` is like the runtime directory of a service.
-    set_mode(&folder.file(""), 0o755);
+    set_mode(&dir.file(""), 0o755);
     json(&install(0));
 }
 
 #[test]
 fn the_service_manager_is_told_when_the_agent_is_ready() {
-    let folder = Folder::new("notify");
-    let path = folder.file("notify");
+    let dir = TempDir::new("notify");
+    let path = dir.file("notify");
     assert_notifies(&UnixDatagram::bind(&path).unwrap(), &path);
 }
 
@@ -255,9 +255,9 @@ fn assert_notifies(manager: &UnixDatagram, path: &str) {
 
 #[test]
 fn completions_and_the_manual_page_have_all_commands() {
-    let folder = Folder::new("print");
+    let dir = TempDir::new("print");
     for command in [&["completions", "bash"][..], &["completions", "fish"], &["man"]] {
-        let output = ask(&folder, command);
+        let output = ask(&dir, command);
         let text = String::from_utf8_lossy(&output.stdout);
         assert!(output.status.success() && text.contains("explain") && text.contains("keygen"));
     }
@@ -270,6 +270,6 @@ fn completions_and_the_manual_page_have_all_commands() {
     };
     assert!(complete("memberlist-agent keys").contains("rotate"));
     assert!(complete("memberlist-agent members").contains("--agent"));
-    let version = String::from_utf8(ask(&folder, &["--version"]).stdout).unwrap();
+    let version = String::from_utf8(ask(&dir, &["--version"]).stdout).unwrap();
     assert!(version.contains('(') && version.trim_end().ends_with(')'), "{version}");
 }

@@ -11,7 +11,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use memberlist_tests::process::{BOUND, know_each_other};
-use memberlist_tests::program::{Agent, Folder, cluster, cluster_with, program};
+use memberlist_tests::program::{Agent, TempDir, cluster, cluster_with, program};
 use serde_json::Value;
 
 use crate::namespaces::Namespaces;
@@ -78,8 +78,8 @@ fn connections() -> String {
 
 #[test]
 fn a_killed_process_is_dead_at_once_and_a_restart_joins() {
-    let folder = Folder::new("crashes");
-    let settings = folder.file("slow.toml");
+    let dir = TempDir::new("crashes");
+    let settings = dir.file("slow.toml");
     std::fs::write(&settings, SLOW_PROBES).unwrap();
     let flags = |_: &str| ["--config", &settings].map(str::to_owned).to_vec();
     dies_and_returns(flags, |d| until_watched(&d.addr, 3, connections));
@@ -87,8 +87,8 @@ fn a_killed_process_is_dead_at_once_and_a_restart_joins() {
 
 #[test]
 fn a_killed_process_is_dead_at_once_over_tcp() {
-    let folder = Folder::new("crashes-tcp");
-    let (settings, out) = (folder.file("slow.toml"), folder.file("certs"));
+    let dir = TempDir::new("crashes-tcp");
+    let (settings, out) = (dir.file("slow.toml"), dir.file("certs"));
     std::fs::write(&settings, SLOW_PROBES).unwrap();
     certs(&out, &["a", "b", "c", "d"], &[]);
     let more = ["--transport", "tcp", "--config", &settings].map(str::to_owned);
@@ -100,8 +100,8 @@ fn a_killed_process_is_dead_at_once_over_tcp() {
 /// QUIC itself shows nothing, but the TCP port beside it does.
 #[test]
 fn a_killed_process_is_dead_at_once_over_quic() {
-    let folder = Folder::new("crashes-quic");
-    let (settings, out) = (folder.file("slow.toml"), folder.file("certs"));
+    let dir = TempDir::new("crashes-quic");
+    let (settings, out) = (dir.file("slow.toml"), dir.file("certs"));
     std::fs::write(&settings, SLOW_PROBES).unwrap();
     certs(&out, &["a", "b", "c", "d"], &[]);
     let more = ["--preset", "lan", "--show-crashes", "--config", &settings];

@@ -5,7 +5,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use memberlist_tests::process::BOUND;
-use memberlist_tests::program::{Agent, Folder, program, run_to_end};
+use memberlist_tests::program::{Agent, TempDir, program, run_to_end};
 
 use crate::keys::{fingerprint, keygen};
 use crate::observability::http::{get, until};
@@ -24,11 +24,11 @@ fn replaced(text: &str, values: &[(&str, &str)]) -> String {
 
 #[test]
 fn the_systemd_unit_starts_an_agent_with_the_documented_settings() {
-    let folder = Folder::new("systemd");
+    let dir = TempDir::new("systemd");
     let page = deploy("README.md");
     let settings = page.split("```toml\n").nth(1).unwrap().split("```").next().unwrap();
     let (config, keyring, socket) =
-        (folder.file("agent.toml"), folder.file("keyring.json"), folder.file("agent.sock"));
+        (dir.file("agent.toml"), dir.file("keyring.json"), dir.file("agent.sock"));
     std::fs::write(&keyring, format!("[\"{}\"]\n", keygen(&[]))).unwrap();
     let values = [
         ("0.0.0.0:7946", "127.0.0.1:0"),
@@ -113,8 +113,8 @@ fn publish(path: &str, keys: &[&str]) {
 
 #[test]
 fn a_pod_that_restarts_after_a_rotation_is_a_ready_member() {
-    let folder = Folder::new("kubernetes");
-    let keyring = folder.file("keyring.json");
+    let dir = TempDir::new("kubernetes");
+    let keyring = dir.file("keyring.json");
     let [old, new] = [(); 2].map(|()| keygen(&[]));
     let ip = if memberlist_tests::skip::has_ipv6() { "::1" } else { "127.0.0.1" };
     publish(&keyring, &[&old]);
@@ -136,11 +136,11 @@ fn a_pod_that_restarts_after_a_rotation_is_a_ready_member() {
 
 #[test]
 fn a_pod_that_its_seed_rejects_is_alive_and_not_ready() {
-    let folder = Folder::new("kubernetes-rejected");
-    let [right, wrong] = ["right", "wrong"].map(|name| folder.file(name));
+    let dir = TempDir::new("kubernetes-rejected");
+    let [right, wrong] = ["right", "wrong"].map(|name| dir.file(name));
     [&right, &wrong].iter().for_each(|path| publish(path, &[&keygen(&[])]));
     let first = Pod::start("first", "127.0.0.1", NO_SEED, &right, &[]);
-    let socket = folder.file("twin.sock");
+    let socket = dir.file("twin.sock");
     for (name, keyring, flags) in [
         ("key", &wrong, &[][..]),
         ("label", &right, &["--label=other"]),
@@ -157,8 +157,8 @@ fn a_pod_that_its_seed_rejects_is_alive_and_not_ready() {
 
 #[test]
 fn rejected_pods_that_have_joined_each_other_are_not_ready() {
-    let folder = Folder::new("kubernetes-pair");
-    let [right, wrong] = ["right", "wrong"].map(|name| folder.file(name));
+    let dir = TempDir::new("kubernetes-pair");
+    let [right, wrong] = ["right", "wrong"].map(|name| dir.file(name));
     [&right, &wrong].iter().for_each(|path| publish(path, &[&keygen(&[])]));
     let a = Pod::start("a", "127.0.0.1", NO_SEED, &right, &[]);
     let b = Pod::start("b", "127.0.0.1", &a.agent.addr, &right, &[]);
@@ -173,18 +173,16 @@ fn rejected_pods_that_have_joined_each_other_are_not_ready() {
 
 #[test]
 fn a_foreign_certificate_makes_only_the_joining_pod_not_ready() {
-    let folder = Folder::new("kubernetes-certificates");
-    let keyring = folder.file("keyring.json");
+    let dir = TempDir::new("kubernetes-certificates");
+    let keyring = dir.file("keyring.json");
     publish(&keyring, &[&keygen(&[])]);
     for name in ["first", "foreign"] {
-        assert!(
-            run_to_end(&["certs", "--out", &folder.file(name), "--name", name]).status.success()
-        );
+        assert!(run_to_end(&["certs", "--out", &dir.file(name), "--name", name]).status.success());
     }
     for transport in ["tcp", "quic"] {
         let start = |name: &'static str, seed: &str| {
             let [cert, key, ca] = [&format!("{name}.pem"), &format!("{name}.key"), "ca.pem"]
-                .map(|file| folder.file(&format!("{name}/{file}")));
+                .map(|file| dir.file(&format!("{name}/{file}")));
             let flags =
                 ["--transport", transport, "--tls-cert", &cert, "--tls-key", &key, "--tls-ca", &ca];
             Pod::start(name, "127.0.0.1", seed, &keyring, &flags)

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use memberlist_tests::program::{Folder, KEY, run_to_end};
+use memberlist_tests::program::{KEY, TempDir, run_to_end};
 
 const TOML: &str = "name = \"a\"\n[agent]\nbind = \"127.0.0.1:0\"\n";
 const JSON: &str = r#"{"name": "a", "agent": {"bind": "127.0.0.1:0"}}"#;
@@ -23,9 +23,9 @@ fn refusal(file: &str, content: impl AsRef<[u8]>, flags: &[&str]) -> String {
 
 #[test]
 fn the_first_character_decides_about_a_file_without_a_known_extension() {
-    let folder = Folder::new("extensions");
+    let dir = TempDir::new("extensions");
     let printed = |name: &str, content: &str| {
-        let file = folder.file(name);
+        let file = dir.file(name);
         fs::write(&file, content).unwrap();
         let output = run_to_end(&["--config", &file, "--print-config"]);
         assert_eq!(output.status.code(), Some(0), "{name}: {output:?}");
@@ -39,7 +39,7 @@ fn the_first_character_decides_about_a_file_without_a_known_extension() {
         assert_eq!(printed(name, TOML), expected, "{name}");
     }
     for (name, content, format) in [("b.toml", JSON, "TOML"), ("b.json", TOML, "JSON")] {
-        let file = folder.file(name);
+        let file = dir.file(name);
         let reported = refusal(&file, content, &["--config", &file]);
         let expected = format!("read as {format} because of its name");
         assert!(reported.contains(&expected), "{reported}");
@@ -48,16 +48,16 @@ fn the_first_character_decides_about_a_file_without_a_known_extension() {
 
 #[test]
 fn an_empty_settings_file_is_called_empty() {
-    let folder = Folder::new("empty");
+    let dir = TempDir::new("empty");
     for name in ["a.toml", "a.json", "a.conf"] {
-        let file = folder.file(name);
+        let file = dir.file(name);
         for content in ["", " \r\n", "\u{feff}"] {
             let reported = refusal(&file, content, &["--config", &file]);
             assert!(reported.contains(&format!("{file}: the file is empty")), "{reported}");
         }
     }
     // An empty TOML file is valid, so it does no harm if the flags are complete.
-    let file = folder.file("a.toml");
+    let file = dir.file("a.toml");
     let flags = ["--name", "a", "--bind", "127.0.0.1:0", "--print-config"];
     let output = run_to_end(&[&["--config", &file][..], &flags].concat());
     assert_eq!(output.status.code(), Some(0), "{output:?}");
@@ -65,19 +65,19 @@ fn an_empty_settings_file_is_called_empty() {
 
 #[test]
 fn files_in_utf_16_are_named_as_such() {
-    let folder = Folder::new("utf-16");
+    let dir = TempDir::new("utf-16");
     let node = ["--name", "a", "--bind", "127.0.0.1:0"];
     for (name, content) in [("a.toml", TOML), ("a.json", JSON), ("a.conf", JSON)] {
-        let file = folder.file(name);
+        let file = dir.file(name);
         let reported = refusal(&file, utf_16(content), &["--config", &file]);
         assert!(reported.contains("saved as UTF-16"), "{reported}");
     }
-    let keyring = folder.file("keyring");
+    let keyring = dir.file("keyring");
     let flags = [&node[..], &["--keyring", &keyring]].concat();
     let reported = refusal(&keyring, utf_16(&format!("[\"{KEY}\"]")), &flags);
     assert!(reported.contains("saved as UTF-16"), "{reported}");
 
-    let certs = folder.file("certs");
+    let certs = dir.file("certs");
     let made = run_to_end(&["certs", "--out", &certs, "--name", "a"]);
     assert_eq!(made.status.code(), Some(0), "{made:?}");
     let [cert, key, ca] = ["a.pem", "a.key", "ca.pem"].map(|name| format!("{certs}/{name}"));
@@ -95,8 +95,8 @@ fn files_in_utf_16_are_named_as_such() {
 
 #[test]
 fn invalid_entries_of_lists_are_named() {
-    let folder = Folder::new("entries");
-    let file = folder.file("a.toml");
+    let dir = TempDir::new("entries");
+    let file = dir.file("a.toml");
     let config = ["--config", &file];
     for (entry, named) in [
         ("a b c", "\"a b c\": a host has no spaces"),
@@ -108,7 +108,7 @@ fn invalid_entries_of_lists_are_named() {
         assert!(reported.contains("--join") && reported.contains(named), "{reported}");
     }
 
-    let keyring = folder.file("keyring");
+    let keyring = dir.file("keyring");
     let flags = ["--name", "a", "--bind", "127.0.0.1:0", "--keyring", &keyring];
     let reported = refusal(&keyring, format!("[\"{KEY}\", \"\"]"), &flags);
     assert!(reported.contains("key 2: "), "{reported}");

@@ -9,7 +9,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use memberlist_tests::process::BOUND;
-use memberlist_tests::program::{Agent, Folder};
+use memberlist_tests::program::{Agent, TempDir};
 use serde_json::Value;
 
 use crate::namespaces::Namespaces;
@@ -106,8 +106,8 @@ fn an_agent_follows_the_address_of_its_host() {
 #[ignore = "needs root, to make network namespaces"]
 fn an_agent_over_quic_follows_the_address_of_its_host() {
     let hosts = two_hosts();
-    let folder = Folder::new("moving");
-    let out = folder.file("made");
+    let dir = TempDir::new("moving");
+    let out = dir.file("made");
     certs(&out, &["a", "b"], &[]);
     follows_addresses(&hosts, |name| quic(&out, name, &[]));
 }

@@ -4,7 +4,7 @@ use std::fs;
 
 use memberlist::security::{KeySize, KeyringFile, SecretKey};
 use memberlist_tests::process::names;
-use memberlist_tests::program::{Agent, Folder, cluster, run_to_end};
+use memberlist_tests::program::{Agent, TempDir, cluster, run_to_end};
 use serde_json::Value;
 
 pub(crate) fn keygen(flags: &[&str]) -> String {
@@ -125,8 +125,8 @@ fn keys_are_installed_activated_and_removed_step_by_step() {
 
 #[test]
 fn a_keyring_file_is_created_and_updated() {
-    let folder = Folder::new("keyring");
-    let (file, key) = (folder.file("keyring.json"), keygen(&[]));
+    let dir = TempDir::new("keyring");
+    let (file, key) = (dir.file("keyring.json"), keygen(&[]));
     let mut a = Agent::start("a", &["--preset", "local", "--keyring", &file, "--key", &key]);
     let new = a.ask("keys rotate", "keys")["key"].as_str().unwrap().to_owned();
     let saved = KeyringFile::load(&file).unwrap().keys;
@@ -139,7 +139,7 @@ fn a_keyring_file_is_created_and_updated() {
     assert_eq!(keys(&mut a), [(new, 1, 1)]);
 
     // The error about an invalid file does not contain the file's keys.
-    let bad = folder.file("bad.json");
+    let bad = dir.file("bad.json");
     fs::write(&bad, format!("[{key:?}, \"{}\"]", &key[1..])).unwrap();
     let output = run_to_end(&["--name", "a", "--bind", "127.0.0.1:0", "--keyring", &bad]);
     let reported = String::from_utf8_lossy(&output.stderr).into_owned();
@@ -191,8 +191,8 @@ fn a_running_cluster_changes_to_encryption_and_a_label() {
 
 #[test]
 fn the_key_flag_keeps_the_keyring_file_of_the_settings() {
-    let folder = Folder::new("flag-and-file");
-    let [settings, ring] = ["settings.toml", "ring"].map(|name| folder.file(name));
+    let dir = TempDir::new("flag-and-file");
+    let [settings, ring] = ["settings.toml", "ring"].map(|name| dir.file(name));
     fs::write(&settings, format!("[encryption]\nkeyring_file = {ring:?}\n")).unwrap();
     let mut agent = Agent::start("a", &["--config", &settings, "--key", &keygen(&[])]);
     let rotated = agent.ask("keys rotate", "keys");
@@ -203,8 +203,8 @@ fn the_key_flag_keeps_the_keyring_file_of_the_settings() {
 
 #[test]
 fn an_incomplete_key_step_has_a_failing_exit_status() {
-    let folder = Folder::new("incomplete");
-    let [socket, directory, ring] = ["socket", "keys", "keys/ring"].map(|name| folder.file(name));
+    let dir = TempDir::new("incomplete");
+    let [socket, directory, ring] = ["socket", "keys", "keys/ring"].map(|name| dir.file(name));
     fs::create_dir(&directory).unwrap();
     let mut agent =
         Agent::start("a", &["--socket", &socket, "--keyring", &ring, "--key", &keygen(&[])]);

@@ -197,7 +197,7 @@ fn invalid_flags_are_rejected_with_one_line() {
         (&[&name, &bind, &["--no-encrypt-outgoing"]], "--key or --keyring"),
         (&[&name, &bind, &["--no-verify-incoming"]], "--key or --keyring"),
         (&[&name, &bind, &["--no-require-label"]], "--label"),
-        (&[&name, &bind, &["--keyring", "no such folder/file"]], "add a --key"),
+        (&[&name, &bind, &["--keyring", "no such directory/file"]], "add a --key"),
         (&[&name, &bind, &["--key", CUT_KEY]], "number 1, read as base64: the key is not"),
         (&[&name, &bind, &["--key", KEY, CUT_KEY]], "number 2, read as base64: the key is not"),
         (&[&name, &bind, &["--key", KEY], &["--key", CUT_KEY]], "number 2"),

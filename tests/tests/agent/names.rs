@@ -10,12 +10,12 @@ use std::thread;
 use hickory_proto::op::Message;
 use hickory_proto::rr::rdata::A;
 use hickory_proto::rr::{RData, Record, RecordType};
-use memberlist_tests::program::{Agent, Folder, program};
+use memberlist_tests::program::{Agent, TempDir, program};
 
 /// A loopback address that no other test uses. It is needed because the port of name servers is fixed.
 const NAME_SERVER: &str = "127.99.53.53";
 
-/// Answers all A queries with 127.0.0.1, and other queries with no records, until the test process ends.
+/// Answers all A queries with 127.0.0.1, and other queries with no records, until the test process exits.
 fn serve_names() {
     let socket = UdpSocket::bind((NAME_SERVER, 53)).unwrap();
     thread::spawn(move || {
@@ -38,8 +38,8 @@ fn serve_names() {
 fn changed_hosts_and_name_servers_are_used_at_once() {
     let namespace = Command::new("unshare").args(["--mount", "true"]).status();
     assert!(namespace.unwrap().success(), "mount namespaces need root");
-    let folder = Folder::new("names");
-    let [hosts, servers] = ["hosts", "resolv.conf"].map(|name| folder.file(name));
+    let dir = TempDir::new("names");
+    let [hosts, servers] = ["hosts", "resolv.conf"].map(|name| dir.file(name));
     fs::write(&hosts, "").unwrap();
     fs::write(&servers, "").unwrap();
 

@@ -7,7 +7,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use memberlist_tests::process::{BOUND, know_each_other};
-use memberlist_tests::program::{Agent, Folder, cluster_with, program};
+use memberlist_tests::program::{Agent, TempDir, cluster_with, program};
 use serde_json::Value;
 
 use crate::hosts::{load_rules, until_answer_contains};
@@ -20,8 +20,8 @@ const NO_UDP: &str =
 
 #[test]
 fn agents_over_tcp_use_certificates() {
-    let folder = Folder::new("tcp-tls");
-    let out = folder.file("certs");
+    let dir = TempDir::new("tcp-tls");
+    let out = dir.file("certs");
     certs(&out, &["a", "b"], &[]);
     let flags = |name: &str| {
         let more = ["--preset", "local", "--transport", "tcp", "--bind-name"];

@@ -6,7 +6,7 @@ use std::process::{Child, ChildStderr, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use memberlist_tests::process::{events, wait_for_end};
-use memberlist_tests::program::{Agent, Folder, program};
+use memberlist_tests::program::{Agent, TempDir, program};
 use serde_json::Value;
 
 use crate::terminal::Lines;
@@ -76,8 +76,8 @@ fn start_on_small_disk(disk: &str) -> Option<Child> {
 #[test]
 #[cfg(target_os = "linux")]
 fn lines_lost_on_a_full_disk_are_counted_once_it_has_space() {
-    let folder = Folder::new("full");
-    let disk = folder.file("disk");
+    let dir = TempDir::new("full");
+    let disk = dir.file("disk");
     fs::create_dir(&disk).unwrap();
     let Some(mut agent) = start_on_small_disk(&disk) else { return };
     let mut log = log_of(&mut agent);

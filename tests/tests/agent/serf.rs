@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use memberlist::net::NetTransport;
 use memberlist::{Builder, Bytes, Config, Delegate, WireFormat};
 use memberlist_tests::process::{BOUND, know_each_other};
-use memberlist_tests::program::{Agent, Folder, KEY, program, run_to_end};
+use memberlist_tests::program::{Agent, KEY, TempDir, program, run_to_end};
 
 /// The start of a query with which Serf installs a key on all nodes.
 const INSTALL_KEY: &[u8] =
@@ -59,8 +59,8 @@ pub(crate) fn start_member(name: &'static str, flags: &[&str]) -> Agent {
 
 #[test]
 fn members_of_a_pool_run_handlers_and_answer() {
-    let folder = Folder::new("handlers");
-    let (deployed, joined) = (folder.file("deployed"), folder.file("joined"));
+    let dir = TempDir::new("handlers");
+    let (deployed, joined) = (dir.file("deployed"), dir.file("joined"));
     let on_deploy =
         format!("user:deploy=(cat; echo $SERF_EVENT $SERF_SELF_NAME $SERF_TAG_ROLE) > {deployed}");
     let on_join = format!("member-join=cat > {joined}.new && mv {joined}.new {joined}");
@@ -116,8 +116,8 @@ fn flags_of_a_pool_need_the_word_serf() {
 
 #[test]
 fn printed_settings_of_a_member_can_be_read() {
-    let folder = Folder::new("serf-settings");
-    let file = folder.file("a.toml");
+    let dir = TempDir::new("serf-settings");
+    let file = dir.file("a.toml");
     let print = |args: &[&str]| {
         let output = run_to_end(&[&["serf"], args, &["--print-config"]].concat());
         String::from_utf8(output.stdout).unwrap()
@@ -133,8 +133,8 @@ fn printed_settings_of_a_member_can_be_read() {
 
 #[test]
 fn arguments_of_a_command_stay_whole() {
-    let folder = Folder::new("serf-arguments");
-    let socket = folder.file("a.sock");
+    let dir = TempDir::new("serf-arguments");
+    let socket = dir.file("a.sock");
     let mut a = start_member("a", &["--socket", &socket]);
     let run = |args: &[&str]| {
         let output = run_to_end(&[args, &["--socket", &socket]].concat());

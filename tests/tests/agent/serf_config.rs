@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use memberlist_tests::program::{Agent, Folder, KEY, program, run_to_end};
+use memberlist_tests::program::{Agent, KEY, TempDir, program, run_to_end};
 use serde_json::json;
 
 /// Returns the exit status, the printed settings, and the warnings or the error.
@@ -15,8 +15,8 @@ fn print(args: &[&str]) -> (i32, String, String) {
 
 #[test]
 fn an_agent_starts_with_the_files_of_serf_and_keeps_its_tags() {
-    let folder = Folder::new("serf-files");
-    let [config, tags] = ["serf.json", "tags.json"].map(|name| folder.file(name));
+    let dir = TempDir::new("serf-files");
+    let [config, tags] = ["serf.json", "tags.json"].map(|name| dir.file(name));
     let options =
         json!({"node_name": "a", "bind": "localhost:0", "encrypt_key": KEY, "tags_file": tags});
     fs::write(&config, format!("\u{feff}{options:#}").replace('\n', "\r\n")).unwrap();
@@ -35,7 +35,7 @@ fn an_agent_starts_with_the_files_of_serf_and_keeps_its_tags() {
 
 #[test]
 fn the_files_of_a_directory_are_merged_and_ignored_options_are_named() {
-    let folder = Folder::new("serf-directory");
+    let dir = TempDir::new("serf-directory");
     let first = json!({
         "Node_Name": "a", "profile": "wan", "role": "db", "tags": {"dc": "east", "role": "web"},
         "start_join": ["10.0.0.1"], "rpc_addr": "127.0.0.1:7373", "enable_syslog": false,
@@ -46,11 +46,10 @@ fn the_files_of_a_directory_are_merged_and_ignored_options_are_named() {
         "start_join": ["10.0.0.2"], "leave_on_terminate": false, "enable_compression": false,
         "event_handlers": ["user:deploy=./deploy.sh"], "retry_interval": "5s", "protocol": 5,
     });
-    fs::write(folder.file("1.json"), first.to_string()).unwrap();
-    fs::write(folder.file("2.JSON"), second.to_string()).unwrap();
-    fs::write(folder.file("notes.txt"), "no settings").unwrap();
-    let (status, settings, warnings) =
-        print(&["--config-dir", &folder.file(""), "--tag", "rack=8"]);
+    fs::write(dir.file("1.json"), first.to_string()).unwrap();
+    fs::write(dir.file("2.JSON"), second.to_string()).unwrap();
+    fs::write(dir.file("notes.txt"), "no settings").unwrap();
+    let (status, settings, warnings) = print(&["--config-dir", &dir.file(""), "--tag", "rack=8"]);
     assert_eq!(status, 0, "{warnings}");
     for line in [
         r#"name = "b""#,
@@ -73,8 +72,8 @@ fn the_files_of_a_directory_are_merged_and_ignored_options_are_named() {
 
 #[test]
 fn an_option_that_is_unsafe_to_ignore_is_an_error() {
-    let folder = Folder::new("serf-unsafe");
-    let file = folder.file("serf.json");
+    let dir = TempDir::new("serf-unsafe");
+    let file = dir.file("serf.json");
     for (options, named) in [
         (json!({"interface": "eth1"}), "`interface`"),
         (json!({"discover": "web"}), "`discover`"),
@@ -110,8 +109,8 @@ fn a_flag_in_the_spelling_of_serf_gets_an_error_that_names_ours() {
 
 #[test]
 fn the_command_line_wins_over_the_files() {
-    let folder = Folder::new("serf-overridden");
-    let file = folder.file("serf.json");
+    let dir = TempDir::new("serf-overridden");
+    let file = dir.file("serf.json");
     let options =
         json!({"node_name": "a", "encrypt_key": KEY, "interface": "eth1", "discover": "web"});
     fs::write(&file, options.to_string()).unwrap();

@@ -4,7 +4,7 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use memberlist_tests::process::BOUND;
-use memberlist_tests::program::Folder;
+use memberlist_tests::program::TempDir;
 
 use crate::serf::start_member;
 
@@ -26,8 +26,8 @@ fn wait_for_line(file: &str, line: &str) -> String {
 
 #[test]
 fn events_during_a_slow_handler_are_combined_by_their_arrival() {
-    let folder = Folder::new("slow-handler");
-    let [slow, fast, gate] = ["slow", "fast", "gate"].map(|name| folder.file(name));
+    let dir = TempDir::new("slow-handler");
+    let [slow, fast, gate] = ["slow", "fast", "gate"].map(|name| dir.file(name));
     let blocking = format!("user:block=until [ -e {gate} ]; do sleep 0.05; done");
     let handlers = ["--event-handler", &logging_to(&slow), "--event-handler", &blocking];
     let mut a = start_member("a", &handlers);
@@ -46,8 +46,8 @@ fn events_during_a_slow_handler_are_combined_by_their_arrival() {
 
 #[test]
 fn a_stop_runs_the_waiting_calls_and_a_restart_runs_only_the_missed_events() {
-    let folder = Folder::new("handlers-at-stop");
-    let [log, snapshot] = ["log", "snapshot"].map(|name| folder.file(name));
+    let dir = TempDir::new("handlers-at-stop");
+    let [log, snapshot] = ["log", "snapshot"].map(|name| dir.file(name));
     let flags = ["--event-handler", &logging_to(&log), "--snapshot", &snapshot];
     let mut a = start_member("a", &[]);
     a.ask("event old", "user_event");

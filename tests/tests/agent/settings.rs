@@ -5,7 +5,7 @@ use std::net::{TcpListener, UdpSocket};
 use std::process::Command;
 
 use memberlist_tests::process::events;
-use memberlist_tests::program::{Agent, Folder, KEY, program, run_to_end};
+use memberlist_tests::program::{Agent, KEY, TempDir, program, run_to_end};
 use serde_json::Value;
 
 fn text(bytes: &[u8]) -> String {
@@ -14,8 +14,8 @@ fn text(bytes: &[u8]) -> String {
 
 #[test]
 fn settings_are_read_from_a_file_and_printed_as_one() {
-    let folder = Folder::new("settings");
-    let (toml, json) = (folder.file("a.toml"), folder.file("a.json"));
+    let dir = TempDir::new("settings");
+    let (toml, json) = (dir.file("a.toml"), dir.file("a.json"));
     let settings = "name = \"a\"\nlabel = \"blue\"\nmeta = \"zone=1\"\n\
         [protocol]\npreset = \"local\"\nprobe_interval = \"2s\"\n\
         [agent]\nbind = \"127.0.0.1:0\"\njson = true\n";
@@ -49,8 +49,8 @@ fn settings_are_read_from_a_file_and_printed_as_one() {
 
 #[test]
 fn a_seed_that_is_in_the_file_and_the_flags_is_joined_once() {
-    let folder = Folder::new("seeds");
-    let file = folder.file("b.toml");
+    let dir = TempDir::new("seeds");
+    let file = dir.file("b.toml");
     let seed = Agent::start("a", &["--preset", "local"]);
     // The agent starts no periodic push/pull, so that the test can count those of the join.
     let settings = format!(
@@ -81,8 +81,8 @@ fn start_with_seeds(file: &str, seeds: &[&str], flags: &[&str]) -> Agent {
 
 #[test]
 fn seeds_in_the_file_are_reported_like_those_of_the_flag() {
-    let folder = Folder::new("reported");
-    let file = folder.file("b.toml");
+    let dir = TempDir::new("reported");
+    let file = dir.file("b.toml");
     let seed = Agent::start("a", &["--preset", "local"]);
     // No process accepts connections at this address.
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
@@ -108,11 +108,11 @@ fn seeds_in_the_file_are_reported_like_those_of_the_flag() {
 
 #[test]
 fn commands_do_not_wait_for_seeds_in_the_file() {
-    let folder = Folder::new("silent");
+    let dir = TempDir::new("silent");
     // A peer that accepts the connection and sends nothing.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let addr = silent.local_addr().unwrap().to_string();
-    let mut agent = start_with_seeds(&folder.file("b.toml"), &[&addr], &[]);
+    let mut agent = start_with_seeds(&dir.file("b.toml"), &[&addr], &[]);
     let _stream = silent.accept().unwrap();
     agent.ask("members", "members");
     assert!(!events(&agent.pending).contains(&"error"), "{:#?}", agent.pending);
@@ -120,8 +120,8 @@ fn commands_do_not_wait_for_seeds_in_the_file() {
 
 #[test]
 fn all_errors_of_a_file_are_reported_with_suggestions() {
-    let folder = Folder::new("errors");
-    let file = folder.file("a.toml");
+    let dir = TempDir::new("errors");
+    let file = dir.file("a.toml");
     let cases = [
         (
             "nam = \"x\"\nevent_capacity = 0\n[protocol]\nprobe_intervall = \"2s\"\nretransmit_mult = 0\n",
@@ -161,7 +161,7 @@ fn all_errors_of_a_file_are_reported_with_suggestions() {
     for part in ["--name is missing", "--bind is missing", "did you mean `label`?"] {
         assert!(unbound.contains(part), "{part}: {unbound}");
     }
-    let missing = run_to_end(&["--name", "q", "--config", &folder.file("none.toml")]);
+    let missing = run_to_end(&["--name", "q", "--config", &dir.file("none.toml")]);
     assert!(text(&missing.stderr).contains("none.toml"));
     let unnamed = run_to_end(&["--bind", "127.0.0.1:0"]);
     assert!(text(&unnamed.stderr).contains("--name is missing"));
@@ -205,8 +205,8 @@ fn printed_twice(file: &str) -> [String; 2] {
 
 #[test]
 fn printed_settings_are_complete_for_both_transports() {
-    let folder = Folder::new("whole");
-    let file = folder.file("a.toml");
+    let dir = TempDir::new("whole");
+    let file = dir.file("a.toml");
     let quic = "transport = \"quic\"\ntls_cert = \"c\"\ntls_key = \"k\"\ntls_ca = \"ca\"\nbind_name = true\n";
     for transport in ["", quic] {
         let settings = format!(
@@ -230,8 +230,8 @@ fn refusal(file: &str, settings: &str) -> String {
 
 #[test]
 fn duplicate_and_too_large_settings_in_json_are_reported_by_name() {
-    let folder = Folder::new("json");
-    let file = folder.file("a.json");
+    let dir = TempDir::new("json");
+    let file = dir.file("a.json");
     let with = |more: &str| {
         let settings =
             format!("{{\"name\": \"a\", \"agent\": {{\"bind\": \"127.0.0.1:0\"}}, {more}}}");
@@ -245,8 +245,8 @@ fn duplicate_and_too_large_settings_in_json_are_reported_by_name() {
 
 #[test]
 fn errors_about_a_file_contain_no_key() {
-    let folder = Folder::new("secret");
-    let file = folder.file("a.toml");
+    let dir = TempDir::new("secret");
+    let file = dir.file("a.toml");
     for settings in [
         "encryption = \"KEY\"",
         "[encryption]\nkeys = [KEY]",

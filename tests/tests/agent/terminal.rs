@@ -7,7 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use memberlist_tests::process::{BOUND, wait_for_end};
-use memberlist_tests::program::{Agent, Folder, program};
+use memberlist_tests::program::{Agent, TempDir, program};
 use serde_json::Value;
 
 /// A shell with job control, on a terminal of its own.
@@ -76,8 +76,8 @@ fn agent(flags: &str) -> String {
 #[test]
 fn an_agent_in_the_background_runs_without_input() {
     let Some(mut terminal) = Terminal::open() else { return };
-    let folder = Folder::new("background");
-    let lines = Lines(folder.file("lines"));
+    let dir = TempDir::new("background");
+    let lines = Lines(dir.file("lines"));
     terminal.enter(&format!("{} > '{}' &", agent(""), lines.0));
     let addr = lines.event("ready")["addr"].as_str().unwrap().to_owned();
     let mut b = Agent::start("b", &["--join", &addr]);
@@ -114,9 +114,9 @@ fn the_agent_leaves_when_its_terminal_closes() {
 #[cfg(target_os = "linux")]
 fn with_nohup_the_agent_keeps_running_when_its_terminal_closes() {
     let Some(mut terminal) = Terminal::open() else { return };
-    let folder = Folder::new("nohup");
-    let lines = Lines(folder.file("lines"));
-    let pid = folder.file("pid");
+    let dir = TempDir::new("nohup");
+    let lines = Lines(dir.file("lines"));
+    let pid = dir.file("pid");
     let mut b = Agent::start("b", &[]);
     let command = agent(&format!("--join {}", b.addr));
     terminal.enter(&format!("nohup {command} > '{}' &", lines.0));

@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use std::time::Instant;
 
 use memberlist_tests::process::{BOUND, names, wait_for_end};
-use memberlist_tests::program::{Agent, Folder, cluster_with, program, run_to_end};
+use memberlist_tests::program::{Agent, TempDir, cluster_with, program, run_to_end};
 use serde_json::Value;
 
 use crate::keys::{fingerprint, keygen, keys};
@@ -65,8 +65,8 @@ fn reloaded(agent: &mut Agent) {
 
 #[test]
 fn certificates_are_created_and_not_overwritten() {
-    let folder = Folder::new("certs");
-    let out = folder.file("made");
+    let dir = TempDir::new("certs");
+    let out = dir.file("made");
     let read = |name: &str| fs::read_to_string(format!("{out}/{name}")).unwrap();
     let reported = certs(&out, &["a", "b.example"], &[]);
     let files = ["ca.key", "ca.pem", "a.key", "a.pem", "b.example.key", "b.example.pem"];
@@ -113,8 +113,8 @@ fn certificates_are_created_and_not_overwritten() {
 
 #[test]
 fn three_agents_over_quic_join_and_exchange_messages() {
-    let folder = Folder::new("quic");
-    let out = folder.file("certs");
+    let dir = TempDir::new("quic");
+    let out = dir.file("certs");
     certs(&out, &["a", "b", "c"], &[]);
     let old = keygen(&[]);
     let mut agents = cluster_with(["a", "b", "c"], |name| {
@@ -145,8 +145,8 @@ fn three_agents_over_quic_join_and_exchange_messages() {
 
 #[test]
 fn a_wrong_ca_is_reported() {
-    let folder = Folder::new("wrong-ca");
-    let (ours, theirs) = (folder.file("ours"), folder.file("theirs"));
+    let dir = TempDir::new("wrong-ca");
+    let (ours, theirs) = (dir.file("ours"), dir.file("theirs"));
     certs(&ours, &["a", "b"], &[]);
     certs(&theirs, &["b"], &[]);
     let mut a = start("a", &quic(&ours, "a", &[]));
@@ -185,8 +185,8 @@ fn a_wrong_ca_is_reported() {
 
 #[test]
 fn a_certificate_for_another_name_is_reported() {
-    let folder = Folder::new("names");
-    let out = folder.file("certs");
+    let dir = TempDir::new("names");
+    let out = dir.file("certs");
     certs(&out, &["a", "b"], &[]);
     let bound = quic(&out, "b", &["--bind-name", "--name", "a", "--bind", "127.0.0.1:0"]);
     let output = run_to_end(&bound.iter().map(String::as_str).collect::<Vec<_>>());
@@ -212,26 +212,26 @@ fn a_certificate_for_another_name_is_reported() {
 /// Replaces the CA of three agents. Only their files change.
 #[test]
 fn changed_certificates_are_used_without_a_restart() {
-    let folder = Folder::new("reload");
-    let (old, new) = (folder.file("old"), folder.file("new"));
+    let dir = TempDir::new("reload");
+    let (old, new) = (dir.file("old"), dir.file("new"));
     let all = ["a", "b", "c"];
     certs(&old, &[&all[..], &["late"]].concat(), &[]);
     certs(&new, &all, &[]);
     // Each has files of its own.
     for name in all {
-        let own = folder.file(name);
+        let own = dir.file(name);
         fs::create_dir(&own).unwrap();
         for file in [format!("{name}.key"), format!("{name}.pem"), "ca.pem".to_owned()] {
             fs::copy(format!("{old}/{file}"), format!("{own}/{file}")).unwrap();
         }
     }
-    let mut agents = cluster_with(all, |name| quic(&folder.file(name), name, &["--bind-name"]));
+    let mut agents = cluster_with(all, |name| quic(&dir.file(name), name, &["--bind-name"]));
     exchange_messages(&mut agents, "with the old certificates");
 
     let read = |file: String| fs::read_to_string(file).unwrap();
     let [old_ca, new_ca] = [&old, &new].map(|out| read(format!("{out}/ca.pem")));
     for agent in &mut agents {
-        replace(&folder.file(&format!("{}/ca.pem", agent.name)), &format!("{old_ca}{new_ca}"));
+        replace(&dir.file(&format!("{}/ca.pem", agent.name)), &format!("{old_ca}{new_ca}"));
     }
     agents.iter_mut().for_each(reloaded);
     exchange_messages(&mut agents, "trusting both");
@@ -239,7 +239,7 @@ fn changed_certificates_are_used_without_a_restart() {
     for agent in &mut agents {
         for extension in ["key", "pem"] {
             let file = format!("{}.{extension}", agent.name);
-            let own = folder.file(&format!("{}/{file}", agent.name));
+            let own = dir.file(&format!("{}/{file}", agent.name));
             replace(&own, &read(format!("{new}/{file}")));
         }
     }
@@ -247,13 +247,13 @@ fn changed_certificates_are_used_without_a_restart() {
     exchange_messages(&mut agents, "with the new certificates");
 
     for agent in &mut agents {
-        replace(&folder.file(&format!("{}/ca.pem", agent.name)), &new_ca);
+        replace(&dir.file(&format!("{}/ca.pem", agent.name)), &new_ca);
     }
     agents.iter_mut().for_each(reloaded);
     exchange_messages(&mut agents, "trusting the new CA alone");
 
     // An invalid file is reported, and changes nothing.
-    replace(&folder.file("b/b.pem"), "no certificate");
+    replace(&dir.file("b/b.pem"), "no certificate");
     let reported =
         agents[1].wait("the error", |line| line["event"] == "tls" && line["reloaded"] == false);
     assert!(reported["error"].as_str().unwrap().contains("b.pem"), "{reported}");
@@ -266,8 +266,8 @@ fn changed_certificates_are_used_without_a_restart() {
 
 #[test]
 fn a_reload_is_reported_as_text() {
-    let folder = Folder::new("tls-text");
-    let out = folder.file("certs");
+    let dir = TempDir::new("tls-text");
+    let out = dir.file("certs");
     certs(&out, &["a"], &[]);
     let mut child = Command::new(program())
         .args(["--name", "a", "--bind", "127.0.0.1:0"])

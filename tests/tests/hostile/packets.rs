@@ -98,7 +98,7 @@ async fn a_node_survives_a_flood_of_invalid_packets() {
             let _ = attacker.send_to(&invalid_packet(&mut rng, turn), all[0].addr()).await;
             turn += 1;
         }
-        // Leave processor time for the victim.
+        // Leave CPU time for the victim.
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     agree(&all).await;

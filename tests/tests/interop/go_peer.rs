@@ -32,7 +32,7 @@ fn build() -> Result<PathBuf, String> {
     let this = std::env::current_exe().unwrap();
     let program = this.parent().and_then(Path::parent).unwrap().join("go-peer");
     let built = Command::new("go")
-        // The program does not need its commit. Reading it fails if Git does not trust the folder.
+        // The program does not need its commit. Reading it fails if Git does not trust the directory.
         .args(["build", "-buildvcs=false", "-o"])
         .args([program.as_path(), Path::new(".")])
         .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/go-peer"))

@@ -139,22 +139,22 @@ async fn peers_without_a_key_do_not_use_up_the_memory_for_members() {
 /// The keyring file cannot be written at first.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removal_that_cannot_be_saved_fails() {
-    let folder = std::env::temp_dir().join(format!("memberlist-rev4-{}", std::process::id()));
-    std::fs::create_dir_all(&folder).unwrap();
+    let dir = std::env::temp_dir().join(format!("memberlist-rev4-{}", std::process::id()));
+    std::fs::create_dir_all(&dir).unwrap();
     let mut config = quick("node");
-    let file = folder.join("keyring.json");
+    let file = dir.join("keyring.json");
     config.encryption = Some(Encryption::from_file(&file, vec![key(2), key(1)]).unwrap());
     let cluster = Cluster::new(Setup::Net);
     let node = cluster.start(Builder::new(config)).await;
-    std::fs::remove_dir_all(&folder).unwrap();
+    std::fs::remove_dir_all(&dir).unwrap();
     for _ in 0..2 {
         let removed = keys(&node).remove(fingerprint(1)).await;
         assert!(!removed.is_ok_and(|report| report.is_complete()), "the file still has key 1");
     }
     assert_eq!(keys(&node).list().await.unsaved.len(), 1);
-    std::fs::create_dir_all(&folder).unwrap();
+    std::fs::create_dir_all(&dir).unwrap();
     assert!(keys(&node).remove(fingerprint(1)).await.unwrap().is_complete());
-    std::fs::remove_dir_all(&folder).unwrap();
+    std::fs::remove_dir_all(&dir).unwrap();
 }
 
 /// Both may fail, but neither may cut off a member.

@@ -1,4 +1,4 @@
-//! The keyring file of a running node: its path, and its folder.
+//! The keyring file of a running node: its path, and its directory.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,11 +9,11 @@ use memberlist::{Builder, Encryption};
 use memberlist_tests::keys::{key, keyring, keys};
 use memberlist_tests::{Cluster, Setup, TestNode, quick};
 
-/// A folder for one test, empty.
-fn folder(test: &str) -> PathBuf {
-    let folder = std::env::temp_dir().join(format!("memberlist-{test}-{}", std::process::id()));
-    fs::create_dir_all(&folder).unwrap();
-    folder
+/// A directory for one test, empty.
+fn dir(test: &str) -> PathBuf {
+    let dir = std::env::temp_dir().join(format!("memberlist-{test}-{}", std::process::id()));
+    fs::create_dir_all(&dir).unwrap();
+    dir
 }
 
 async fn node(encryption: Encryption) -> TestNode {
@@ -29,38 +29,38 @@ fn has_key(file: &Path, n: u8) -> bool {
 /// Daemons change their working directory after the start.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_relative_path_does_not_follow_the_working_directory() {
-    let folder = folder("relative");
-    fs::create_dir_all(folder.join("other")).unwrap();
-    std::env::set_current_dir(&folder).unwrap();
+    let dir = dir("relative");
+    fs::create_dir_all(dir.join("other")).unwrap();
+    std::env::set_current_dir(&dir).unwrap();
     let opened = Encryption::from_file("opened.json", vec![key(1)]).unwrap();
     let mut set = Encryption::new(keyring(&[1]));
     set.keyring_file = Some("set.json".into());
     let set = node(set).await;
-    std::env::set_current_dir(folder.join("other")).unwrap();
+    std::env::set_current_dir(dir.join("other")).unwrap();
     let opened = node(opened).await;
     for (node, file) in [(opened, "opened.json"), (set, "set.json")] {
         keys(&node).rotate_to(key(2)).await.unwrap();
-        assert!(has_key(&folder.join(file), 2), "{file}");
+        assert!(has_key(&dir.join(file), 2), "{file}");
     }
     std::env::set_current_dir("/").unwrap();
-    fs::remove_dir_all(&folder).unwrap();
+    fs::remove_dir_all(&dir).unwrap();
 }
 
-/// The folder cannot be opened to sync it, unless the test runs as root.
+/// The directory cannot be opened to sync it, unless the test runs as root.
 #[cfg(unix)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_file_is_written_to_a_folder_without_read_permission() {
+async fn the_file_is_written_to_a_directory_without_read_permission() {
     use std::os::unix::fs::PermissionsExt;
-    let folder = folder("unreadable");
-    let file = folder.join("keyring.json");
+    let dir = dir("unreadable");
+    let file = dir.join("keyring.json");
     let encryption = Encryption::from_file(&file, vec![key(1)]).unwrap();
-    let set_mode = |mode| fs::set_permissions(&folder, fs::Permissions::from_mode(mode)).unwrap();
+    let set_mode = |mode| fs::set_permissions(&dir, fs::Permissions::from_mode(mode)).unwrap();
     set_mode(0o300);
     let rotated = keys(&node(encryption).await).rotate_to(key(2)).await.map(|_| ());
     let opened = Encryption::from_file(&file, vec![]).map(|_| ());
     set_mode(0o700);
     let saved = has_key(&file, 2);
-    fs::remove_dir_all(&folder).unwrap();
+    fs::remove_dir_all(&dir).unwrap();
     rotated.unwrap();
     opened.unwrap();
     assert!(saved);
@@ -68,11 +68,11 @@ async fn the_file_is_written_to_a_folder_without_read_permission() {
 
 #[test]
 fn temporary_files_of_a_killed_process_are_removed() {
-    let folder = folder("leftover");
-    let left = folder.join(".keyring.json.0123456789abcdef");
+    let dir = dir("leftover");
+    let left = dir.join(".keyring.json.0123456789abcdef");
     let hour_ago = SystemTime::now() - Duration::from_secs(3600);
     fs::File::create(&left).unwrap().set_modified(hour_ago).unwrap();
-    Encryption::from_file(folder.join("keyring.json"), vec![key(1)]).unwrap();
+    Encryption::from_file(dir.join("keyring.json"), vec![key(1)]).unwrap();
     assert!(!left.exists());
-    fs::remove_dir_all(&folder).unwrap();
+    fs::remove_dir_all(&dir).unwrap();
 }

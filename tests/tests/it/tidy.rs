@@ -9,8 +9,8 @@ const MAX_FUNCTION_LINES: usize = 80;
 /// Functions that may be longer, because they are a table with one short line for each variant.
 const TABLES: [(&str, &str); 2] = [("text.rs", "text"), ("finding.rs", "fmt")];
 
-fn files_in(folder: &Path, extension: &str, found: &mut Vec<PathBuf>) {
-    for entry in fs::read_dir(folder).unwrap() {
+fn files_in(dir: &Path, extension: &str, found: &mut Vec<PathBuf>) {
+    for entry in fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
         let name = path.file_name().unwrap().to_string_lossy().into_owned();
         if path.is_dir() {
@@ -161,7 +161,7 @@ fn link_error(page: &Path, target: &str) -> Option<String> {
 fn links_between_documents_are_valid() {
     let mut errors = Vec::new();
     for page in all_files("md") {
-        if page.parent().is_some_and(|folder| folder.ends_with("memberlist/src/guide")) {
+        if page.parent().is_some_and(|dir| dir.ends_with("memberlist/src/guide")) {
             continue;
         }
         let text = fs::read_to_string(&page).unwrap();

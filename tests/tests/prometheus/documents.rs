@@ -18,7 +18,7 @@ pub(crate) fn document(name: &str) -> String {
     fs::read_to_string(&path).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
-/// Returns the words of a text that look like names of metrics.
+/// Returns the words of a string that look like names of metrics.
 pub(crate) fn metrics_in(text: &str) -> Vec<&str> {
     text.split(is_separator).filter(|word| word.starts_with("memberlist_")).collect()
 }

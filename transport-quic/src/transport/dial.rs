@@ -243,7 +243,7 @@ impl Dial {
 
 impl Shared {
     /// Dials, and returns the permit when the handshake ends or after a short time. A handshake with a distant or
-    /// silent peer takes long, but uses no processor time.
+    /// silent peer takes long, but uses no CPU time.
     async fn dial_with_permit(
         self: &Arc<Self>,
         addr: SocketAddr,

@@ -139,7 +139,7 @@ async fn outdated_and(verdict: Verdict, shared: &Shared, generation: u64) -> Vec
         if conn.verdict(&shared.certificates.load()) == verdict {
             found.push(conn);
         }
-        // One verification takes about 0.1 ms of processor time, and there may be thousands.
+        // One verification takes about 0.1 ms of CPU time, and there may be thousands.
         yield_now().await;
     }
     found

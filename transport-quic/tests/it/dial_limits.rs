@@ -159,7 +159,7 @@ async fn silent_connections_delay_only_each_other() {
     }
     let (peer, relay) = others.pop().unwrap();
     relay.path.loss.store(0, Ordering::Relaxed);
-    exchange_at(&node, &peer, relay.addr, b"the path is mended").await;
+    exchange_at(&node, &peer, relay.addr, b"the path is restored").await;
 
     let up = bind_with(ca.tls("up").unwrap(), |config| config.bind_addr = late);
     let failed = node.stats().dials_failed;

@@ -367,11 +367,11 @@ fn errors_name_the_unusable_file() {
     assert!(matches!(error, TlsError::EncryptedKey { .. }), "{error}");
 
     // The error names the file and describes the problem.
-    let folder = std::env::temp_dir().join(format!("memberlist-tls-{}", std::process::id()));
-    std::fs::create_dir_all(&folder).unwrap();
+    let dir = std::env::temp_dir().join(format!("memberlist-tls-{}", std::process::id()));
+    std::fs::create_dir_all(&dir).unwrap();
     let file = |name: &str, text: &[u8]| {
-        std::fs::write(folder.join(name), text).unwrap();
-        folder.join(name)
+        std::fs::write(dir.join(name), text).unwrap();
+        dir.join(name)
     };
     let (cert_file, ca_file) = (file("node.pem", cert), file("ca.pem", root));
     let other_key = file("other.key", other.key_pem.as_bytes());
@@ -384,7 +384,7 @@ fn errors_name_the_unusable_file() {
     assert!(text.contains("bad.pem") && !text.contains("peer"), "{text}");
     let text = TlsConfig::from_pem_files(&cert_file, &key_file, &bad).unwrap_err().to_string();
     assert!(text.contains("bad.pem") && !text.contains("peer"), "{text}");
-    std::fs::remove_dir_all(&folder).unwrap();
+    std::fs::remove_dir_all(&dir).unwrap();
 
     let error = TlsConfig::from_pem_files("/nowhere/a.pem", "b", "c").unwrap_err();
     assert!(error.to_string().contains("/nowhere/a.pem"), "{error}");

@@ -64,9 +64,9 @@ fn is_virtual_name(name: &str) -> bool {
 /// Returns whether this is a bridge without a connection to a network outside this machine.
 #[cfg(target_os = "linux")]
 fn is_virtual_bridge(name: &str) -> bool {
-    let folder = std::path::Path::new("/sys/class/net").join(name);
-    let Ok(ports) = std::fs::read_dir(folder.join("brif")) else { return false };
-    !ports.flatten().any(|port| is_physical(&folder.with_file_name(port.file_name())))
+    let dir = std::path::Path::new("/sys/class/net").join(name);
+    let Ok(ports) = std::fs::read_dir(dir.join("brif")) else { return false };
+    !ports.flatten().any(|port| is_physical(&dir.with_file_name(port.file_name())))
 }
 
 #[cfg(not(target_os = "linux"))]
@@ -76,11 +76,11 @@ fn is_virtual_bridge(_: &str) -> bool {
 
 /// Returns whether an interface is a device, or is built on other interfaces, such as a VLAN or a bond.
 #[cfg(target_os = "linux")]
-fn is_physical(folder: &std::path::Path) -> bool {
+fn is_physical(dir: &std::path::Path) -> bool {
     let is_lower =
         |entry: std::fs::DirEntry| entry.file_name().as_encoded_bytes().starts_with(b"lower_");
-    folder.join("device").exists()
-        || std::fs::read_dir(folder).is_ok_and(|entries| entries.flatten().any(is_lower))
+    dir.join("device").exists()
+        || std::fs::read_dir(dir).is_ok_and(|entries| entries.flatten().any(is_lower))
 }
 
 #[cfg(test)]

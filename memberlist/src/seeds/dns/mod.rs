@@ -53,7 +53,7 @@ impl Lookup {
     /// Returns the targets of a service by priority, the preferred ones first.
     ///
     /// # Errors
-    /// Returns a text with the reason if there are none.
+    /// Returns a string with the reason if there are none.
     pub(crate) async fn services(&self, host: &str) -> Result<Vec<Vec<Target>>, String> {
         let resolver = self.sources().await?.servers?.resolver(LookupIpStrategy::Ipv4Only)?;
         let records = match timeout(self.settings.timeout, resolver.srv_lookup(host)).await {
@@ -81,7 +81,7 @@ impl Lookup {
     /// The result has all addresses that are known when the lookup ends, even if some queries have no answer.
     ///
     /// # Errors
-    /// Returns a text with the reason if there are none.
+    /// Returns a string with the reason if there are none.
     pub(crate) async fn addresses(&self, targets: &[Target]) -> Result<Vec<Weighted>, String> {
         let Sources { hosts, servers } = self.sources().await?;
         let mut answers = Answers::default();

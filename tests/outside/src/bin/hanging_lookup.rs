@@ -31,6 +31,6 @@ fn main() -> Result<(), Box<dyn Error>> {
     println!("the runtime ended {:.1} s after the node", took.as_secs_f64());
     match took < LIMIT {
         true => Ok(()),
-        false => Err("a name lookup held up the end of the program".into()),
+        false => Err("a name lookup held up the exit of the program".into()),
     }
 }

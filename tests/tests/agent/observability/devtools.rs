@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use memberlist_tests::process::BOUND;
-use memberlist_tests::program::Folder;
+use memberlist_tests::program::TempDir;
 use serde_json::{Value, json};
 use tungstenite::{Message, WebSocket};
 
@@ -33,12 +33,12 @@ pub(crate) struct Browser {
     last_id: u64,
     /// The errors that the page or the browser has reported.
     pub(crate) errors: Vec<String>,
-    _profile: Folder,
+    _profile: TempDir,
 }
 
 impl Browser {
     pub(crate) fn start(program: PathBuf) -> Self {
-        let profile = Folder::new("browser");
+        let profile = TempDir::new("browser");
         let mut child = Command::new(program)
             // The sandbox does not work for root and in most containers. The tests open only their own pages.
             .args(["--headless=new", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage"])
@@ -140,7 +140,7 @@ impl Browser {
 
     /// Takes a screenshot in a window of this size, and checks that the page fits.
     ///
-    /// The screenshot is saved in the folder that `MEMBERLIST_SCREENSHOTS` names, if it is set.
+    /// The screenshot is saved in the directory that `MEMBERLIST_SCREENSHOTS` names, if it is set.
     pub(crate) fn screenshot(&mut self, name: &str, (width, height): (u32, u32), scheme: &str) {
         let mobile = width < 600;
         let size = json!({
@@ -155,8 +155,8 @@ impl Browser {
         let shot = self.call("Page.captureScreenshot", &json!({ "format": "png" }));
         let png = BASE64_STANDARD.decode(shot["data"].as_str().unwrap()).unwrap();
         assert!(png.starts_with(b"\x89PNG") && png.len() > 5000, "{name}: {} bytes", png.len());
-        if let Some(folder) = std::env::var_os("MEMBERLIST_SCREENSHOTS") {
-            std::fs::write(PathBuf::from(folder).join(format!("{name}.png")), png).unwrap();
+        if let Some(dir) = std::env::var_os("MEMBERLIST_SCREENSHOTS") {
+            std::fs::write(PathBuf::from(dir).join(format!("{name}.png")), png).unwrap();
         }
     }
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use memberlist::metrics::{CATALOGUE, Metric, MetricKind};
 use memberlist_tests::process::know_each_other;
-use memberlist_tests::program::{Folder, KEY, run_to_end};
+use memberlist_tests::program::{KEY, TempDir, run_to_end};
 use memberlist_tests::prometheus::Naming;
 
 use super::http::{start, until};
@@ -133,8 +133,8 @@ fn the_agent_can_use_the_recommended_names_of_metrics() {
 
 #[test]
 fn the_quic_transport_has_its_own_metrics() {
-    let folder = Folder::new("observability-quic");
-    let out = folder.file("certs");
+    let dir = TempDir::new("observability-quic");
+    let out = dir.file("certs");
     let made = run_to_end(&["certs", "--out", &out, "--name", "a", "--name", "b"]);
     assert!(made.status.success(), "{made:?}");
     let start = |name: &'static str, more: &[&str]| {

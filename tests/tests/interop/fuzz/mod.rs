@@ -91,8 +91,8 @@ const ALL_LIMITS: [Limit; 11] = [
 fn vectors() -> Vec<Vec<u8>> {
     let mut vectors = Vec::new();
     for file in ["messages", "framing", "packets", "streams", "decode"] {
-        let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/vectors/hashicorp");
-        let text = fs::read_to_string(format!("{folder}/{file}.json")).unwrap();
+        let dir = concat!(env!("CARGO_MANIFEST_DIR"), "/vectors/hashicorp");
+        let text = fs::read_to_string(format!("{dir}/{file}.json")).unwrap();
         for vector in serde_json::from_str::<Vec<Value>>(&text).unwrap() {
             let mut bytes = limits::from_hex(&vector["hex"]);
             if let Some(kind) = kind_of(vector["inputs"]["struct"].as_str().unwrap_or_default()) {

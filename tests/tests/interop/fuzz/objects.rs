@@ -350,7 +350,7 @@ fn short_raw(bytes: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(bytes);
 }
 
-/// Appends a text or bytes in an encoding that holds them.
+/// Appends a string or bytes in an encoding that holds them.
 fn raw(random: &mut StdRng, bytes: &[u8], out: &mut Vec<u8>) {
     let len = bytes.len();
     let widest = [0xDB, 0xC6];

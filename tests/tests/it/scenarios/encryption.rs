@@ -410,9 +410,9 @@ pub(crate) async fn a_stream_uses_one_key_until_its_end(setup: Setup) {
 }
 
 pub(crate) async fn a_repeated_rotation_continues_with_the_same_key(setup: Setup) {
-    let folder = std::env::temp_dir().join(format!("memberlist-keys-{}", std::process::id()));
-    std::fs::create_dir_all(&folder).unwrap();
-    let file = folder.join("keyring.json");
+    let dir = std::env::temp_dir().join(format!("memberlist-keys-{}", std::process::id()));
+    std::fs::create_dir_all(&dir).unwrap();
+    let file = dir.join("keyring.json");
     let cluster = Cluster::new(setup);
     let mut nodes = Vec::new();
     for i in 0..3 {
@@ -425,7 +425,7 @@ pub(crate) async fn a_repeated_rotation_continues_with_the_same_key(setup: Setup
     }
     join_all(&nodes).await;
     // One member cannot save its keys. It reports that, and the rotation stops for all members.
-    std::fs::remove_dir_all(&folder).unwrap();
+    std::fs::remove_dir_all(&dir).unwrap();
     let error = keys(&nodes[0]).rotate().await.unwrap_err();
     let KeysError::Incomplete { step: "install", report } = &error else { panic!("{error}") };
     let failed: Vec<_> = report.failures().map(|(id, _)| id.as_str()).collect();
@@ -434,7 +434,7 @@ pub(crate) async fn a_repeated_rotation_continues_with_the_same_key(setup: Setup
     assert!(nodes.iter().all(|node| held(node)[0] == fingerprint(1)));
     agree(&nodes.iter().collect::<Vec<_>>()).await;
 
-    std::fs::create_dir_all(&folder).unwrap();
+    std::fs::create_dir_all(&dir).unwrap();
     let begun = held(&nodes[0])[1];
     let (new, _) = keys(&nodes[0]).rotate().await.unwrap();
     assert_eq!(new, begun);
@@ -443,7 +443,7 @@ pub(crate) async fn a_repeated_rotation_continues_with_the_same_key(setup: Setup
     let saved: Vec<_> = saved.keys.iter().map(SecretKey::fingerprint).collect();
     assert_eq!(saved, [new]);
     assert_eq!(keys(&nodes[0]).local()[0].size, KeySize::Bits256);
-    std::fs::remove_dir_all(&folder).unwrap();
+    std::fs::remove_dir_all(&dir).unwrap();
 }
 
 /// They are rejected even while the node accepts plaintext.

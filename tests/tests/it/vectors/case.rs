@@ -77,7 +77,7 @@ impl Case {
 
     pub(crate) fn text(&self, field: &str) -> Result<&str, String> {
         let value = self.inputs.get(field).and_then(Value::as_str);
-        value.ok_or_else(|| format!("inputs.{field} is not a text"))
+        value.ok_or_else(|| format!("inputs.{field} is not a string"))
     }
 
     pub(crate) fn number<N: TryFrom<u64>>(&self, field: &str) -> Result<N, String> {

@@ -90,7 +90,8 @@ const GO_ERRORS: [(&str, &str); 9] = [
 ];
 
 fn resolve(case: &Case) -> Outcome {
-    let text = case.expect.get("error").and_then(Value::as_str).ok_or("expect.error is no text")?;
+    let text =
+        case.expect.get("error").and_then(Value::as_str).ok_or("expect.error is no string")?;
     let error = if text.is_empty() {
         ""
     } else {

@@ -32,7 +32,7 @@ fn run(case: &Case) -> Option<Outcome> {
     Some(runner(case))
 }
 
-fn folder() -> PathBuf {
+fn dir() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("vectors/hashicorp")
 }
 
@@ -44,13 +44,13 @@ fn report(cases: usize, mismatches: &[Mismatch]) {
 
 #[test]
 fn vectors_captured_from_go() {
-    let mut files: Vec<PathBuf> = std::fs::read_dir(folder())
-        .expect("the folder of the vectors can be read")
-        .map(|entry| entry.expect("the folder of the vectors can be read").path())
+    let mut files: Vec<PathBuf> = std::fs::read_dir(dir())
+        .expect("the directory of the vectors can be read")
+        .map(|entry| entry.expect("the directory of the vectors can be read").path())
         .filter(|path| path.extension().is_some_and(|extension| extension == "json"))
         .collect();
     files.sort();
-    assert!(!files.is_empty(), "no vectors in {}", folder().display());
+    assert!(!files.is_empty(), "no vectors in {}", dir().display());
 
     let (mut cases, mut mismatches) = (0, Vec::new());
     for file in &files {
@@ -95,8 +95,8 @@ fn vectors_departures_match_the_state_machine() {
 /// Changes each case so that it must fail. A runner that compares nothing would accept it.
 #[test]
 fn vectors_that_are_wrong_are_found() {
-    let files = std::fs::read_dir(folder()).expect("the folder of the vectors can be read");
-    for file in files.map(|entry| entry.expect("the folder can be read").path()) {
+    let files = std::fs::read_dir(dir()).expect("the directory of the vectors can be read");
+    for file in files.map(|entry| entry.expect("the directory can be read").path()) {
         let mut cases = read_file(&file).expect("the file can be read");
         for case in &mut cases {
             // The expectation of a departure is not in the file.

@@ -32,7 +32,7 @@ fn run(case: &Case) -> Outcome {
 /// Compares the fields, or only the errors if the bytes are invalid. Go then returns the fields before the error, but
 /// does not use them.
 fn run_as<'a, B: Described<'a>>(case: &Case, bytes: &'a [u8]) -> Outcome {
-    let theirs = case.expect["error"].as_str().ok_or("expect.error is not a text")?;
+    let theirs = case.expect["error"].as_str().ok_or("expect.error is not a string")?;
     Ok(match B::read(&mut Reader::new(bytes)) {
         Ok(body) => {
             let mut got = body.show();
@@ -65,7 +65,7 @@ fn is_same(error: ReadError, theirs: &str) -> bool {
         ("depth", "nested too deep"),
     ];
     let mut pairs = known.iter().filter(|(go, _)| theirs.contains(go)).peekable();
-    // A text that is not listed may describe any error.
+    // A string that is not listed may describe any error.
     let unlisted = pairs.peek().is_none();
     place.starts_with("msgpack decode error [pos ")
         && (unlisted || pairs.any(|(_, ours)| what.contains(ours)))

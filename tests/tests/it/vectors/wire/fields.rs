@@ -156,7 +156,7 @@ pub(super) fn repeated(text: &str) -> Option<Vec<u8>> {
 }
 
 fn text_of(value: &Value) -> Result<&str, String> {
-    value.as_str().ok_or_else(|| format!("{value} is not a text"))
+    value.as_str().ok_or_else(|| format!("{value} is not a string"))
 }
 
 /// The kinds of fields. Each has functions to read an input, to show the value, to replace an empty array by nil, and
