@@ -1,4 +1,7 @@
-//! The task of a member. It carries out the actions of the pool, reaps members, and writes the snapshot.
+//! The task of a member, which carries out the actions of the pool.
+//!
+//! It sends packets, changes keys, ends reconnects to removed members, and asks the members about a name conflict. Once a
+//! second, it reaps old records and writes the snapshot.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;

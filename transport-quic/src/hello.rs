@@ -1,6 +1,6 @@
 //! The advertised address of the dialling side, on its first unidirectional stream.
 //!
-//! Earlier releases would read this stream as a packet. So it is sent only if both sides have chosen [`ALPN`].
+//! Releases up to 0.1.1 would read this stream as a packet. So it is sent only if both sides have chosen [`ALPN`].
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 

@@ -1,5 +1,7 @@
 //! Replaces the certificates of a running transport, and reports their state.
 //!
+//! TCP and QUIC share the [`Reloader`], which checks, schedules and watches new certificates. A transport only installs them.
+//!
 //! A transport gets only certificates that its peers can accept. After any error, it keeps the current ones.
 
 use std::collections::VecDeque;

@@ -1,4 +1,23 @@
 //! Serves the streams that peers open.
+//!
+//! In a join burst, a seed serves a limited number of streams at a time, and asks the other peers to retry. The treatment of a
+//! new stream depends on the number of open ones:
+//!
+//! | streams | treatment |
+//! |---|---|
+//! | the first `max_inbound_streams` | The node reads and answers the request. A push/pull may wait in the [queue](super::push_pull_queue). |
+//! | the next 2 × `max_inbound_streams` | The node reads up to 72 KiB of the request, and answers `busy` with a retry delay. It still answers pings, since it would be suspected otherwise. |
+//! | any further ones | The stream waits up to 50 ms for another one to end. If none ends, the stream is closed. |
+//!
+//! Streams of reliable messages have a limit of their own, so they leave room for the protocol. For a push/pull, the state
+//! machine chooses the retry delay, and the members that the `busy` answer names.
+//!
+//! A push/pull in the native format waits in the queue for up to a thirtieth of `stream_timeout`, and then gets `busy`. Go nodes
+//! cannot read this answer. So their push/pulls wait for up to a third of `stream_timeout`, and then get an error. That
+//! leaves most of the 10 s that a Go node allows for the exchange. The Go node's application decides whether to retry.
+//!
+//! Joins that got a `busy` answer count in `Stats::joins_deferred`. Other rejected push/pulls, also those of Go nodes, count as
+//! `DropReason::TooManyPushPulls`. All other rejected requests, and those above 72 KiB, count in `Memberlist::streams_refused`.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

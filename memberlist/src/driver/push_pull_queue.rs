@@ -1,6 +1,6 @@
 //! A queue of push/pulls that peers have started.
 //!
-//! The state machine serves a limited number of push/pulls at the same time. Further push/pulls wait in this queue, as
+//! The state machine serves `max_push_pulls` push/pulls at the same time. Up to as many wait in this queue, as
 //! long as the tasks of their streams wait. The states in the queue still count towards the memory limit of streams.
 //! The queue is short enough that the last entry has a chance to be served in time.
 

@@ -7,6 +7,8 @@
 //! Most calls hold the lock only for the work on one member. The exception is the list of all members. The first reader
 //! after a change copies this list (two shared pointers per member), and the node's task waits in the meantime. Further
 //! readers share the copy.
+//!
+//! If the queue of a slow subscriber is full, a new snapshot with the number of missed events replaces its events.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;

@@ -598,7 +598,7 @@ impl<T: Transport> Memberlist<T> {
     ///
     /// - Members of Go memberlist. When this method returns, they have read the message, but their
     ///   application may not have it yet.
-    /// - Members of the first release of this library. They confirm the message.
+    /// - Members of release 0.1.0 of this library. They confirm the message.
     ///
     /// # Errors
     /// Fails if the member could not be reached, or did not confirm the message. It may have received the message in

@@ -7,6 +7,8 @@
 //! - The first attempt is always made. Later attempts are made only while the node has no other members, and has not
 //!   left.
 //! - The tasks end with the node, and do not keep the node alive.
+//!
+//! A second task resolves the seeds for the checks. The state machine decides which of their addresses to contact.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;

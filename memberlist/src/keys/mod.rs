@@ -3,7 +3,8 @@
 //! Each request goes to every live member over an encrypted stream, to at most [`CONCURRENCY`] members at a time. The
 //! answer has the member's keys after the request. A step is not taken if it would cut off a member, so that the member
 //! could no longer decrypt messages. A member also rejects a step if the key has changed since it was listed: see
-//! [`Rotation`]. Go memberlist changes the local keyring only.
+//! [`Rotation`]. Go memberlist changes the local keyring only. Its streams carry only pings, push/pulls and user
+//! messages, so a node cannot change the keys of a Go node.
 
 mod repair;
 mod report;

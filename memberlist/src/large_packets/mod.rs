@@ -63,7 +63,7 @@ pub(crate) async fn send<T: Transport>(
         Ok(ARRIVED) => large.note_arrival(to.addr.ip()),
         Ok(_) if place.is_check => large.note_loss(&to),
         Ok(_) => {}
-        // Nodes of the first release do not support this request.
+        // Nodes of release 0.1.0 do not support this request.
         Err(ExchangeError::Refused { .. }) => large.note_arrival(to.addr.ip()),
         Err(error) => {
             debug!(error = %Shown(error), "could not check whether a large packet arrived")

@@ -1,11 +1,23 @@
 //! The outer layers of packets and streams: the label, then encryption (`docs/WIRE.md`).
 //!
-//! Packets are wrapped and unwrapped in place. Streams use a [`StreamReader`] and a [`StreamWriter`]. The inner layers,
-//! checksum and compression, belong to the wire format. A wrong label or key is a [`LayerError`], which is counted by
-//! its reason. It is never mistaken for the end of a stream.
+//! ```text
+//! packet   label → encryption → checksum or none → compression → messages
+//! stream   label → encryption → frames, compressed one by one → messages     (native)
+//!          label → encryption → compression → one message                    (HashiCorp's)
+//! ```
+//!
+//! The inner layers, checksum and compression, belong to the wire format. The crate `memberlist-security` has the code and
+//! the formats of the outer ones. A packet is wrapped and unwrapped in place, in the buffer to which the state machine wrote
+//! it. A stream is encrypted frame by frame, by a [`StreamWriter`] and a [`StreamReader`].
+//!
+//! A wrong label or key is a [`LayerError`], which is never mistaken for the end of a stream. The node counts these errors by
+//! reason, and logs them at a limited rate with the sender's address.
+//!
+//! The label and the encryption each have one switch for outgoing data and one for incoming data. So a running cluster can
+//! get a label or keys step by step.
 //!
 //! Encrypted data is called *sealed*: it is encrypted and authenticated with a key of the cluster. To *open* it means
-//! to decrypt and verify it.
+//! to decrypt and verify it. All members share the keys, so encryption does not prove which member sent a message.
 
 #[cfg(feature = "encryption")]
 mod expected;

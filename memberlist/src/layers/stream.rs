@@ -1,4 +1,11 @@
 //! The layers of a stream: a label from the side that dialled, then encrypted frames or plain bytes.
+//!
+//! - The first byte of each direction shows whether that direction is encrypted. In a plaintext direction, the node checks all
+//!   later data too, since it can stop accepting plaintext while the stream is open.
+//! - In the native format, each frame after a stream's first one can be decrypted only on the same stream and in the same
+//!   direction. Otherwise the label and the encryption have the format of Go memberlist.
+//! - The peer of a rejected stream gets the reason in a form that it can read. A peer that has not proved a key gets a
+//!   plaintext error. It reports this error as unauthenticated, since anybody could have sent it.
 
 use std::sync::Arc;
 

@@ -2,10 +2,12 @@
 //!
 //! A *head* precedes the message. It has the names of the sender and the receiver, and an identifier. A stream may
 //! break after the delivery and before the receipt. So the sender retries with the same identifier, and the receiver
-//! remembers the identifiers of delivered messages. Nodes of the first release reject the head, and receive the message
+//! remembers the identifiers of delivered messages. Nodes of release 0.1.0 reject the head, and receive the message
 //! without one.
 //!
 //! If streams cost a connection, both sides keep the stream open for further messages: see [`lanes`].
+//!
+//! In Go's format, a message has no receipt. It counts as delivered when the peer has read it and closes the stream.
 
 mod delivered;
 mod id;

@@ -146,7 +146,7 @@ where
     }
 }
 
-/// Delivers a message without a head, as Go nodes and nodes of the first release send it.
+/// Delivers a message without a head, as Go nodes and nodes of release 0.1.0 send it.
 pub(crate) async fn deliver_without_head<S>(
     channel: &mut Channel<S>,
     context: &StreamContext,

@@ -289,7 +289,7 @@ async fn a_sender_gives_up_after_one_timeout_of_broken_streams() {
     assert!(began.elapsed() <= 2 * a.context.timeout, "{:?}", began.elapsed());
 }
 
-/// Nodes of the first release answer like this.
+/// Nodes of release 0.1.0 answer like this.
 #[tokio::test(start_paused = true)]
 async fn a_peer_without_support_for_heads_gets_only_the_message() {
     let a = Sender::new();

@@ -1,7 +1,7 @@
 //! Replay protection for encrypted streams.
 //!
 //! The first frame announces that the opener answers a challenge. The acceptor then sends random bytes, and acts on the
-//! request only after the opener has returned them. Earlier releases ignore the announcement, and make none.
+//! request only after the opener has returned them. Releases up to 0.1.1 ignore the announcement, and make none.
 
 use memberlist_protocol::keys::{self, Nonce};
 use memberlist_protocol::wire::stream::StreamItem;

@@ -26,7 +26,7 @@ use crate::stream::exchange::{DONE, destination, open, unexpected};
 
 /// The time between two keepalives of the opener. Many proxies close a connection after 30 s without data.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(25);
-/// The time without a keepalive after which the opener's host counts as lost. Earlier releases send one each minute.
+/// The time without a keepalive after which the opener's host counts as lost. Release 0.1.1 sends one each minute.
 const MAX_SILENCE: Duration = Duration::from_secs(130);
 const KEEPALIVE: u8 = 0;
 const GOODBYE: u8 = 1;

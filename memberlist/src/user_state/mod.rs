@@ -1,6 +1,9 @@
 //! Exchanges the applications' states with a peer over one stream.
 //!
 //! [`memberlist_protocol::user_state`] has the messages and the rules.
+//!
+//! The state machine requests this stream at a `push_pull_interval` without a push/pull. It never stores the application's
+//! state: the stream's task gets it from `Delegate::local_state`.
 
 pub(crate) mod merged;
 

@@ -1,4 +1,5 @@
-//! The protocol of Serf above the member list, without I/O.
+//! The protocol of Serf above the member list, without I/O: clocks, members, stored events, running queries and
+//! coordinates.
 //!
 //! The pool receives messages, changes of the member list and the time. It returns events for the application, and
 //! [actions](Action) for its driver.
