@@ -28,7 +28,8 @@ pub struct Page {
 /// Fails if a library cannot be built, or if the limits of the host are too low.
 pub fn measure() -> Result<Page, String> {
     let life_cycle = [Part::Idle, Part::Broadcast, Part::Kill, Part::Leave, Part::Restart];
-    let libraries = run(plan(&[Net, Tcp, Quic, Go, Al8n, Kinship, Bare], &[200], 3, &life_cycle, 30))?;
+    let libraries =
+        run(plan(&[Net, Tcp, Quic, Go, Al8n, Kinship, Bare], &[200], 3, &life_cycle, 30))?;
     let joins = run(plan(&[Net, Go, Al8n, Kinship], &[50, 500, 1000], 1, &[], 60))?;
     let partition = run(plan(&[Net, Go], &[50], 1, &[Part::Partition], 90))?;
     let packets = crate::packets::compare(PACKET_ROUNDS)?;
@@ -36,7 +37,8 @@ pub fn measure() -> Result<Page, String> {
 
     let Machine { processor, cores, kernel, commit, rustc, go } = &libraries.machine;
     let peers = libraries.versions.iter().filter(|(library, _)| library.is_peer());
-    let peers: Vec<String> = peers.map(|(library, version)| format!("- `{library}`: {version}")).collect();
+    let peers: Vec<String> =
+        peers.map(|(library, version)| format!("- `{library}`: {version}")).collect();
     let markdown = format!(
         "# Performance
 
@@ -99,7 +101,15 @@ fn plan(libraries: &[Library], nodes: &[usize], runs: u64, parts: &[Part], limit
         loss_percent: 0,
         processes: 1,
     };
-    Plan { libraries: libraries.to_vec(), nodes: nodes.to_vec(), encrypted: vec![false], runs, seed: 1, crash_window_ms: None, scenario }
+    Plan {
+        libraries: libraries.to_vec(),
+        nodes: nodes.to_vec(),
+        encrypted: vec![false],
+        runs,
+        seed: 1,
+        crash_window_ms: None,
+        scenario,
+    }
 }
 
 /// Runs a comparison that must have all its libraries.

@@ -4,7 +4,7 @@
 //!
 //! - A file may start from a preset.
 //! - An unknown name is rejected with a suggestion.
-//! - All faults are reported at once.
+//! - All errors are reported at once.
 
 use std::fmt;
 use std::time::Duration;
@@ -16,31 +16,36 @@ use serde::{Deserialize, Serialize};
 use crate::config::{Config, Lifeguard};
 use crate::wire::WireFormat;
 
+#[deprecated(note = "renamed to `DurationString`")]
+pub use self::DurationString as Words;
+#[deprecated(note = "renamed to `SettingErrors`")]
+pub use self::SettingErrors as Faults;
+
 /// A duration in text form, such as `200ms`, `1m 30s` or `0s`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Words(pub Duration);
+pub struct DurationString(pub Duration);
 
-impl Serialize for Words {
+impl Serialize for DurationString {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_str(&humantime::format_duration(self.0))
     }
 }
 
-impl<'de> Deserialize<'de> for Words {
+impl<'de> Deserialize<'de> for DurationString {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         struct Read;
         impl Visitor<'_> for Read {
-            type Value = Words;
+            type Value = DurationString;
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str("a duration with its unit, such as \"200ms\" or \"1m 30s\"")
             }
-            fn visit_str<E: Error>(self, text: &str) -> Result<Words, E> {
+            fn visit_str<E: Error>(self, text: &str) -> Result<DurationString, E> {
                 if text.trim_start().starts_with('-') {
                     return Err(E::custom(format!(
                         "{text:?}: a duration must not be negative; write, for example, \"200ms\""
                     )));
                 }
-                humantime::parse_duration(text).map(Words).map_err(|error| {
+                humantime::parse_duration(text).map(DurationString).map_err(|error| {
                     let expected =
                         "write a duration with its unit, such as \"200ms\" or \"1m 30s\"";
                     E::custom(format!("{text:?}: {error}; {expected}"))
@@ -51,11 +56,11 @@ impl<'de> Deserialize<'de> for Words {
     }
 }
 
-/// The faults of a settings file, which make up one error text.
+/// The errors of a settings file, which make up one error text.
 #[derive(Debug, Default)]
-pub struct Faults(Vec<String>);
+pub struct SettingErrors(Vec<String>);
 
-impl Faults {
+impl SettingErrors {
     /// Adds an unknown name below `path`, with the nearest of the `known` names.
     pub fn unknown(&mut self, path: &str, name: &str, known: &[&str]) {
         let meant = nearest(name, known).map(|known| format!(", did you mean `{path}{known}`?"));
@@ -67,10 +72,10 @@ impl Faults {
         self.0.push(format!("`{path}{field}` {rule}"));
     }
 
-    /// Returns all faults as one error.
+    /// Returns all errors as one error.
     ///
     /// # Errors
-    /// Fails if there is a fault.
+    /// Fails if there is an error.
     pub fn into_result<E: Error>(self) -> Result<(), E> {
         match self.0.is_empty() {
             true => Ok(()),
@@ -81,7 +86,7 @@ impl Faults {
 
 /// Reads a map, entry by entry.
 ///
-/// `read` reads one value, or returns `false` for an unknown name. A value that cannot be read is one fault, and the
+/// `read` reads one value, or returns `false` for an unknown name. A value that cannot be read is one error, and the
 /// entries after it are still read. `known` has the names for suggestions.
 ///
 /// # Errors
@@ -90,31 +95,31 @@ pub fn read_map<'de, M: MapAccess<'de>>(
     map: &mut M,
     path: &str,
     known: &[&str],
-    faults: &mut Faults,
-    mut read: impl FnMut(&str, &mut M, &mut Faults) -> Result<bool, M::Error>,
+    errors: &mut SettingErrors,
+    mut read: impl FnMut(&str, &mut M, &mut SettingErrors) -> Result<bool, M::Error>,
 ) -> Result<(), M::Error> {
     loop {
         let name = match map.next_key::<String>() {
             Ok(Some(name)) => name,
             Ok(None) => return Ok(()),
-            // Some formats cannot continue after a bad value. The faults found so far are still reported.
-            Err(_) if !faults.0.is_empty() => return Ok(()),
+            // Some formats cannot continue after a bad value. The errors found so far are still reported.
+            Err(_) if !errors.0.is_empty() => return Ok(()),
             Err(error) => return Err(error),
         };
-        match read(&name, map, faults) {
+        match read(&name, map, errors) {
             Ok(true) => {}
             Ok(false) => {
                 map.next_value::<IgnoredAny>()?;
-                faults.unknown(path, &name, known);
+                errors.unknown(path, &name, known);
             }
-            Err(error) => faults.0.push(format!("`{path}{name}`: {error}")),
+            Err(error) => errors.0.push(format!("`{path}{name}`: {error}")),
         }
     }
 }
 
 /// A group of settings with its own table in the file. Every entry is optional.
 pub trait Table: Sized {
-    /// The prefix of its names in a fault, such as `dns.`.
+    /// The prefix of its names in an error, such as `dns.`.
     const PATH: &'static str;
     /// The description for an error, if the file has something else in this place.
     const WHAT: &'static str;
@@ -122,7 +127,16 @@ pub trait Table: Sized {
     const NAMES: &'static [&'static str];
 
     /// Returns the values for an empty table.
-    fn unsaid() -> Self;
+    #[allow(deprecated, reason = "implementations for earlier releases have only the former name")]
+    fn defaults() -> Self {
+        Self::unsaid()
+    }
+
+    /// The former name of [`defaults`](Self::defaults). An implementation needs one of the two.
+    #[deprecated(note = "renamed to `defaults`")]
+    fn unsaid() -> Self {
+        Self::defaults()
+    }
 
     /// Reads one value. Returns `false` if the name is unknown.
     ///
@@ -134,7 +148,7 @@ pub trait Table: Sized {
 /// Reads a table.
 ///
 /// # Errors
-/// Returns all faults at once.
+/// Returns all errors at once.
 pub fn read_table<'de, T: Table, D: Deserializer<'de>>(deserializer: D) -> Result<T, D::Error> {
     struct Read<T>(T);
     impl<'de, T: Table> Visitor<'de> for Read<T> {
@@ -143,14 +157,14 @@ pub fn read_table<'de, T: Table, D: Deserializer<'de>>(deserializer: D) -> Resul
             f.write_str(T::WHAT)
         }
         fn visit_map<M: MapAccess<'de>>(self, mut map: M) -> Result<T, M::Error> {
-            let (Self(mut table), mut faults) = (self, Faults::default());
-            read_map(&mut map, T::PATH, T::NAMES, &mut faults, |name, map, _| {
+            let (Self(mut table), mut errors) = (self, SettingErrors::default());
+            read_map(&mut map, T::PATH, T::NAMES, &mut errors, |name, map, _| {
                 table.read(name, map)
             })?;
-            faults.into_result().map(|()| table)
+            errors.into_result().map(|()| table)
         }
     }
-    deserializer.deserialize_map(Read(T::unsaid()))
+    deserializer.deserialize_map(Read(T::defaults()))
 }
 
 /// Returns the known name that is most similar, if any is similar enough.
@@ -161,7 +175,7 @@ pub fn nearest<'a>(name: &str, known: &[&'a str]) -> Option<&'a str> {
     (best.0 >= ALIKE).then_some(best.1)
 }
 
-/// Reads and writes the fields of a type by name, as `field: kind`. The kind is `words` for a duration, and `plain`
+/// Reads and writes the fields of a type by name, as `field: kind`. The kind is `duration` for a duration, and `plain`
 /// for all types that serde supports.
 #[doc(hidden)]
 #[macro_export]
@@ -201,45 +215,47 @@ macro_rules! human_fields {
             }
         }
     };
-    (@read words, $place:expr, $map:expr) => { $place = $map.next_value::<$crate::config_serde::Words>()?.0 };
+    (@read duration, $place:expr, $map:expr) => { $place = $map.next_value::<$crate::config_serde::DurationString>()?.0 };
+    // `words` is the former name of `duration`.
+    (@$mode:ident words, $($arguments:tt)*) => { $crate::human_fields!(@$mode duration, $($arguments)*) };
     (@read plain, $place:expr, $map:expr) => { $place = $map.next_value()? };
-    (@write words, $place:expr, $map:expr, $name:expr) => {
-        $map.serialize_entry($name, &$crate::config_serde::Words($place))?
+    (@write duration, $place:expr, $map:expr, $name:expr) => {
+        $map.serialize_entry($name, &$crate::config_serde::DurationString($place))?
     };
     (@write plain, $place:expr, $map:expr, $name:expr) => { $map.serialize_entry($name, &$place)? };
 }
 
 human_fields!(Config {
     zone: plain,
-    probe_interval: words,
-    probe_timeout: words,
+    probe_interval: duration,
+    probe_timeout: duration,
     probe_timeout_round_trips: plain,
     indirect_probes: plain,
     stream_ping: plain,
     ring_probes: plain,
-    isolation_timeout: words,
+    isolation_timeout: duration,
     crash_detection: plain,
-    crash_window: words,
+    crash_window: duration,
     suspicion_mult: plain,
     suspicion_max_timeout_mult: plain,
     verify_deaths: plain,
     awareness_max_multiplier: plain,
     lifeguard: plain,
-    gossip_interval: words,
+    gossip_interval: duration,
     gossip_nodes: plain,
-    eager_gossip_spacing: words,
-    gossip_to_the_dead_time: words,
+    eager_gossip_spacing: duration,
+    gossip_to_the_dead_time: duration,
     retransmit_mult: plain,
     user_broadcast_bytes_per_second: plain,
     user_broadcast_share_percent: plain,
     max_user_broadcasts: plain,
-    push_pull_interval: words,
+    push_pull_interval: duration,
     delta_sync: plain,
-    stream_timeout: words,
+    stream_timeout: duration,
     max_push_pulls: plain,
-    dead_node_reclaim_time: words,
-    reconnect_interval: words,
-    reconnect_timeout: words,
+    dead_node_reclaim_time: duration,
+    reconnect_interval: duration,
+    reconnect_timeout: duration,
     max_tombstones: plain,
     max_packet_bytes: plain,
     max_meta_bytes: plain,
@@ -277,12 +293,12 @@ pub fn preset(name: &str) -> Option<Config> {
     }
 }
 
-/// Reads protocol settings inside a larger file, and adds their faults to those of the file.
+/// Reads protocol settings inside a larger file, and adds their errors to those of the file.
 pub struct ConfigSeed<'a> {
-    /// The prefix of the names in a fault, such as `protocol.`.
+    /// The prefix of the names in an error, such as `protocol.`.
     pub path: &'a str,
     /// Receives the faults.
-    pub faults: &'a mut Faults,
+    pub errors: &'a mut SettingErrors,
 }
 
 impl<'de> DeserializeSeed<'de> for ConfigSeed<'_> {
@@ -301,11 +317,11 @@ impl<'de> Visitor<'de> for ConfigSeed<'_> {
     }
 
     fn visit_map<M: MapAccess<'de>>(self, mut map: M) -> Result<Config, M::Error> {
-        let Self { path, faults } = self;
+        let Self { path, errors } = self;
         // The preset may come after the fields that differ from it.
         let (mut base, mut given, mut named) = (Config::lan(), Config::lan(), Vec::new());
         let known: Vec<&str> = Config::FIELDS.iter().copied().chain([PRESET]).collect();
-        read_map(&mut map, path, &known, faults, |name, map, faults| {
+        read_map(&mut map, path, &known, errors, |name, map, errors| {
             if name != PRESET {
                 let is_field = given.read_field(name, map)?;
                 named.extend(is_field.then(|| name.to_owned()));
@@ -313,15 +329,15 @@ impl<'de> Visitor<'de> for ConfigSeed<'_> {
             }
             match preset(&map.next_value::<String>()?) {
                 Some(preset) => base = preset,
-                None => faults.rule(path, PRESET, "must be \"lan\", \"wan\" or \"local\""),
+                None => errors.rule(path, PRESET, "must be \"lan\", \"wan\" or \"local\""),
             }
             Ok(true)
         })?;
         for name in named {
             base.take_field(&name, &given);
         }
-        for fault in base.validate().err().into_iter().flat_map(|error| error.faults) {
-            faults.rule(path, fault.field, fault.rule);
+        for error in base.validate().err().into_iter().flat_map(|error| error.faults) {
+            errors.rule(path, error.field, error.rule);
         }
         Ok(base)
     }
@@ -330,9 +346,9 @@ impl<'de> Visitor<'de> for ConfigSeed<'_> {
 impl<'de> Deserialize<'de> for Config {
     /// Reads a map of fields. The entry `preset` selects the other values: `lan` (the default), `wan` or `local`.
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let mut faults = Faults::default();
-        let config = ConfigSeed { path: "", faults: &mut faults }.deserialize(deserializer);
-        faults.into_result()?;
+        let mut errors = SettingErrors::default();
+        let config = ConfigSeed { path: "", errors: &mut errors }.deserialize(deserializer);
+        errors.into_result()?;
         config
     }
 }
@@ -350,7 +366,7 @@ impl Table for Lifeguard {
     const WHAT: &'static str = "a table of Lifeguard extensions, each true or false";
     const NAMES: &'static [&'static str] = Self::FIELDS;
 
-    fn unsaid() -> Self {
+    fn defaults() -> Self {
         Self::ON
     }
 
@@ -499,7 +515,7 @@ mod tests {
                 assert!(error.contains(part), "{part}: {error}");
             }
         }
-        // A text format may be unable to continue. The faults found so far are still reported.
+        // A text format may be unable to continue. The errors found so far are still reported.
         let error = read(r#"{"probe_intervall": "1s", "gossip_nodes": {"a": [1]}, "x": 1}"#);
         assert!(error.unwrap_err().contains("did you mean `probe_interval`?"));
         assert!(read("{\"probe_interval\": \"1s\", ").is_err());

@@ -43,7 +43,7 @@ pub enum Capability {
     KeepsExtensions = 0,
     /// The node accepts a live member's new address if the announcement names the former one.
     AcceptsMoves = 1,
-    /// The node accepts idle streams that show its end, and checks for others whether a process has ended.
+    /// The node accepts idle streams that show its end, and checks for others whether a process has exited.
     ShowsCrashes = 2,
     /// The node checks the stamps of packets: see [`replay`](crate::replay).
     ChecksStamps = 3,

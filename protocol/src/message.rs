@@ -116,7 +116,7 @@ messages! {
     View(View<'a>) = 10, "view", Sync;
     /// A step of delta sync, see [`wire::sync`](crate::wire::sync). Go's format does not have it.
     Sync(&'a [u8]) = 11, "sync", Sync;
-    /// Asks whether a member's process has ended, or reports the result. Go's format does not have it.
+    /// Asks whether a member's process has exited, or reports the result. Go's format does not have it.
     CrashCheck(CrashCheck<'a>) = 12, "crash_check", CrashCheck;
 }
 
@@ -292,7 +292,7 @@ pub struct View<'a> {
     pub ask: bool,
 }
 
-/// Asks whether a member's process has ended, or reports the result.
+/// Asks whether a member's process has exited, or reports the result.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CrashCheck<'a> {
     /// The purpose of the message.

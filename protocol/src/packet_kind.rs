@@ -21,7 +21,7 @@ named_enum! {
         Sync => "sync",
         /// A received packet without a readable message.
         Unreadable => "unreadable",
-        /// A request to check whether a member's process has ended, or the result.
+        /// A request to check whether a member's process has exited, or the result.
         CrashCheck => "crash_check",
     }
 }

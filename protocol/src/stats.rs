@@ -86,7 +86,7 @@ pub struct Stats {
     pub suspicions_expired: u64,
     /// Expired suspicions with fewer confirmations than wanted. Go: `degraded.timeout`.
     pub suspicions_degraded: u64,
-    /// Inquiries whether a member's process has ended, after a stream to the member was closed.
+    /// Inquiries whether a member's process has exited, after a stream to the member was closed.
     pub crash_inquiries: u64,
     /// Connection attempts of such inquiries that the member's port refused. Attempts for other members count too.
     pub crash_dials_refused: u64,

@@ -15,7 +15,7 @@ use std::fmt;
 use std::path::Path;
 
 use memberlist::Config;
-use memberlist::protocol::config_serde::{Faults, PRESET};
+use memberlist::protocol::config_serde::{PRESET, SettingErrors};
 use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 
@@ -197,7 +197,7 @@ fn flags(agent: &Value, known: &[&str]) -> Result<Vec<OsString>, String> {
             Err("`agent` is not a table".to_owned())
         };
     };
-    let (mut flags, mut errors) = (Vec::new(), Faults::default());
+    let (mut flags, mut errors) = (Vec::new(), SettingErrors::default());
     for (name, value) in entries {
         if name == "name" {
             errors.rule("agent.", name, "stands at the top of the file, not in `agent`");

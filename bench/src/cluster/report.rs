@@ -199,7 +199,9 @@ impl Report {
             if let Some(case) = of_size.first() {
                 let secured = if case.encrypted { "encrypted" } else { "plain" };
                 let _ = writeln!(text, "\n{} nodes, {secured}\n", case.nodes);
-                self.table(&mut text, of_size); } }
+                self.table(&mut text, of_size);
+            }
+        }
         text
     }
 

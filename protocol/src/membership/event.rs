@@ -61,12 +61,12 @@ pub struct Death {
     pub suspicion: Option<SuspicionSummary>,
     /// This node's failed probe of the member. `None` if this node was not a suspecting member.
     pub probe: Option<Arc<FailedProbe>>,
-    /// The evidence that the member's process has ended. `None` if a suspicion ended in the death, or if another member
+    /// The evidence that the member's process has exited. `None` if a suspicion ended in the death, or if another member
     /// declared the death.
     pub evidence: Option<CrashEvidence>,
 }
 
-/// The evidence that a member's process has ended: its stream was closed, and its port refused all connections.
+/// The evidence that a member's process has exited: its stream was closed, and its port refused all connections.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct CrashEvidence {

@@ -50,7 +50,7 @@ impl<'de> Visitor<'de> for ReadEncryption {
     }
 
     fn visit_map<M: MapAccess<'de>>(self, mut map: M) -> Result<Encryption, M::Error> {
-        let (mut written, mut errors) = (Written::default(), Faults::default());
+        let (mut written, mut errors) = (Written::default(), SettingErrors::default());
         read_map(&mut map, "encryption.", FIELDS, &mut errors, |name, map, errors| {
             let taken = match name {
                 _ if is_key(name) => {

@@ -14,7 +14,7 @@ mod tables;
 use std::fmt;
 
 use bytes::Bytes;
-use memberlist_protocol::config_serde::{ConfigSeed, Faults, is_named, read_map};
+use memberlist_protocol::config_serde::{ConfigSeed, SettingErrors, is_named, read_map};
 use memberlist_protocol::human_fields;
 use serde::de::{Deserializer, Error, MapAccess, Visitor};
 use serde::ser::{SerializeMap, Serializer};
@@ -27,8 +27,8 @@ use crate::seeds::resolve::host_error;
 // Fields that are read and written by the macro.
 human_fields!(Config {
     seeds: plain,
-    seed_retry_interval: words,
-    seed_check_interval: words,
+    seed_retry_interval: duration,
+    seed_check_interval: duration,
     default_port: plain,
     join_concurrency: plain,
     max_inbound_streams: plain,
@@ -94,7 +94,7 @@ impl<'de> Visitor<'de> for ReadConfig {
     }
 
     fn visit_map<M: MapAccess<'de>>(self, mut map: M) -> Result<Config, M::Error> {
-        let (mut config, mut errors) = (Config::lan(""), Faults::default());
+        let (mut config, mut errors) = (Config::lan(""), SettingErrors::default());
         let known: Vec<&str> = Config::FIELDS.iter().chain(OTHERS).copied().chain([ZONE]).collect();
         let mut zone: Option<String> = None;
         read_map(&mut map, "", &known, &mut errors, |name, map, errors| {
@@ -103,7 +103,7 @@ impl<'de> Visitor<'de> for ReadConfig {
                 "meta" => config.meta = map.next_value::<Meta>()?.0,
                 ZONE => zone = Some(map.next_value()?),
                 "protocol" => {
-                    let seed = ConfigSeed { path: "protocol.", faults: errors };
+                    let seed = ConfigSeed { path: "protocol.", errors };
                     config.protocol = map.next_value_seed(seed)?;
                 }
                 #[cfg(feature = "encryption")]

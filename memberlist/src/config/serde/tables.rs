@@ -1,6 +1,6 @@
 //! Reads and writes the groups of settings that have their own table in a file.
 
-use memberlist_protocol::config_serde::{Table, Words as DurationString, read_table};
+use memberlist_protocol::config_serde::{DurationString, Table, read_table};
 use serde::de::{Deserialize, Deserializer, MapAccess};
 use serde::ser::{Serialize, SerializeMap, Serializer};
 
@@ -14,7 +14,7 @@ macro_rules! table {
             const WHAT: &'static str = $what;
             const NAMES: &'static [&'static str] = &[$(stringify!($field)),*];
 
-            fn unsaid() -> Self {
+            fn defaults() -> Self {
                 Self::default()
             }
 

@@ -1,4 +1,4 @@
-//! An inquiry: this node checks whether a member's process has ended.
+//! An inquiry: this node checks whether a member's process has exited.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -1,6 +1,6 @@
 //! Crash detection through closed streams. A crash is known to all members in about half a second.
 //!
-//! When a process ends, its kernel closes its sockets. So each member keeps an idle stream to the next members of a
+//! When a process exits, its kernel closes its sockets. So each member keeps an idle stream to the next members of a
 //! ring (see `watch`). A stream that the kernel closes is only a hint, since a proxy or a restart closes streams too.
 //! The member then starts an inquiry (see `inquiry`), and other members help as witnesses (see `witness`). They declare
 //! the member dead only if all of this holds:

@@ -71,7 +71,7 @@ pub const WATCH_TOPIC: u16 = 9;
 /// How an idle stream has ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum StreamEnd {
-    /// The peer's kernel has closed it. The process may have ended.
+    /// The peer's kernel has closed it. The process may have exited.
     Closed,
     /// The peer has sent a goodbye before it closed the stream.
     Goodbye,
