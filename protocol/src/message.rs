@@ -4,7 +4,9 @@
 //! Decoding allocates nothing, so updates that are already known cost little.
 //!
 //! A new message needs a line in `messages!`, its encoding in `wire::native`, and its handler in
-//! `membership::io::incoming`.
+//! `membership::io::incoming`. To send it, add a variant in `membership::io::outgoing`. Add it to `docs/WIRE.md` and to
+//! `fuzz/src/samples.rs`. Go's format skips it unless `wire::hashicorp::convert` encodes it. Older nodes drop it, so it
+//! needs a [capability](crate::Capability).
 
 use std::net::SocketAddr;
 

@@ -1,7 +1,8 @@
 //! The settings of a node. Those of the protocol are in [`memberlist_protocol::Config`].
 //!
 //! A new setting needs a field in [`Config`] with its default, its limits in [`validate`], and a row in `serde`, which reads
-//! and writes settings files.
+//! and writes settings files. It also needs a row in the manual's page about tuning. Limits that depend on the transport are
+//! in `builder::check`.
 
 #[cfg(feature = "serde")]
 mod serde;

@@ -2,7 +2,7 @@
 //!
 //! A new counter or gauge needs one row in [`ROWS`], and one in the manual's table. A metric that is written when something
 //! happens, such as a histogram, also needs a method of the `Meter`. Tests compare [`CATALOGUE`] with the manual, the
-//! dashboard, the alerts and the agent.
+//! dashboard, the alerts and the agent. A value comes from a field of `Stats`, `Gauges` or `meter::Sample`.
 
 use std::time::SystemTime;
 
@@ -162,7 +162,7 @@ pub(super) const ROWS: &[Row] = &[
     })
     .help(
         "packets by purpose: ping, indirect_ping, ack, nack, gossip, user, sync, \
-         unreadable; sent, received",
+         crash_check, unreadable; sent, received",
     ),
     counter_list("memberlist.packet.bytes", &["kind", "direction"], || {
         by_packet_kind(|traffic| traffic.bytes)

@@ -1,4 +1,7 @@
-//! The targets of probes.
+//! The targets of probes, and their order.
+//!
+//! `ring` has the order of the ring, which all nodes must compute alike. `mesh` has the order of partners, and
+//! `table::members` shuffles the round robin.
 
 use rand::RngExt;
 
