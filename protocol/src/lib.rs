@@ -39,6 +39,8 @@ mod field_error;
 pub use config_serde as human;
 mod compact_instant;
 pub mod keys;
+#[cfg(feature = "serde")]
+mod member_serde;
 pub mod membership;
 pub mod message;
 mod names;

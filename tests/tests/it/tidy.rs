@@ -88,7 +88,7 @@ fn only_typed_values_and_tests_use_bincode() {
     for path in all_rust_files() {
         let text = fs::read_to_string(&path).unwrap();
         let code = text.split("#[cfg(test)]").next().unwrap_or_default();
-        let is_allowed = ["tidy.rs", "typed.rs"].iter().any(|file| path.ends_with(file));
+        let is_allowed = ["tidy.rs", "typed/mod.rs"].iter().any(|file| path.ends_with(file));
         assert!(is_allowed || !code.contains("bincode::"), "{} uses bincode", path.display());
     }
 }

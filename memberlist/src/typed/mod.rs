@@ -1,4 +1,7 @@
-//! Values of any serde type as meta and messages.
+//! Values of any serde type as meta, messages and requests.
+//!
+//! Use [`msgpack`]. It stores the names of fields, so types can change during a rolling upgrade. The functions of this
+//! module use a shorter format without names:
 //!
 //! ```
 //! use memberlist::{Config, Memberlist, typed};
@@ -24,9 +27,15 @@
 //! # Ok(()) }
 //! ```
 //!
-//! The encoding is that of the crate `bincode`, version 2, with its standard configuration. It has no names of fields,
-//! so both sides need the same type. To change a type in a running cluster, add variants at the end of an enum. Older nodes
-//! get a [`DecodeError`] for these.
+//! This format is that of the crate `bincode`, version 2, with its standard configuration. Both sides need exactly the
+//! same type:
+//!
+//! - A new field fails in both directions, even with `#[serde(default)]`. So does `skip_serializing_if`.
+//! - A changed type can give a wrong value without an error: `8080_u16` decodes as `4040_i32`.
+//! - Types with `#[serde(tag)]`, `untagged` or `flatten` never decode.
+//! - A new variant at the end of an enum is safe. Older nodes get a [`DecodeError`] for it.
+
+pub mod msgpack;
 
 use std::any::type_name;
 
@@ -87,6 +96,10 @@ pub fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Bytes, EncodeError> {
     let encoded = bincode::serde::encode_to_vec(value, FORMAT).map_err(|error| {
         EncodeError::Unsupported { type_name: type_name::<T>(), reason: error.to_string() }
     })?;
+    within_limit(encoded)
+}
+
+fn within_limit(encoded: Vec<u8>) -> Result<Bytes, EncodeError> {
     match encoded.len() {
         len if len > MAX_VALUE_BYTES => Err(EncodeError::TooLong { len }),
         _ => Ok(encoded.into()),

@@ -1,0 +1,50 @@
+//! Names, states and members for serde (cargo feature `serde`).
+
+use serde::de::{Deserialize, Deserializer, Error};
+use serde::ser::{Serialize, SerializeStruct, Serializer};
+
+use crate::membership::Member;
+use crate::node::{NodeId, NodeState};
+
+impl Serialize for NodeId {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(self)
+    }
+}
+
+impl<'de> Deserialize<'de> for NodeId {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        String::deserialize(deserializer)?.parse().map_err(D::Error::custom)
+    }
+}
+
+impl Serialize for NodeState {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
+impl<'de> Deserialize<'de> for NodeState {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let name = String::deserialize(deserializer)?;
+        let state = Self::ALL.into_iter().find(|state| state.to_string() == name);
+        state.ok_or_else(|| D::Error::unknown_variant(&name, &["alive", "suspect", "dead", "left"]))
+    }
+}
+
+/// Writes the fields `name`, `addr`, `state`, `incarnation`, `zone` and `meta`.
+///
+/// A member cannot be deserialized, since its times belong to this process's clock. Read the fields into a type of your
+/// own.
+impl Serialize for Member {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut member = serializer.serialize_struct("Member", 6)?;
+        member.serialize_field("name", self.id())?;
+        member.serialize_field("addr", &self.addr())?;
+        member.serialize_field("state", &self.state)?;
+        member.serialize_field("incarnation", &self.incarnation)?;
+        member.serialize_field("zone", &self.zone())?;
+        member.serialize_field("meta", &self.node.meta[..])?;
+        member.end()
+    }
+}
