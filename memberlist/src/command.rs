@@ -104,6 +104,10 @@ pub(crate) enum Command {
         reply: oneshot::Sender<Result<(), BroadcastError>>,
     },
     BroadcastsAvailable,
+    /// Requests whether other members have confirmed this node's view.
+    CheckSettled {
+        reply: oneshot::Sender<bool>,
+    },
     /// Requests the format in which this node sends to a peer.
     Dialect {
         peer: Peer,

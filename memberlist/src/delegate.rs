@@ -52,7 +52,9 @@ pub struct UserMessage {
 /// - One task calls [`notify_message`](Self::notify_message). Another task calls all other methods. Each task makes one
 ///   call at a time, in order.
 /// - They run on tokio's threads for blocking work, so they may block. They may call any method of the
-///   handle. For async methods, use `tokio::runtime::Handle::current().block_on(…)`.
+///   handle. Store a [weak one](crate::Memberlist::downgrade), so that the node ends with its last handle.
+/// - For async methods, use `tokio::spawn`. `Handle::current().block_on(…)` keeps the order of the calls, but hangs under
+///   tokio's paused clock, which does not advance while a notification runs.
 /// - A panic is logged. The next notification is delivered as usual.
 /// - When a notification is called, [`members`](crate::Memberlist::members) already shows the change.
 ///

@@ -85,7 +85,8 @@ pub enum StartError {
     Randomness(String),
 }
 
-/// The reason why [`Memberlist::wait_for_members`](crate::Memberlist::wait_for_members) failed.
+/// The reason why [`wait_for_members`](crate::Memberlist::wait_for_members) or
+/// [`wait_until_settled`](crate::Memberlist::wait_until_settled) failed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum WaitError {
@@ -102,6 +103,14 @@ pub enum WaitError {
     /// The node was shut down.
     #[error(transparent)]
     Closed(#[from] Closed),
+    /// Other members did not confirm this node's list of members.
+    #[error("the list of {found} members was not confirmed by other members within {waited:?}")]
+    Unsettled {
+        /// The number of live members at the end, including this node.
+        found: usize,
+        /// The time limit.
+        waited: Duration,
+    },
 }
 
 /// The reason why a join failed.

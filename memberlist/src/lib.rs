@@ -60,6 +60,7 @@ mod meter;
 #[cfg(feature = "metrics")]
 pub mod metrics;
 mod reliable;
+mod requests;
 mod seeds;
 mod shared;
 mod stream;
@@ -84,6 +85,7 @@ pub use error::{
 pub use events::Event;
 pub use events::subscription::Subscription;
 pub use handle::member_watch::MemberWatch;
+pub use handle::weak::WeakMemberlist;
 pub use handle::{Drops, Memberlist};
 #[cfg(feature = "encryption")]
 pub use keys::{HeldKey, KeyAnswer, KeyFailure, KeyReport, KeyUse, Keys, KeysError};
@@ -100,6 +102,7 @@ pub use memberlist_security as security;
 pub use memberlist_transport::{self as transport, Transport, memory};
 pub use messages::Messages;
 pub use reliable::MessageId;
+pub use requests::{Request, RequestError, Requests};
 pub use seeds::Seeds;
 #[cfg(feature = "dns")]
 pub use seeds::dns::settings::Dns;

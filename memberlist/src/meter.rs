@@ -18,6 +18,8 @@ pub(crate) struct Sample<'a> {
     pub(crate) has_left: bool,
     /// Drops outside the state machine, by reason: see [`OWN_DROPS`].
     pub(crate) own_drops: [u64; OWN_DROPS.len()],
+    /// Reliable messages that had no receipt after `stream_timeout`.
+    pub(crate) messages_delayed: u64,
     /// The number of queued commands, of queued messages, and of events that wait for the slowest subscriber.
     pub(crate) commands: usize,
     pub(crate) messages: usize,

@@ -40,6 +40,7 @@ use crate::messages::{Delivery, Messages};
 use crate::meter::{Meter, transport_labels};
 use crate::reliable::lanes::Lanes;
 use crate::reliable::state::Reliable;
+use crate::requests::{Handler, Requests};
 use crate::seeds::resolve::Resolver;
 use crate::shared::Shared;
 use crate::stream::context::StreamContext;
@@ -49,7 +50,7 @@ use crate::user_state::merged::UserStates;
 /// The number of commands that are queued for the node's task. Callers wait when the queue is full.
 const COMMAND_CAPACITY: usize = 256;
 
-/// Starts a node with a delegate or a message queue.
+/// Starts a node with a delegate, or with queues for messages and requests.
 ///
 /// ```
 /// use memberlist::{Builder, Config, Delegate, memory::MemoryNetwork};
@@ -75,12 +76,19 @@ pub struct Builder {
     /// Whether the application has set a delegate.
     observed: bool,
     messages: Option<mpsc::Sender<Box<Delivery>>>,
+    handler: Handler,
 }
 
 impl Builder {
     /// Creates a builder with these settings, and without a delegate.
     pub fn new(config: Config) -> Self {
-        Self { config, delegate: Arc::new(()), observed: false, messages: None }
+        Self {
+            config,
+            delegate: Arc::new(()),
+            observed: false,
+            messages: None,
+            handler: Handler::default(),
+        }
     }
 
     /// Returns the settings, so that the caller can change them before the start.
@@ -105,6 +113,17 @@ impl Builder {
         (self, Messages(receiver))
     }
 
+    /// Creates a queue for the [requests](Memberlist::request) of other members.
+    ///
+    /// Read the queue with [`Requests::next`]. When [`Config::message_capacity`] requests are queued, further ones wait
+    /// until their timeout. Without the queue, or after it is dropped, senders get
+    /// [`RequestError::NoHandler`](crate::RequestError::NoHandler).
+    pub fn requests(mut self) -> (Self, Requests) {
+        let (handler, requests) = Handler::new(queue_capacity(&self.config));
+        self.handler = handler;
+        (self, requests)
+    }
+
     /// Starts the node over this transport.
     ///
     /// The node is alone until it joins a cluster. The size of its packets is limited by
@@ -113,7 +132,7 @@ impl Builder {
     /// # Errors
     /// Fails if a setting cannot be used. Then the transport is dropped.
     pub async fn start<T: Transport>(self, transport: T) -> Result<Memberlist<T>, StartError> {
-        let Self { config, delegate, observed, messages } = self;
+        let Self { config, delegate, observed, messages, handler } = self;
         let Checked { id, assured_packet_bytes, layers } = check(&config, &transport)?;
         let meta = delegate.node_meta(config.protocol.max_meta_bytes);
         let mut machine = Membership::new(
@@ -136,7 +155,8 @@ impl Builder {
         let hub = Arc::clone(&shared.hub);
         let transport = Arc::new(transport);
         let (commands, receiver) = mpsc::channel(COMMAND_CAPACITY);
-        let context = stream_context(&config, id, &*transport, &delegate, layers, &hub, meter)?;
+        let mut context = stream_context(&config, id, &*transport, &delegate, layers, &hub, meter)?;
+        context.handler = Arc::new(handler);
         let messages = messages.unwrap_or_else(|| {
             let (sender, receiver) = mpsc::channel(queue_capacity(&config));
             take_messages(receiver, observed.then_some(&delegate), &span);
@@ -318,6 +338,7 @@ fn stream_context<T: Transport>(
         layers,
         user_states: Arc::new(UserStates::new(Arc::clone(hub))),
         reliable: Arc::new(Reliable::new(random_key()?)),
+        handler: Arc::default(),
         large_packets: Arc::new(LargePackets::new(transport.safe_packet_bytes())),
         meter,
         panics: Arc::default(),

@@ -9,7 +9,7 @@
 //! | the next 2 × `max_inbound_streams` | The node reads up to 72 KiB of the request, and answers `busy` with a retry delay. It still answers pings, since it would be suspected otherwise. |
 //! | any further ones | The stream waits up to 50 ms for another one to end. If none ends, the stream is closed. |
 //!
-//! Streams of reliable messages have a limit of their own, so they leave room for the protocol. For a push/pull, the state
+//! Streams of reliable messages and requests have a limit of their own, so they leave room for the protocol. For a push/pull, the state
 //! machine chooses the retry delay, and the members that the `busy` answer names.
 //!
 //! A push/pull in the native format waits in the queue for up to a thirtieth of `stream_timeout`, and then gets `busy`. Go nodes
@@ -50,6 +50,7 @@ use crate::log::macros::{debug, warn};
 use crate::log::rate_limit::RateLimit;
 use crate::messages::Delivery;
 use crate::reliable::{self, MessageSlots};
+use crate::requests;
 use crate::shared::{Shared, peer_of};
 use crate::stream::channel::Channel;
 use crate::stream::context::StreamContext;
@@ -198,7 +199,8 @@ async fn serve<T: Transport>(
     // stream is closed.
     let is_message_head =
         matches!(received, Ok(StreamItem::Request { topic: reliable::TOPIC, .. }));
-    let is_message = is_message_head || matches!(received, Ok(StreamItem::User(_)));
+    let is_request = matches!(received, Ok(StreamItem::Request { topic: requests::TOPIC, .. }));
+    let is_message = is_message_head || is_request || matches!(received, Ok(StreamItem::User(_)));
     let slot = (is_message && !is_busy).then(|| server.message_slots.take());
     let is_busy = is_busy || matches!(slot, Some(None));
     let has_unread_bytes = is_too_long || (is_busy && is_message_head);
@@ -296,11 +298,12 @@ impl Server {
                 let (context, application) = (&self.context, &self.messages);
                 reliable::deliver_without_head(channel, context, peer, payload, application).await
             }
-            StreamItem::Request { topic: reliable::TOPIC, body } => {
+            StreamItem::Request { topic: topic @ (reliable::TOPIC | requests::TOPIC), body } => {
                 let (context, application) = (&self.context, &self.messages);
                 let slots = &self.message_slots;
                 let served =
-                    reliable::serve(channel, context, peer, body, application, slots).await;
+                    reliable::serve(channel, context, peer, (topic, body), application, slots)
+                        .await;
                 self.count_rejection(channel, served).await
             }
             #[cfg(feature = "encryption")]

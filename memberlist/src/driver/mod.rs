@@ -254,6 +254,7 @@ impl<T: Transport> Driver<T> {
                 self.context.reliable.repeated(),
                 self.context.large_packets.rerouted(),
             ],
+            messages_delayed: self.context.reliable.delayed(),
             commands: self.commands.len(),
             messages,
             events: shared.hub.waiting_events(),
@@ -378,6 +379,7 @@ impl<T: Transport> Driver<T> {
             #[cfg(feature = "encryption")]
             Command::KnownMembers { reply } => drop(reply.send(self.known_members(now))),
             Command::BroadcastsAvailable => self.machine.user_broadcasts_available(now),
+            Command::CheckSettled { reply } => drop(reply.send(self.machine.check_settled(now))),
             Command::Stats { reply } => drop(reply.send(*self.machine.stats())),
             Command::Explain { name, reply } => drop(reply.send(self.explain(&name, now))),
             Command::LargePacket { from, packet } => self.take_large_packet(&from, packet),
@@ -618,5 +620,6 @@ impl<T: Transport> Drop for Driver<T> {
         self.accepting.abort();
         self.shared.watchers.abort();
         self.shared.hub.close();
+        self.context.handler.close();
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! | page | content |
 //! |---|---|
-//! | [`first_cluster`] | three nodes that exchange messages; cargo features |
+//! | [`first_cluster`] | three nodes that exchange messages and requests; cargo features |
 //! | [`concepts`] | failure detection, gossip, and their terms |
 //! | [`transports`] | UDP and TCP, TCP alone, or QUIC; addresses and firewalls |
 //! | [`security`] | what labels, keys and certificates protect |

@@ -8,11 +8,16 @@ use std::time::Duration;
 use futures_util::{Stream, StreamExt};
 use memberlist_protocol::Member;
 use memberlist_transport::Transport;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
+use crate::backoff::Backoff;
+use crate::command::Command;
 use crate::error::WaitError;
 use crate::events::subscription::{Capacity, Hub, Subscription};
 use crate::handle::Memberlist;
+
+/// The longest time between two checks whether the view has settled.
+const MAX_SETTLING_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The current live members, and each change of them: see [`Memberlist::watch_members`].
 ///
@@ -94,6 +99,7 @@ impl<T: Transport> Memberlist<T> {
         count: usize,
         max_time: Duration,
     ) -> Result<(), WaitError> {
+        self.check_open()?;
         let mut watch = self.watch_members();
         let enough = async {
             while let Some(members) = watch.changed().await {
@@ -110,5 +116,29 @@ impl<T: Transport> Memberlist<T> {
                 Err(WaitError::TooFew { found, wanted: count, waited: max_time })
             }
         }
+    }
+
+    /// Waits until other members have confirmed this node's list of live members.
+    ///
+    /// Call it after a join, before you divide work among the members. Three members must have exactly the same list, or
+    /// all others in a smaller cluster. This usually takes one round trip. Members that join later change the list again,
+    /// so [watch](Self::watch_members) it afterwards.
+    ///
+    /// A node without other members never settles. If no member can compare lists, as in Go's format or without
+    /// `delta_sync`, the list must stay unchanged for about six gossip intervals instead.
+    ///
+    /// # Errors
+    /// Fails if that takes longer than `max_time`, or after shutdown.
+    pub async fn wait_until_settled(&self, max_time: Duration) -> Result<(), WaitError> {
+        let settling = async {
+            let mut backoff = Backoff::default();
+            while !self.ask(|reply| Command::CheckSettled { reply }).await? {
+                sleep(backoff.next_delay().min(MAX_SETTLING_CHECK_INTERVAL)).await;
+            }
+            Ok(())
+        };
+        let unsettled =
+            |_| Err(WaitError::Unsettled { found: self.member_count(), waited: max_time });
+        timeout(max_time, settling).await.unwrap_or_else(unsettled)
     }
 }

@@ -4,6 +4,7 @@
 //! `join`, those for keys in `keys`, and those that wait for members in [`member_watch`].
 
 pub(crate) mod member_watch;
+pub(crate) mod weak;
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -462,9 +463,9 @@ impl<T: Transport> Memberlist<T> {
     /// Changes the meta of this node and announces it to the cluster.
     ///
     /// This method waits until the announcement has been sent as often as every update, or until a newer announcement
-    /// replaces it. There is no time limit: while no other member is alive, the method waits. For a limit like that of
-    /// Go's `UpdateNode`, use `tokio::time::timeout`. If the future is dropped, the meta stays changed, and the node
-    /// continues to announce it.
+    /// replaces it. If no other member is alive, it returns at once, and later members receive the meta when they join.
+    /// For a time limit like that of Go's `UpdateNode`, use `tokio::time::timeout`. If the future is dropped, the meta stays
+    /// changed, and the node continues to announce it.
     ///
     /// # Errors
     /// Fails if the meta is too long. Then nothing changes.
@@ -589,6 +590,10 @@ impl<T: Transport> Memberlist<T> {
     ///
     /// This method waits until the message is in the queue of the member's application. So a slow application
     /// slows the sender down. At most 32 messages to one member are on their way, and further calls wait.
+    ///
+    /// **Do not await this method in the loop that reads messages.** If two nodes do so, and both queues are full, each
+    /// waits for the other without end. Use [`request`](Self::request) for answers, or send from another task. A message
+    /// that waits for longer than `stream_timeout` is logged, and counts in `memberlist.messages.delayed`.
     ///
     /// The receiver gets the sender's name, and delivers the message once: see
     /// [`UserMessage::origin`](crate::UserMessage::origin). If a stream breaks without a receipt, the message

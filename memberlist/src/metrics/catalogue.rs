@@ -156,6 +156,10 @@ pub(super) const ROWS: &[Row] = &[
         .help("retries of this node's own joins"),
     counter("memberlist.broadcasts.repeated", |s| s.broadcasts_repeated)
         .help("duplicates of user broadcasts; most broadcasts arrive more than once"),
+    counter_list("memberlist.messages.delayed", &[], || {
+        vec![Series::new(&[], |s| s.messages_delayed)]
+    })
+    .help("reliable messages that had no receipt after stream_timeout"),
     // ---- traffic
     counter_list("memberlist.packets", &["kind", "direction"], || {
         by_packet_kind(|traffic| traffic.packets)

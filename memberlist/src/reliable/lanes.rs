@@ -1,4 +1,4 @@
-//! The streams over which this node sends reliable messages.
+//! The streams over which this node sends reliable messages and requests.
 //!
 //! At most [`LANES`] messages to one peer are on their way, and further ones wait here. So a slow application at the
 //! peer leaves streams for the protocol, and a burst causes few handshakes.
@@ -32,8 +32,8 @@ const MAX_KEPT: usize = 256;
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A stream for reliable messages.
-pub(super) struct Lane<S> {
-    pub(super) channel: Channel<S>,
+pub(crate) struct Lane<S> {
+    pub(crate) channel: Channel<S>,
     opened_at: Instant,
     used_at: Instant,
     /// This node's address at the start. After a change, the connection may be lost without an error.
@@ -41,7 +41,7 @@ pub(super) struct Lane<S> {
 }
 
 impl<S> Lane<S> {
-    pub(super) fn new(channel: Channel<S>, own_addr: SocketAddr) -> Box<Self> {
+    pub(crate) fn new(channel: Channel<S>, own_addr: SocketAddr) -> Box<Self> {
         let now = Instant::now();
         Box::new(Self { channel, opened_at: now, used_at: now, own_addr })
     }
@@ -75,7 +75,7 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> Lanes<S> {
     }
 
     /// Waits until a message to this peer may start. Returns `None` after [`release`](Self::release).
-    pub(super) async fn wait_for_turn(&self, peer: &Peer) -> Option<OwnedSemaphorePermit> {
+    pub(crate) async fn wait_for_turn(&self, peer: &Peer) -> Option<OwnedSemaphorePermit> {
         let turns = {
             let mut state = lock(&self.0);
             if state.peers.is_empty() {
@@ -89,14 +89,14 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> Lanes<S> {
     }
 
     /// Starts all waiting messages to a peer that does not answer. Otherwise their timeouts would add up.
-    pub(super) fn release(&self, peer: &Peer) {
+    pub(crate) fn release(&self, peer: &Peer) {
         if let Some(lanes) = lock(&self.0).peers.get_mut(peer) {
             std::mem::replace(&mut lanes.turns, Arc::new(Semaphore::new(LANES))).close();
         }
     }
 
     /// Returns an open stream to this peer, if one is unused.
-    pub(super) fn take(&self, peer: &Peer, own_addr: SocketAddr) -> Option<Box<Lane<S>>> {
+    pub(crate) fn take(&self, peer: &Peer, own_addr: SocketAddr) -> Option<Box<Lane<S>>> {
         loop {
             let mut state = lock(&self.0);
             let mut lane = state.peers.get_mut(peer)?.kept.pop()?;
@@ -110,7 +110,7 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> Lanes<S> {
     }
 
     /// Keeps a stream for the next message, if there is room.
-    pub(super) fn keep(&self, peer: &Peer, mut lane: Box<Lane<S>>) {
+    pub(crate) fn keep(&self, peer: &Peer, mut lane: Box<Lane<S>>) {
         lane.used_at = Instant::now();
         let state = &mut *lock(&self.0);
         let lanes = state.peers.get_mut(peer).filter(|lanes| lanes.kept.len() < LANES);

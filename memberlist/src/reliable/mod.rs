@@ -23,7 +23,7 @@ use memberlist_protocol::NodeId;
 use memberlist_protocol::wire::stream::{MessageFrames, StreamError};
 
 pub use id::MessageId;
-pub(crate) use serve::{MessageSlots, deliver_without_head, serve};
+pub(crate) use serve::{MessageSlots, Outcome, deliver_without_head, serve};
 
 /// The topic of the head.
 pub(crate) const TOPIC: u16 = 4;

@@ -1,5 +1,6 @@
 //! The sender of reliable messages.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -55,6 +56,11 @@ impl<T: Transport> Inner<T> {
             }
             sent
         };
+        let warning = async {
+            sleep(self.context.timeout).await;
+            self.context.reliable.report_delay(&to, self.context.timeout);
+            std::future::pending::<Infallible>().await
+        };
         tokio::select! {
             biased;
             () = self.commands.closed() => Err(Closed.into()),
@@ -62,6 +68,7 @@ impl<T: Transport> Inner<T> {
                 self.count_layer_error(sent.as_ref().err()).await;
                 Ok(sent?)
             }
+            never = warning => match never {},
         }
     }
 }

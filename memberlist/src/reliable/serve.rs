@@ -16,6 +16,7 @@ use super::lanes::MAX_IDLE;
 use super::{GO_ON, Head, KEPT, NO_APPLICATION, TAKEN, TOPIC, WAIT, WRONG_NODE, answer};
 use crate::delegate::UserMessage;
 use crate::messages::Delivery;
+use crate::requests;
 use crate::stream::channel::Channel;
 use crate::stream::context::StreamContext;
 use crate::stream::error::ChannelError;
@@ -53,18 +54,19 @@ impl MessageSlots {
 }
 
 /// The state of a stream after a message.
-enum Outcome {
+pub(crate) enum Outcome {
     Kept,
     /// The stream ends. A rejected message has a reason.
     Ended(Option<DropReason>),
 }
 
-/// Receives the messages of a stream that begins with a head. Returns the reason if a message was rejected.
+/// Receives the messages and requests of a stream, which begins with `body` on that topic. Returns the reason if one of
+/// them was rejected.
 pub(crate) async fn serve<S>(
     channel: &mut Channel<S>,
     context: &StreamContext,
     peer: &Peer,
-    mut head: Bytes,
+    (mut topic, mut body): (u16, Bytes),
     application: &Application,
     slots: &MessageSlots,
 ) -> Result<Option<DropReason>, ChannelError>
@@ -72,15 +74,23 @@ where
     S: AsyncRead + AsyncWrite + Unpin,
 {
     loop {
-        let mut decoded = Head::decode(&head)?;
-        decoded.reuses &= slots.allow_reuse();
-        if let Outcome::Ended(reason) =
-            serve_one(channel, context, peer, decoded, application).await?
-        {
+        let outcome = match topic {
+            requests::TOPIC => {
+                requests::serve_one(channel, context, peer, body, slots.allow_reuse()).await?
+            }
+            _ => {
+                let mut head = Head::decode(&body)?;
+                head.reuses &= slots.allow_reuse();
+                serve_one(channel, context, peer, head, application).await?
+            }
+        };
+        if let Outcome::Ended(reason) = outcome {
             return Ok(reason);
         }
-        head = match channel.receive_next(MAX_WAIT).await {
-            Ok(StreamItem::Request { topic: TOPIC, body }) => body,
+        (topic, body) = match channel.receive_next(MAX_WAIT).await {
+            Ok(StreamItem::Request { topic: topic @ (TOPIC | requests::TOPIC), body }) => {
+                (topic, body)
+            }
             Ok(_) => {
                 return Err(StreamError::Malformed("no head follows a reliable message").into());
             }

@@ -5,13 +5,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
-use memberlist_protocol::NodeId;
+use memberlist_protocol::{NodeId, Peer, Shown};
 use memberlist_transport::lock;
 use siphasher::sip128::SipHasher13;
 use tokio::time::Instant;
 
 use super::delivered::Delivered;
 use super::id::MessageId;
+use crate::log::macros::warn;
+use crate::log::rate_limit::SharedLimit;
 
 /// The number of peers whose supported form is remembered.
 const MAX_KNOWN_PEERS: usize = 4096;
@@ -26,6 +28,8 @@ pub(crate) struct Reliable {
     peers: Mutex<HashMap<NodeId, MessageForm>>,
     pub(super) delivered: Delivered,
     repeated: AtomicU64,
+    delayed: AtomicU64,
+    delay_warnings: SharedLimit,
 }
 
 /// The form in which a peer accepts messages.
@@ -41,7 +45,15 @@ pub(super) enum MessageForm {
 impl Reliable {
     pub(crate) fn new(secret: [u8; 16]) -> Self {
         let (sent, peers) = (AtomicU64::new(0), Mutex::default());
-        Self { secret, sent, peers, delivered: Delivered::default(), repeated: AtomicU64::new(0) }
+        Self {
+            secret,
+            sent,
+            peers,
+            delivered: Delivered::default(),
+            repeated: AtomicU64::new(0),
+            delayed: AtomicU64::new(0),
+            delay_warnings: SharedLimit::default(),
+        }
     }
 
     /// Returns an identifier that no other node can guess.
@@ -57,6 +69,23 @@ impl Reliable {
 
     pub(super) fn count_repeated(&self) {
         self.repeated.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Returns the number of messages that had no receipt after `stream_timeout`.
+    pub(crate) fn delayed(&self) -> u64 {
+        self.delayed.load(Ordering::Relaxed)
+    }
+
+    /// Counts and logs a message that still waits for its receipt.
+    pub(super) fn report_delay(&self, peer: &Peer, waited: Duration) {
+        self.delayed.fetch_add(1, Ordering::Relaxed);
+        if let Some(more) = self.delay_warnings.allow() {
+            warn!(
+                peer = %Shown(peer), ?waited, more,
+                "a reliable message still waits for its receipt; if the peer answers messages from its receive loop, \
+                 use `request` instead"
+            );
+        }
     }
 
     /// Returns the form that a peer supports, if it is known.

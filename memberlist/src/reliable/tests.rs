@@ -59,7 +59,15 @@ impl Receiver {
             let StreamItem::Request { topic: TOPIC, body } = channel.receive().await? else {
                 panic!("no head");
             };
-            super::serve(&mut channel, &own, &peer, body, &application, &MessageSlots::new(2)).await
+            super::serve(
+                &mut channel,
+                &own,
+                &peer,
+                (TOPIC, body),
+                &application,
+                &MessageSlots::new(2),
+            )
+            .await
         });
         (Channel::dialled(far, context("a"), Dialect::Native, None), served)
     }

@@ -14,6 +14,7 @@ use crate::layers::Layers;
 use crate::log::rate_limit::SharedLimit;
 use crate::meter::Meter;
 use crate::reliable::state::Reliable;
+use crate::requests::Handler;
 use crate::stream::memory::StreamMemory;
 use crate::user_state::merged::UserStates;
 
@@ -39,6 +40,7 @@ pub(crate) struct StreamContext {
     pub(crate) layers: Arc<Layers>,
     pub(crate) user_states: Arc<UserStates>,
     pub(crate) reliable: Arc<Reliable>,
+    pub(crate) handler: Arc<Handler>,
     pub(crate) large_packets: Arc<LargePackets>,
     pub(crate) meter: Meter,
     /// Limits log lines about panics of the delegate.
@@ -74,6 +76,7 @@ pub(crate) mod testing {
                 layers: Arc::new(layers),
                 user_states: Arc::default(),
                 reliable: Arc::new(Reliable::new([7; 16])),
+                handler: Arc::default(),
                 large_packets: Arc::new(LargePackets::new(None)),
                 meter: Meter::default(),
                 panics: Arc::default(),

@@ -92,6 +92,7 @@ macro_rules! every_scenario {
                 a_reliable_message_reaches_a_restarted_member,
             ],
             members: [
+                a_view_settles_after_a_join,
                 new_meta_reaches_all_members,
                 meta_above_the_limit_is_rejected,
                 a_ping_measures_the_round_trip,
@@ -126,6 +127,12 @@ macro_rules! every_scenario {
         });
         section!(native_format, $setup, $runtime, [$($no_native_format)?], {
             messages: [broadcasts_are_delivered_once, a_fast_sender_is_slowed_down],
+            requests: [
+                requests_return_their_answers,
+                two_nodes_answer_each_other_with_full_queues,
+                each_failure_of_a_request_has_its_own_error,
+                requests_fail_during_a_partition_and_succeed_after_it,
+            ],
             streams: [
                 a_slow_application_delays_reliable_senders,
                 large_messages_wait_for_memory,

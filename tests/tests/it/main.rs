@@ -2,6 +2,7 @@
 
 mod addresses;
 mod any_transport;
+mod applications;
 mod cluster;
 mod explain;
 mod faulty;

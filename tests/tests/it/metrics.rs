@@ -253,3 +253,26 @@ async fn gauges_show_the_state_of_the_keyring() {
     keys(&node).install_here(key(3)).await.unwrap_err();
     metrics.until("memberlist.keyring.unsaved", &[], |it| it == 1.0).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_reliable_message_that_waits_for_long_is_counted() {
+    let cluster = Cluster::new(Setup::Memory);
+    let (config, metrics) = recorded("a");
+    let timeout = config.protocol.stream_timeout;
+    let a = cluster.start(Builder::new(config)).await;
+    let mut config = quick("b");
+    config.message_capacity = 1;
+    let (builder, mut messages) = Builder::new(config).messages();
+    let b = cluster.start(builder).await;
+    a.join(b.addr()).await.unwrap();
+    a.send_reliable("b", "fills the queue").await.unwrap();
+    let reading = async {
+        tokio::time::sleep(timeout / 2).await;
+        assert_eq!(metrics.value("memberlist.messages.delayed", &[]), 0.0);
+        tokio::time::sleep(timeout * 3).await;
+        assert_eq!(metrics.value("memberlist.messages.delayed", &[]), 1.0);
+        messages.next().await
+    };
+    let (sent, _) = tokio::join!(a.send_reliable("b", "waits"), reading);
+    assert_eq!(sent, Ok(()));
+}

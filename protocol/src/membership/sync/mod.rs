@@ -6,6 +6,7 @@
 //! | module | content |
 //! |---|---|
 //! | `views` | received view digests |
+//! | `settle` | whether several members have confirmed the view |
 //! | `schedule` | when a delta sync starts |
 //! | `delta`, `buckets` | the steps of a delta sync, and the search for records that differ |
 //! | `push_pull` | the exchange of whole states |
@@ -16,6 +17,7 @@ mod delta;
 pub(crate) mod merge;
 mod push_pull;
 mod schedule;
+mod settle;
 mod views;
 
 use std::collections::VecDeque;
@@ -25,6 +27,7 @@ use rand::rngs::StdRng;
 
 use self::merge::Merge;
 use self::schedule::DeltaSync;
+use self::settle::Settling;
 use super::table::digest::ViewDigest;
 use super::timer::{Timer, TimerKey, Timers};
 
@@ -32,6 +35,8 @@ use super::timer::{Timer, TimerKey, Timers};
 #[derive(Debug)]
 pub(crate) struct StateSync {
     delta: DeltaSync,
+    /// `None` until a caller waits for a settled view.
+    settling: Option<Box<Settling>>,
     push_pull_timer: Option<TimerKey>,
     /// The number of push/pulls whose answer is being sent.
     serving: usize,
@@ -44,6 +49,7 @@ impl StateSync {
     pub(crate) fn new(now: Instant) -> Self {
         Self {
             delta: DeltaSync::new(now),
+            settling: None,
             push_pull_timer: None,
             serving: 0,
             merges: VecDeque::new(),

@@ -343,6 +343,9 @@ impl Membership {
             return;
         }
         record.sends_digest = Some(true);
+        if let Some(settling) = &mut self.sync.settling {
+            settling.note_digest(from, digest, now);
+        }
         let own = self.members.view().to_u64();
         if let Some(after) =
             self.local.count_confirmation(from, digest == own, self.members.live(), now)

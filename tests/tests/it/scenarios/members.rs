@@ -84,3 +84,12 @@ pub(crate) async fn concurrent_calls_are_all_answered(setup: Setup) {
         assert!(within("an answer", call).await.unwrap());
     }
 }
+
+pub(crate) async fn a_view_settles_after_a_join(setup: Setup) {
+    let cluster = Cluster::new(setup);
+    let nodes = cluster.joined(3).await;
+    let late = cluster.node("late").await;
+    late.join(nodes[0].addr()).await.unwrap();
+    late.wait_until_settled(memberlist_tests::MAX_WAIT).await.unwrap();
+    assert_eq!(late.member_count(), 4);
+}

@@ -17,6 +17,7 @@ pub(crate) mod members;
 pub(crate) mod messages;
 pub(crate) mod partition;
 pub(crate) mod replay;
+pub(crate) mod requests;
 pub(crate) mod restart;
 pub(crate) mod shutdown;
 pub(crate) mod streams;

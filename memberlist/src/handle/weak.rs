@@ -1,0 +1,49 @@
+//! A handle that does not keep its node running.
+
+use std::fmt;
+use std::sync::{Arc, Weak};
+
+use memberlist_transport::Transport;
+
+use super::{Inner, Memberlist};
+
+macro_rules! weak_handle {
+    ($($default:tt)*) => {
+        /// A handle that does not keep its node running: see [`Memberlist::downgrade`].
+        pub struct WeakMemberlist<T: Transport $($default)*>(Weak<Inner<T>>);
+    };
+}
+
+#[cfg(feature = "net")]
+weak_handle!(= memberlist_transport_net::NetTransport);
+#[cfg(not(feature = "net"))]
+weak_handle!();
+
+impl<T: Transport> Memberlist<T> {
+    /// Returns a handle that does not keep this node running.
+    ///
+    /// A node owns its [`Delegate`](crate::Delegate). So a delegate that stores a `Memberlist` keeps its own node running
+    /// until [`shutdown`](Self::shutdown). Store this handle instead.
+    pub fn downgrade(&self) -> WeakMemberlist<T> {
+        WeakMemberlist(Arc::downgrade(&self.inner))
+    }
+}
+
+impl<T: Transport> WeakMemberlist<T> {
+    /// Returns a handle to the node, or `None` if all its handles were dropped.
+    pub fn upgrade(&self) -> Option<Memberlist<T>> {
+        self.0.upgrade().map(Memberlist::of)
+    }
+}
+
+impl<T: Transport> Clone for WeakMemberlist<T> {
+    fn clone(&self) -> Self {
+        Self(Weak::clone(&self.0))
+    }
+}
+
+impl<T: Transport> fmt::Debug for WeakMemberlist<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("WeakMemberlist").finish_non_exhaustive()
+    }
+}

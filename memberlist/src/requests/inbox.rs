@@ -1,0 +1,113 @@
+//! Requests on their way to the application.
+
+use std::fmt;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Mutex;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use futures_util::Stream;
+use memberlist_protocol::NodeId;
+use memberlist_transport::lock;
+use tokio::sync::{mpsc, oneshot};
+
+use super::RequestError;
+use crate::log::macros::error;
+use crate::stream::memory::Share;
+
+/// A request of another member, or of this node itself.
+///
+/// If it is dropped without an answer, the sender gets [`RequestError::Dropped`].
+pub struct Request {
+    /// The content.
+    pub payload: Bytes,
+    /// The sender's name. If the transport verifies no names, it is the name that the sender claims.
+    pub origin: NodeId,
+    reply: oneshot::Sender<Bytes>,
+    /// The payload counts towards the memory limit for streams until the request ends.
+    _share: Share,
+}
+
+impl Request {
+    /// Sends the answer, at most 20 MiB. This never waits. If the sender has given up, the answer is dropped.
+    pub fn respond(self, answer: impl Into<Bytes>) {
+        // An error means that the sender has given up.
+        let _ = self.reply.send(answer.into());
+    }
+}
+
+impl fmt::Debug for Request {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Request")
+            .field("payload", &self.payload)
+            .field("origin", &self.origin)
+            .finish_non_exhaustive()
+    }
+}
+
+/// A queue of requests, and a [`Stream`] of them: see [`Builder::requests`](crate::Builder::requests).
+#[derive(Debug)]
+pub struct Requests(mpsc::Receiver<Request>);
+
+impl Requests {
+    /// Returns the next request, or `None` after shutdown. Requests whose time is over are skipped.
+    ///
+    /// This method is cancel safe.
+    pub async fn next(&mut self) -> Option<Request> {
+        poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
+    }
+}
+
+impl Stream for Requests {
+    type Item = Request;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Request>> {
+        loop {
+            match ready!(self.0.poll_recv(cx)) {
+                Some(request) if request.reply.is_closed() => {}
+                next => return Poll::Ready(next),
+            }
+        }
+    }
+}
+
+/// The node's end of the queue. The default has no application.
+#[derive(Default)]
+pub(crate) struct Handler(Mutex<Option<mpsc::Sender<Request>>>);
+
+impl Handler {
+    pub(crate) fn new(capacity: usize) -> (Self, Requests) {
+        let (sender, receiver) = mpsc::channel(capacity);
+        (Self(Mutex::new(Some(sender))), Requests(receiver))
+    }
+
+    /// Ends the queue after its waiting requests.
+    pub(crate) fn close(&self) {
+        lock(&self.0).take();
+    }
+
+    /// Passes a request to the application, and waits for an answer of at most `limit` bytes.
+    pub(super) async fn ask(
+        &self,
+        origin: NodeId,
+        payload: Bytes,
+        share: Share,
+        limit: usize,
+    ) -> Result<Bytes, RequestError> {
+        let (reply, answer) = oneshot::channel();
+        let request = Request { payload, origin, reply, _share: share };
+        let queue = lock(&self.0).clone().ok_or(RequestError::NoHandler)?;
+        queue.send(request).await.map_err(|_| RequestError::NoHandler)?;
+        drop(queue);
+        let answer = answer.await.map_err(|_| RequestError::Dropped)?;
+        if answer.len() > limit {
+            error!(
+                len = answer.len(),
+                limit, "dropped the application's answer to a request: it is too long"
+            );
+            return Err(RequestError::Dropped);
+        }
+        Ok(answer)
+    }
+}

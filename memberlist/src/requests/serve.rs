@@ -1,0 +1,57 @@
+//! The receiver of requests.
+
+use std::pin::pin;
+
+use bytes::Bytes;
+use memberlist_protocol::wire::stream::MessageFrames;
+use memberlist_protocol::{DropReason, Peer};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::time::timeout;
+
+use super::{
+    ANSWERED, ANSWERED_AND_KEPT, DROPPED, EXPIRED, Head, NO_HANDLER, RequestError, WAIT, WRONG_NODE,
+};
+use crate::reliable::Outcome;
+use crate::stream::channel::Channel;
+use crate::stream::context::StreamContext;
+use crate::stream::error::ChannelError;
+
+/// Passes a request to the application, and sends its answer. Until then, the sender gets requests to wait.
+pub(crate) async fn serve_one<S>(
+    channel: &mut Channel<S>,
+    context: &StreamContext,
+    peer: &Peer,
+    body: Bytes,
+    allows_reuse: bool,
+) -> Result<Outcome, ChannelError>
+where
+    S: AsyncRead + AsyncWrite + Unpin,
+{
+    let (head, payload) = Head::decode(&body)?;
+    drop(body);
+    if head.to != context.own {
+        channel.send(MessageFrames::response(WRONG_NODE, Bytes::new())).await?;
+        return Ok(Outcome::Ended(Some(DropReason::WrongNode)));
+    }
+    let origin = peer.name.clone().unwrap_or(head.from);
+    let asking =
+        context.handler.ask(origin, payload, channel.take_share(), context.limits.max_user_bytes);
+    let result = {
+        let mut asking = pin!(timeout(head.timeout, asking));
+        loop {
+            match timeout(context.timeout / 3, &mut asking).await {
+                Ok(result) => break result,
+                Err(_) => channel.send(MessageFrames::response(WAIT, Bytes::new())).await?,
+            }
+        }
+    };
+    let (status, answer) = match result {
+        Ok(Ok(answer)) if head.reuses && allows_reuse => (ANSWERED_AND_KEPT, answer),
+        Ok(Ok(answer)) => (ANSWERED, answer),
+        Ok(Err(RequestError::NoHandler)) => (NO_HANDLER, Bytes::new()),
+        Ok(Err(_)) => (DROPPED, Bytes::new()),
+        Err(_) => (EXPIRED, Bytes::new()),
+    };
+    channel.send(MessageFrames::response(status, answer)).await?;
+    Ok(if status == ANSWERED_AND_KEPT { Outcome::Kept } else { Outcome::Ended(None) })
+}

@@ -1,0 +1,100 @@
+//! Whether this node's view has *settled*: several members have just shown the same digest.
+//!
+//! Digests arrive with probes, but from few members. So a caller that waits makes the node request them. Without such a
+//! caller, nothing is stored or sent.
+
+use std::time::{Duration, Instant};
+
+use crate::membership::Membership;
+use crate::membership::io::exchange::Purpose;
+use crate::membership::io::outgoing::Outgoing;
+use crate::membership::scale::gossip_time;
+use crate::membership::table::digest::ViewDigest;
+use crate::node::{NodeId, NodeState};
+use crate::wire::WireFormat;
+
+/// The number of members that must show the view. Two nodes that joined together may lack the same third node.
+const CONFIRMATIONS: usize = 3;
+/// How long a confirmation is valid, in multiples of the gossip time. Without digests, a view must last as long.
+const GOSSIP_TIMES: u32 = 4;
+
+/// The confirmations of one view.
+#[derive(Debug)]
+pub(super) struct Settling {
+    view: ViewDigest,
+    /// When the first check found this view.
+    since: Instant,
+    /// The members that have shown the view, and when. The latest is last.
+    confirmed_by: Vec<(NodeId, Instant)>,
+    /// When a member last showed another view.
+    disputed_at: Option<Instant>,
+}
+
+impl Settling {
+    /// Records the digest of a member.
+    pub(super) fn note_digest(&mut self, from: &NodeId, digest: u64, now: Instant) {
+        if digest != self.view.to_u64() {
+            self.disputed_at = Some(now);
+            return self.confirmed_by.clear();
+        }
+        self.confirmed_by.retain(|(member, _)| member != from);
+        if self.confirmed_by.len() == CONFIRMATIONS {
+            self.confirmed_by.remove(0);
+        }
+        self.confirmed_by.push((from.clone(), now));
+    }
+
+    /// Returns the members whose confirmations are at most this old.
+    fn confirming(&self, max_age: Duration, now: Instant) -> Vec<NodeId> {
+        let recent = self.confirmed_by.iter().filter(|(_, at)| *at + max_age >= now);
+        recent.map(|(member, _)| member.clone()).collect()
+    }
+
+    /// Returns whether the view has neither changed nor been disputed for this time.
+    fn has_lasted(&self, time: Duration, now: Instant) -> bool {
+        self.disputed_at.unwrap_or(self.since) + time <= now
+    }
+}
+
+impl Membership {
+    /// Returns whether other members have confirmed this node's view. If not, requests their digests.
+    ///
+    /// Call it repeatedly until it returns `true`. The view of a node that is alone, has left, or is joining is not
+    /// settled. If no member can show a digest, a view is settled when it has lasted for some gossip intervals.
+    pub fn check_settled(&mut self, now: Instant) -> bool {
+        let is_joining = self.io.is_exchanging(Purpose::Join) || self.joins.deferred() > 0;
+        if self.has_left()
+            || self.members.live() <= 1
+            || is_joining
+            || self.sync.merge_due.is_some()
+        {
+            return false;
+        }
+        let view = self.members.view();
+        let known = self.sync.settling.take().filter(|settling| settling.view == view);
+        let new =
+            || Box::new(Settling { view, since: now, confirmed_by: Vec::new(), disputed_at: None });
+        let settling = self.sync.settling.insert(known.unwrap_or_else(new));
+        let max_age = gossip_time(&self.config, self.members.len()) * GOSSIP_TIMES;
+        let confirming = settling.confirming(max_age, now);
+        let has_lasted = settling.has_lasted(max_age, now);
+        if confirming.len() >= CONFIRMATIONS.min(self.members.live() - 1) {
+            return true;
+        }
+        if !self.uses_delta_sync() {
+            return has_lasted;
+        }
+        let is_mixed = self.config.wire_format == WireFormat::Mixed;
+        let mut is_expected = false;
+        let asked = self.select(now).gossip(CONFIRMATIONS, |record| {
+            let can_answer = record.state() == NodeState::Alive && (record.native || !is_mixed);
+            can_answer && !confirming.contains(&record.id)
+        });
+        for position in asked {
+            // A member that has sent no digest may not list this node yet, so it is asked too.
+            is_expected |= self.members.at(position).sends_digest != Some(false);
+            self.send_later(Outgoing::View { to: self.peer_at(position), ask: true });
+        }
+        !is_expected && has_lasted && self.members.suspects() == 0
+    }
+}

@@ -1,0 +1,183 @@
+//! What applications build on, with default settings and in virtual time: requests, settled views and weak handles.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::join_all;
+use memberlist::memory::{MemoryNetwork, MemoryTransport};
+use memberlist::{
+    Builder, Config, Delegate, Memberlist, RequestError, UserMessage, WaitError, WeakMemberlist,
+    WireFormat,
+};
+use memberlist_tests::within;
+use tokio::time::{Instant, sleep};
+
+type Node = Memberlist<MemoryTransport>;
+
+const MINUTE: Duration = Duration::from_secs(60);
+
+fn addr(number: u8) -> SocketAddr {
+    ([10, 0, 0, number + 1], 7946).into()
+}
+
+fn builder(number: u8) -> Builder {
+    Builder::new(Config::lan(format!("n{number}")))
+}
+
+/// Starts a node, and joins `n0`.
+async fn start(network: &MemoryNetwork, number: u8, builder: Builder) -> Node {
+    let node = builder.start(network.bind(addr(number)).unwrap()).await.unwrap();
+    node.join(addr(0)).await.unwrap();
+    node
+}
+
+async fn cluster(network: &MemoryNetwork, size: u8) -> Vec<Node> {
+    let mut nodes = Vec::new();
+    for number in 0..size {
+        nodes.push(start(network, number, builder(number)).await);
+    }
+    nodes
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_timeout_of_a_request_limits_its_handler() {
+    let network = MemoryNetwork::new(1);
+    let (server, mut requests) = builder(0).requests();
+    let _server = start(&network, 0, server).await;
+    let client = start(&network, 1, builder(1)).await;
+    for seconds in [1, 4, 9, 11, 35, 59, 61] {
+        let answering = async {
+            let request = requests.next().await.unwrap();
+            sleep(Duration::from_secs(seconds)).await;
+            request.respond("done");
+        };
+        let (answer, ()) = tokio::join!(client.request("n0", "", MINUTE), answering);
+        let expected =
+            if seconds < 60 { Ok("done".into()) } else { Err(RequestError::Timeout(MINUTE)) };
+        assert_eq!(answer, expected, "{seconds} s");
+    }
+    assert_eq!(client.request("n0", "", MINUTE).await, Err(RequestError::Timeout(MINUTE)));
+    sleep(Duration::from_secs(1)).await;
+    assert!(requests.next().now_or_never().is_none(), "an expired request is skipped");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_that_may_have_arrived_is_not_repeated() {
+    let network = MemoryNetwork::new(1);
+    let (server, mut requests) = builder(0).requests();
+    let server = start(&network, 0, server).await;
+    let client = start(&network, 1, builder(1)).await;
+    let crashing = async {
+        let request = requests.next().await;
+        server.shutdown().await;
+        request
+    };
+    let (answer, _request) = tokio::join!(client.request("n0", "", MINUTE), crashing);
+    assert!(matches!(answer, Err(RequestError::Interrupted(_))), "{answer:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_in_the_format_of_go_has_no_handler() {
+    let network = MemoryNetwork::new(1);
+    let mut nodes = Vec::new();
+    for (number, format) in [(0, WireFormat::Hashicorp), (1, WireFormat::Mixed)] {
+        let mut builder = builder(number);
+        builder.config().protocol.wire_format = format;
+        nodes.push(start(&network, number, builder).await);
+    }
+    assert_eq!(nodes[1].request("n0", "", MINUTE).await, Err(RequestError::NoHandler));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_view_settles_at_once_in_a_quiet_cluster() {
+    for size in [2, 3, 4, 30] {
+        let network = MemoryNetwork::new(1);
+        let nodes = cluster(&network, size).await;
+        sleep(MINUTE).await;
+        let began = Instant::now();
+        nodes[1].wait_until_settled(MINUTE).await.unwrap();
+        assert!(began.elapsed() < Duration::from_millis(50), "{size}: {:?}", began.elapsed());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_view_settles_on_a_part_of_a_join_burst() {
+    let network = &MemoryNetwork::new(1);
+    let _seed = start(network, 0, builder(0)).await;
+    let settled = join_all((1..50).map(|number| async move {
+        let node = start(network, number, builder(number)).await;
+        node.wait_until_settled(MINUTE).await.unwrap();
+        (node.member_count(), node)
+    }));
+    let counts: Vec<usize> = settled.await.iter().map(|(count, _)| *count).collect();
+    assert_eq!(counts, [50; 49]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_is_cut_off_settles_only_after_the_repair() {
+    for seconds in [1, 3, 15, 60, 300] {
+        let network = MemoryNetwork::new(1);
+        let nodes = cluster(&network, 5).await;
+        nodes[0].wait_until_settled(MINUTE).await.unwrap();
+        sleep(MINUTE).await;
+        network.partition(&[addr(0)], &[1, 2, 3, 4].map(addr));
+        sleep(Duration::from_secs(2)).await;
+        let cut_off = nodes[0].wait_until_settled(Duration::from_secs(seconds)).await;
+        assert!(matches!(cut_off, Err(WaitError::Unsettled { .. })), "{seconds} s: {cut_off:?}");
+        network.heal();
+        nodes[0].wait_until_settled(5 * MINUTE).await.unwrap();
+        assert_eq!(nodes[0].member_count(), 5, "{seconds} s");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lone_node_updates_its_meta_at_once_and_never_settles() {
+    let network = MemoryNetwork::new(1);
+    let node = start(&network, 0, builder(0)).await;
+    within("the update", node.update_meta("ready")).await.unwrap();
+    assert_eq!(
+        node.wait_until_settled(MINUTE).await,
+        Err(WaitError::Unsettled { found: 1, waited: MINUTE })
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn waits_fail_after_shutdown() {
+    let network = MemoryNetwork::new(1);
+    let nodes = cluster(&network, 2).await;
+    nodes[1].shutdown().await;
+    assert!(matches!(nodes[1].wait_for_members(2, MINUTE).await, Err(WaitError::Closed(_))));
+    assert!(matches!(nodes[1].wait_until_settled(MINUTE).await, Err(WaitError::Closed(_))));
+}
+
+/// Returns each message to its sender, as the documentation of `Delegate` recommends.
+#[derive(Clone, Default)]
+struct Echo(Arc<OnceLock<WeakMemberlist<MemoryTransport>>>);
+
+impl Delegate for Echo {
+    fn notify_message(&self, message: UserMessage) {
+        let node = self.0.get().unwrap().upgrade().unwrap();
+        tokio::spawn(
+            async move { node.send_reliable(&message.origin.unwrap(), message.payload).await },
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_delegate_answers_under_the_paused_clock_and_does_not_keep_its_node() {
+    let network = MemoryNetwork::new(1);
+    let echo = Echo::default();
+    let server = start(&network, 0, builder(0).delegate(echo.clone())).await;
+    echo.0.set(server.downgrade()).unwrap();
+    let (client, mut messages) = builder(1).messages();
+    let client = start(&network, 1, client).await;
+    sleep(Duration::from_secs(1)).await;
+    client.send("n0", "hi").await.unwrap();
+    assert_eq!(within("the answer", messages.next()).await.unwrap().payload, "hi");
+    drop(server);
+    sleep(MINUTE).await;
+    assert!(echo.0.get().unwrap().upgrade().is_none());
+    assert_eq!(client.member_count(), 1);
+}
