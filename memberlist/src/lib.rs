@@ -102,7 +102,7 @@ pub use memberlist_security as security;
 pub use memberlist_transport::{self as transport, Transport, memory};
 pub use messages::Messages;
 pub use reliable::MessageId;
-pub use requests::{Request, RequestError, Requests};
+pub use requests::{IncomingRequest, IncomingRequests, RequestError};
 pub use seeds::Seeds;
 #[cfg(feature = "dns")]
 pub use seeds::dns::settings::Dns;

@@ -1,7 +1,7 @@
 //! Starts a node from its settings.
 //!
-//! [`Builder`] creates the state machine and the shared state, and spawns the tasks of `driver`. Before that, [`check`] rejects
-//! settings that conflict with each other or do not fit the transport.
+//! [`Builder`] creates the state machine and the shared state, and spawns the tasks of `driver`. Before that, [`check`]
+//! rejects settings that conflict with each other or do not fit the transport.
 
 pub(crate) mod check;
 
@@ -40,7 +40,7 @@ use crate::messages::{Delivery, Messages};
 use crate::meter::{Meter, transport_labels};
 use crate::reliable::lanes::Lanes;
 use crate::reliable::state::Reliable;
-use crate::requests::{Handler, Requests};
+use crate::requests::{Handler, IncomingRequests};
 use crate::seeds::resolve::Resolver;
 use crate::shared::Shared;
 use crate::stream::context::StreamContext;
@@ -115,10 +115,10 @@ impl Builder {
 
     /// Creates a queue for the [requests](Memberlist::request) of other members.
     ///
-    /// Read the queue with [`Requests::next`]. When [`Config::message_capacity`] requests are queued, further ones wait
-    /// until their timeout. Without the queue, or after it is dropped, senders get
+    /// Read the queue with [`IncomingRequests::next`]. When [`Config::message_capacity`] requests are queued, further
+    /// ones wait until their timeout. Without the queue, or after it is dropped, senders get
     /// [`RequestError::NoHandler`](crate::RequestError::NoHandler).
-    pub fn requests(mut self) -> (Self, Requests) {
+    pub fn requests(mut self) -> (Self, IncomingRequests) {
         let (handler, requests) = Handler::new(queue_capacity(&self.config));
         self.handler = handler;
         (self, requests)

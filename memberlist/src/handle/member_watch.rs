@@ -125,7 +125,8 @@ impl<T: Transport> Memberlist<T> {
     /// so [watch](Self::watch_members) it afterwards.
     ///
     /// A node without other members never settles. If no member can compare lists, as in Go's format or without
-    /// `delta_sync`, the list must stay unchanged for about six gossip intervals instead.
+    /// `delta_sync`, the list must stay unchanged for about six gossip intervals instead. In a mixed cluster, a member can
+    /// compare lists once it has exchanged a ping with this node.
     ///
     /// # Errors
     /// Fails if that takes longer than `max_time`, or after shutdown.

@@ -19,17 +19,18 @@ use crate::stream::memory::Share;
 /// A request of another member, or of this node itself.
 ///
 /// If it is dropped without an answer, the sender gets [`RequestError::Dropped`].
-pub struct Request {
+pub struct IncomingRequest {
     /// The content.
     pub payload: Bytes,
     /// The sender's name. If the transport verifies no names, it is the name that the sender claims.
     pub origin: NodeId,
     reply: oneshot::Sender<Bytes>,
-    /// The payload counts towards the memory limit for streams until the request ends.
-    _share: Share,
+    /// The payload counts towards the memory limit for streams while the request is queued.
+    #[allow(dead_code, reason = "it frees the memory when it is dropped")]
+    share: Share,
 }
 
-impl Request {
+impl IncomingRequest {
     /// Sends the answer, at most 20 MiB. This never waits. If the sender has given up, the answer is dropped.
     pub fn respond(self, answer: impl Into<Bytes>) {
         // An error means that the sender has given up.
@@ -37,9 +38,9 @@ impl Request {
     }
 }
 
-impl fmt::Debug for Request {
+impl fmt::Debug for IncomingRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Request")
+        f.debug_struct("IncomingRequest")
             .field("payload", &self.payload)
             .field("origin", &self.origin)
             .finish_non_exhaustive()
@@ -48,25 +49,29 @@ impl fmt::Debug for Request {
 
 /// A queue of requests, and a [`Stream`] of them: see [`Builder::requests`](crate::Builder::requests).
 #[derive(Debug)]
-pub struct Requests(mpsc::Receiver<Request>);
+pub struct IncomingRequests(mpsc::Receiver<IncomingRequest>);
 
-impl Requests {
+impl IncomingRequests {
     /// Returns the next request, or `None` after shutdown. Requests whose time is over are skipped.
     ///
     /// This method is cancel safe.
-    pub async fn next(&mut self) -> Option<Request> {
+    pub async fn next(&mut self) -> Option<IncomingRequest> {
         poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
     }
 }
 
-impl Stream for Requests {
-    type Item = Request;
+impl Stream for IncomingRequests {
+    type Item = IncomingRequest;
 
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Request>> {
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<IncomingRequest>> {
         loop {
             match ready!(self.0.poll_recv(cx)) {
                 Some(request) if request.reply.is_closed() => {}
-                next => return Poll::Ready(next),
+                next => {
+                    return Poll::Ready(
+                        next.map(|request| IncomingRequest { share: Share::default(), ..request }),
+                    );
+                }
             }
         }
     }
@@ -74,12 +79,12 @@ impl Stream for Requests {
 
 /// The node's end of the queue. The default has no application.
 #[derive(Default)]
-pub(crate) struct Handler(Mutex<Option<mpsc::Sender<Request>>>);
+pub(crate) struct Handler(Mutex<Option<mpsc::Sender<IncomingRequest>>>);
 
 impl Handler {
-    pub(crate) fn new(capacity: usize) -> (Self, Requests) {
+    pub(crate) fn new(capacity: usize) -> (Self, IncomingRequests) {
         let (sender, receiver) = mpsc::channel(capacity);
-        (Self(Mutex::new(Some(sender))), Requests(receiver))
+        (Self(Mutex::new(Some(sender))), IncomingRequests(receiver))
     }
 
     /// Ends the queue after its waiting requests.
@@ -96,7 +101,7 @@ impl Handler {
         limit: usize,
     ) -> Result<Bytes, RequestError> {
         let (reply, answer) = oneshot::channel();
-        let request = Request { payload, origin, reply, _share: share };
+        let request = IncomingRequest { payload, origin, reply, share };
         let queue = lock(&self.0).clone().ok_or(RequestError::NoHandler)?;
         queue.send(request).await.map_err(|_| RequestError::NoHandler)?;
         drop(queue);

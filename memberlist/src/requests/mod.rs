@@ -20,7 +20,7 @@ use memberlist_protocol::wire::stream::StreamError;
 
 pub use error::RequestError;
 pub(crate) use inbox::Handler;
-pub use inbox::{Request, Requests};
+pub use inbox::{IncomingRequest, IncomingRequests};
 pub(crate) use serve::serve_one;
 
 /// The topic of requests.

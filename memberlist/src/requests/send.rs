@@ -8,12 +8,14 @@ use memberlist_protocol::wire::{Dialect, WireFormat};
 use memberlist_protocol::{ExchangeError, Member, Peer};
 use memberlist_transport::Transport;
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::{
     ANSWERED, ANSWERED_AND_KEPT, DROPPED, EXPIRED, Head, MAX_HEAD_BYTES, NO_HANDLER, RequestError,
     TOPIC, WAIT, WRONG_NODE,
 };
+use crate::command::Command;
 use crate::error::Closed;
 use crate::handle::{Inner, Memberlist};
 use crate::reliable::lanes::Lane;
@@ -94,7 +96,7 @@ impl<T: Transport> Inner<T> {
                 .await;
         }
         let peer = peer_of(member);
-        self.check_format(member, &peer).await?;
+        self.check_format(&peer).await?;
         let _turn = lanes.wait_for_turn(&peer).await;
         let mut lane = match lanes.take(&peer, transport.advertise_addr()) {
             Some(lane) => lane,
@@ -125,19 +127,35 @@ impl<T: Transport> Inner<T> {
         lane.channel.ask(request).await.map_err(|error| failure(&peer, error))?;
         let (answer, is_kept) = read_answer(&mut lane.channel, &peer, timeout).await?;
         if is_kept && head.reuses {
+            // The answer belongs to the caller now. An idle stream must not hold its share of the memory limit.
+            drop(lane.channel.take_share());
             lanes.keep(&peer, lane);
         }
         Ok(answer)
     }
 
     /// Checks that the member reads the native format. Go's format has no requests.
-    async fn check_format(&self, member: &Member, peer: &Peer) -> Result<(), RequestError> {
-        match self.context.format {
-            WireFormat::Native => Ok(()),
-            // Only nodes of this library announce extensions.
-            WireFormat::Mixed if !member.node.extensions.is_empty() => Ok(()),
-            _ if self.dialect_for(peer).await? == Dialect::Native => Ok(()),
-            _ => Err(RequestError::NoHandler),
+    async fn check_format(&self, peer: &Peer) -> Result<(), RequestError> {
+        if self.context.format == WireFormat::Mixed
+            && self.dialect_for(peer).await? != Dialect::Native
+        {
+            // A member shows its format in its acks, and may not have been probed yet.
+            let (reply, rtt) = oneshot::channel();
+            self.commands
+                .send(Command::Ping { peer: peer.clone(), reply }.into())
+                .await
+                .map_err(|_| Closed)?;
+            if rtt.await.map_err(|_| Closed)?.is_none() {
+                let timeout = self.config.protocol.probe_timeout;
+                return Err(RequestError::NotDelivered(ExchangeError::Timeout {
+                    peer: peer.clone(),
+                    timeout,
+                }));
+            }
+        }
+        match self.dialect_for(peer).await? {
+            Dialect::Native => Ok(()),
+            Dialect::Hashicorp => Err(RequestError::NoHandler),
         }
     }
 }
@@ -160,10 +178,12 @@ where
             StreamItem::Response { status: WAIT, .. } => continue,
             StreamItem::Response { status: ANSWERED, body } => Ok((body, false)),
             StreamItem::Response { status: ANSWERED_AND_KEPT, body } => Ok((body, true)),
-            // Earlier releases answer an unknown topic with an error.
-            StreamItem::Response { status: NO_HANDLER, .. } | StreamItem::Error(_) => {
+            StreamItem::Response { status: NO_HANDLER, .. } => Err(RequestError::NoHandler),
+            // Earlier releases name a topic that they do not know.
+            StreamItem::Error(text) if text.ends_with(&format!("topic {TOPIC}")) => {
                 Err(RequestError::NoHandler)
             }
+            StreamItem::Error(text) => Err(failure(peer, ChannelError::Refused(text))),
             StreamItem::Response { status: DROPPED, .. } => Err(RequestError::Dropped),
             StreamItem::Response { status: EXPIRED, .. } => Err(RequestError::Timeout(timeout)),
             StreamItem::Response { status: WRONG_NODE, .. } => {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use memberlist_protocol::wire::stream::MessageFrames;
 use memberlist_protocol::{DropReason, Peer};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::{
     ANSWERED, ANSWERED_AND_KEPT, DROPPED, EXPIRED, Head, NO_HANDLER, RequestError, WAIT, WRONG_NODE,
@@ -39,10 +39,13 @@ where
     let result = {
         let mut asking = pin!(timeout(head.timeout, asking));
         loop {
-            match timeout(context.timeout / 3, &mut asking).await {
-                Ok(result) => break result,
-                Err(_) => channel.send(MessageFrames::response(WAIT, Bytes::new())).await?,
+            tokio::select! {
+                result = &mut asking => break result,
+                // A sender that has given up must not keep a place among the inbound streams.
+                () = channel.wait_for_close() => return Ok(Outcome::Ended(None)),
+                () = sleep(context.timeout / 3) => {}
             }
+            channel.send(MessageFrames::response(WAIT, Bytes::new())).await?;
         }
     };
     let (status, answer) = match result {

@@ -323,6 +323,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Channel<S> {
             && self.stream.read(&mut [0]).now_or_never().is_none()
     }
 
+    /// Waits until the peer closes or resets the stream. The peer must have nothing to send, so a byte ends the wait too.
+    pub(crate) async fn wait_for_close(&mut self) {
+        // Each result means that the stream is no longer usable.
+        let _ = self.stream.read(&mut [0]).await;
+    }
+
     /// `within` limits the time until the first progress.
     async fn receive_any(&mut self, within: Duration) -> Result<StreamItem, ChannelError> {
         let mut buf = Vec::new();

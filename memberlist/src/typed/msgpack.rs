@@ -18,8 +18,9 @@
 //!
 //! Give each new field a default. Unknown fields are skipped, and a number decodes as any type that can hold it.
 //!
-//! To move a running cluster from [`typed::encode`](super::encode) to this format, first make all nodes try both
-//! decoders, this one first. Change the encoder in a second upgrade.
+//! To move a running cluster from [`typed::encode`](super::encode) to this format, mark the new values, for example with a
+//! prefix that no old value has: some bytes decode in both formats, to different values. Let all nodes read both formats
+//! first, and change the encoder in a second upgrade.
 
 use std::any::type_name;
 use std::io::Cursor;

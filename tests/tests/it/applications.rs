@@ -8,11 +8,11 @@ use futures::FutureExt;
 use futures::future::join_all;
 use memberlist::memory::{MemoryNetwork, MemoryTransport};
 use memberlist::{
-    Builder, Config, Delegate, Memberlist, RequestError, UserMessage, WaitError, WeakMemberlist,
-    WireFormat,
+    Builder, Config, Delegate, IncomingRequests, Memberlist, RequestError, UserMessage, WaitError,
+    WeakMemberlist, WireFormat,
 };
 use memberlist_tests::within;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 type Node = Memberlist<MemoryTransport>;
 
@@ -31,6 +31,13 @@ async fn start(network: &MemoryNetwork, number: u8, builder: Builder) -> Node {
     let node = builder.start(network.bind(addr(number)).unwrap()).await.unwrap();
     node.join(addr(0)).await.unwrap();
     node
+}
+
+async fn echo(mut requests: IncomingRequests) {
+    while let Some(request) = requests.next().await {
+        let answer = request.payload.clone();
+        request.respond(answer);
+    }
 }
 
 async fn cluster(network: &MemoryNetwork, size: u8) -> Vec<Node> {
@@ -79,15 +86,46 @@ async fn a_request_that_may_have_arrived_is_not_repeated() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_in_the_format_of_go_has_no_handler() {
+async fn in_a_mixed_cluster_only_the_format_of_go_has_no_handler() {
     let network = MemoryNetwork::new(1);
     let mut nodes = Vec::new();
-    for (number, format) in [(0, WireFormat::Hashicorp), (1, WireFormat::Mixed)] {
-        let mut builder = builder(number);
+    for (number, format) in (0..).zip([WireFormat::Hashicorp, WireFormat::Mixed, WireFormat::Mixed])
+    {
+        let (mut builder, requests) = builder(number).requests();
         builder.config().protocol.wire_format = format;
+        tokio::spawn(echo(requests));
         nodes.push(start(&network, number, builder).await);
     }
-    assert_eq!(nodes[1].request("n0", "", MINUTE).await, Err(RequestError::NoHandler));
+    assert_eq!(nodes[2].request("n1", "hi", MINUTE).await, Ok("hi".into()));
+    assert_eq!(nodes[2].request("n0", "", MINUTE).await, Err(RequestError::NoHandler));
+}
+
+#[tokio::test(start_paused = true)]
+async fn cancelled_requests_free_their_streams_and_do_not_reach_the_handler() {
+    let network = MemoryNetwork::new(1);
+    let (mut server, mut requests) = builder(0).requests();
+    server.config().max_inbound_streams = 4;
+    let _server = start(&network, 0, server).await;
+    let client = start(&network, 1, builder(1)).await;
+    for _ in 0..20 {
+        let request = client.request("n0", "", MINUTE);
+        assert!(timeout(Duration::from_millis(50), request).await.is_err(), "not busy");
+    }
+    sleep(Duration::from_millis(50)).await;
+    assert!(requests.next().now_or_never().is_none());
+}
+
+#[tokio::test(start_paused = true)]
+async fn small_zones_ask_other_zones_to_confirm_a_view() {
+    let network = MemoryNetwork::new(1);
+    let mut nodes = Vec::new();
+    for number in 0..6 {
+        let mut builder = builder(number);
+        builder.config().protocol.zone = format!("zone-{}", number / 2).into();
+        nodes.push(start(&network, number, builder).await);
+    }
+    sleep(MINUTE).await;
+    nodes[0].wait_until_settled(Duration::from_millis(100)).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]

@@ -10,6 +10,7 @@ use crate::membership::io::exchange::Purpose;
 use crate::membership::io::outgoing::Outgoing;
 use crate::membership::scale::gossip_time;
 use crate::membership::table::digest::ViewDigest;
+use crate::membership::table::members::Record;
 use crate::node::{NodeId, NodeState};
 use crate::wire::WireFormat;
 
@@ -77,7 +78,7 @@ impl Membership {
         let settling = self.sync.settling.insert(known.unwrap_or_else(new));
         let max_age = gossip_time(&self.config, self.members.len()) * GOSSIP_TIMES;
         let confirming = settling.confirming(max_age, now);
-        let has_lasted = settling.has_lasted(max_age, now);
+        let has_lasted = settling.has_lasted(max_age, now) && self.members.suspects() == 0;
         if confirming.len() >= CONFIRMATIONS.min(self.members.live() - 1) {
             return true;
         }
@@ -86,15 +87,20 @@ impl Membership {
         }
         let is_mixed = self.config.wire_format == WireFormat::Mixed;
         let mut is_expected = false;
-        let asked = self.select(now).gossip(CONFIRMATIONS, |record| {
+        let is_wanted = |record: &Record| {
             let can_answer = record.state() == NodeState::Alive && (record.native || !is_mixed);
             can_answer && !confirming.contains(&record.id)
-        });
+        };
+        let mut asked = self.select(now).gossip(CONFIRMATIONS, is_wanted);
+        if asked.is_empty() {
+            // The own zone has too few members.
+            asked = self.select(now).any_alive(CONFIRMATIONS, is_wanted);
+        }
         for position in asked {
             // A member that has sent no digest may not list this node yet, so it is asked too.
             is_expected |= self.members.at(position).sends_digest != Some(false);
             self.send_later(Outgoing::View { to: self.peer_at(position), ask: true });
         }
-        !is_expected && has_lasted && self.members.suspects() == 0
+        !is_expected && has_lasted
     }
 }

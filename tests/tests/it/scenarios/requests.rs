@@ -3,18 +3,18 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use memberlist::{Builder, Bytes, Config, RequestError, Requests};
+use memberlist::{Builder, Bytes, Config, IncomingRequests, RequestError};
 use memberlist_tests::cluster::addrs;
 use memberlist_tests::wait::{MAX_WAIT, agree, within};
 use memberlist_tests::{Cluster, Setup, TestNode, quick};
 
-async fn node_with_requests(cluster: &Cluster, config: Config) -> (TestNode, Requests) {
+async fn node_with_requests(cluster: &Cluster, config: Config) -> (TestNode, IncomingRequests) {
     let (builder, requests) = Builder::new(config).requests();
     (cluster.start(builder).await, requests)
 }
 
 /// Answers each request with the sender's name and the payload, from the loop that reads the queue.
-async fn echo(mut requests: Requests) {
+async fn echo(mut requests: IncomingRequests) {
     while let Some(request) = requests.next().await {
         let answer = [request.origin.as_bytes(), &request.payload].concat();
         request.respond(answer);
@@ -100,4 +100,21 @@ pub(crate) async fn requests_fail_during_a_partition_and_succeed_after_it(setup:
     assert!(matches!(error, RequestError::NotDelivered(_)) && !error.may_be_delivered(), "{error}");
     cluster.rules().heal();
     assert_eq!(a.request("b", "!", MAX_WAIT).await.unwrap(), "a!");
+}
+
+/// Each answer needs more than the memory limit, and its stream may stay open for reuse.
+pub(crate) async fn large_answers_free_their_memory(setup: Setup) {
+    let cluster = Cluster::new(setup);
+    let mut config = quick("a");
+    config.max_buffered_stream_bytes = 128 << 10;
+    let a = cluster.start(Builder::new(config)).await;
+    let (b, requests) = node_with_requests(&cluster, quick("b")).await;
+    tokio::spawn(echo(requests));
+    a.join(b.addr()).await.unwrap();
+    let answers = join_all((0..3).map(|_| a.request("b", vec![7; 512 << 10], MAX_WAIT))).await;
+    assert!(
+        answers.iter().all(Result::is_ok),
+        "{:?}",
+        answers.iter().find_map(|it| it.as_ref().err())
+    );
 }
