@@ -1,4 +1,4 @@
-//! What applications build on, with default settings and in virtual time: requests, settled views and weak handles.
+//! What applications build on, mostly in virtual time: requests, settled views and weak handles.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
@@ -8,10 +8,10 @@ use futures::FutureExt;
 use futures::future::join_all;
 use memberlist::memory::{MemoryNetwork, MemoryTransport};
 use memberlist::{
-    Builder, Config, Delegate, IncomingRequests, Memberlist, RequestError, UserMessage, WaitError,
-    WeakMemberlist, WireFormat,
+    Builder, Bytes, Config, Delegate, IncomingRequests, Memberlist, RequestError, UserMessage,
+    WaitError, WeakMemberlist, WireFormat,
 };
-use memberlist_tests::within;
+use memberlist_tests::{Cluster, Setup, within};
 use tokio::time::{Instant, sleep, timeout};
 
 type Node = Memberlist<MemoryTransport>;
@@ -113,6 +113,30 @@ async fn cancelled_requests_free_their_streams_and_do_not_reach_the_handler() {
     }
     sleep(Duration::from_millis(50)).await;
     assert!(requests.next().now_or_never().is_none());
+}
+
+/// This needs sockets, since only streams that cost a connection stay open for reuse.
+#[tokio::test]
+async fn streams_that_stay_open_hold_no_memory_of_their_answers() {
+    let cluster = Cluster::new(Setup::Net);
+    let (mut server, mut requests) = builder(0).requests();
+    server.config().protocol.compression = false;
+    let server = cluster.start(server).await;
+    let mut client = builder(1);
+    client.config().max_buffered_stream_bytes = 40 << 20;
+    let client = cluster.start(client).await;
+    client.join(server.addr()).await.unwrap();
+    let answering = async {
+        let mut waiting = Vec::new();
+        for _ in 0..5 {
+            waiting.push(requests.next().await.unwrap());
+        }
+        let answer = Bytes::from(vec![7; 15 << 20]);
+        waiting.into_iter().for_each(|request| request.respond(answer.clone()));
+    };
+    let (answers, ()) =
+        tokio::join!(join_all((0..5).map(|_| client.request("n0", "", MINUTE))), answering);
+    assert_eq!(answers.into_iter().find_map(Result::err), None);
 }
 
 #[tokio::test(start_paused = true)]

@@ -130,7 +130,6 @@ macro_rules! every_scenario {
             requests: [
                 requests_return_their_answers,
                 two_nodes_answer_each_other_with_full_queues,
-                large_answers_free_their_memory,
                 each_failure_of_a_request_has_its_own_error,
                 requests_fail_during_a_partition_and_succeed_after_it,
             ],

@@ -101,20 +101,3 @@ pub(crate) async fn requests_fail_during_a_partition_and_succeed_after_it(setup:
     cluster.rules().heal();
     assert_eq!(a.request("b", "!", MAX_WAIT).await.unwrap(), "a!");
 }
-
-/// Each answer needs more than the memory limit, and its stream may stay open for reuse.
-pub(crate) async fn large_answers_free_their_memory(setup: Setup) {
-    let cluster = Cluster::new(setup);
-    let mut config = quick("a");
-    config.max_buffered_stream_bytes = 128 << 10;
-    let a = cluster.start(Builder::new(config)).await;
-    let (b, requests) = node_with_requests(&cluster, quick("b")).await;
-    tokio::spawn(echo(requests));
-    a.join(b.addr()).await.unwrap();
-    let answers = join_all((0..3).map(|_| a.request("b", vec![7; 512 << 10], MAX_WAIT))).await;
-    assert!(
-        answers.iter().all(Result::is_ok),
-        "{:?}",
-        answers.iter().find_map(|it| it.as_ref().err())
-    );
-}
