@@ -270,7 +270,7 @@ impl Shared {
 
 #[derive(Clone, Copy, ValueEnum, Debug)]
 pub(crate) enum Grid {
-    /// The runs of the published results: minutes to an hour
+    /// All sizes and runs: minutes to hours
     Full,
     /// A quick check: a minute or a few
     Small,
