@@ -145,7 +145,7 @@ async fn small_zones_ask_other_zones_to_confirm_a_view() {
     let mut nodes = Vec::new();
     for number in 0..6 {
         let mut builder = builder(number);
-        builder.config().protocol.zone = format!("zone-{}", number / 2).into();
+        builder.config().protocol.zone = format!("zone-{}", number / 2);
         nodes.push(start(&network, number, builder).await);
     }
     sleep(MINUTE).await;

@@ -50,7 +50,7 @@ impl Membership {
     /// Authenticated packets carry no checksum. Both values may change at any time, and also apply to queued updates.
     ///
     /// The caller must make sure that an announcement always fits a packet. It needs space for the longest meta, this
-    /// node's name, [`ALIVE_FIXED_BYTES`](crate::ALIVE_FIXED_BYTES) and the outer layers. Otherwise this node cannot
+    /// node's name, [`ALIVE_FIXED_BYTES`] and the outer layers. Otherwise this node cannot
     /// refute its own death.
     pub fn set_outer_layers(&mut self, overhead_bytes: usize, authenticate: bool) {
         self.io.outer_overhead = overhead_bytes + self.io.stamp_bytes();
@@ -61,7 +61,7 @@ impl Membership {
     /// Sets the packet size that every peer accepts at any time. Call this if the limit differs between peers.
     ///
     /// Queued updates must fit this size, since they may be sent to any member. The default and upper limit is
-    /// [`Config::max_packet_bytes`].
+    /// [`Config::max_packet_bytes`](crate::Config::max_packet_bytes).
     pub fn set_assured_packet_bytes(&mut self, bytes: usize) {
         self.io.assured_packet_bytes = bytes.min(self.config.max_packet_bytes);
         self.drop_what_fits_no_packet();

@@ -59,7 +59,7 @@ impl SeedSchedule {
 impl Membership {
     /// Joins a few of the seeds that are no live members. [`SeedSchedule`] gives the times for this call.
     ///
-    /// Each join ends with an [`Event::JoinDone`](super::Event::JoinDone). A node that has left does nothing.
+    /// Each join ends with an [`Event::JoinDone`](crate::Event::JoinDone). A node that has left does nothing.
     pub fn check_seeds(&mut self, mut seeds: Vec<Peer>, now: Instant) {
         if self.local.has_left() {
             return;
