@@ -14,6 +14,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::RequestError;
 use crate::log::macros::error;
+use crate::log::rate_limit::SharedLimit;
 use crate::stream::memory::Share;
 
 /// A request of another member, or of this node itself.
@@ -31,7 +32,9 @@ pub struct IncomingRequest {
 }
 
 impl IncomingRequest {
-    /// Sends the answer, at most 20 MiB. This never waits. If the sender has given up, the answer is dropped.
+    /// Sends the answer. This method never waits.
+    ///
+    /// An answer above 20 MiB is logged, and the sender gets [`RequestError::Dropped`].
     pub fn respond(self, answer: impl Into<Bytes>) {
         // An error means that the sender has given up.
         let _ = self.reply.send(answer.into());
@@ -79,17 +82,21 @@ impl Stream for IncomingRequests {
 
 /// The node's end of the queue. The default has no application.
 #[derive(Default)]
-pub(crate) struct Handler(Mutex<Option<mpsc::Sender<IncomingRequest>>>);
+pub(crate) struct Handler {
+    queue: Mutex<Option<mpsc::Sender<IncomingRequest>>>,
+    /// Limits the log lines about answers that are too long. A peer can repeat such a request.
+    long_answers: SharedLimit,
+}
 
 impl Handler {
     pub(crate) fn new(capacity: usize) -> (Self, IncomingRequests) {
         let (sender, receiver) = mpsc::channel(capacity);
-        (Self(Mutex::new(Some(sender))), IncomingRequests(receiver))
+        (Self { queue: Mutex::new(Some(sender)), ..Self::default() }, IncomingRequests(receiver))
     }
 
     /// Ends the queue after its waiting requests.
     pub(crate) fn close(&self) {
-        lock(&self.0).take();
+        lock(&self.queue).take();
     }
 
     /// Passes a request to the application, and waits for an answer of at most `limit` bytes.
@@ -102,15 +109,15 @@ impl Handler {
     ) -> Result<Bytes, RequestError> {
         let (reply, answer) = oneshot::channel();
         let request = IncomingRequest { payload, origin, reply, share };
-        let queue = lock(&self.0).clone().ok_or(RequestError::NoHandler)?;
+        let queue = lock(&self.queue).clone().ok_or(RequestError::NoHandler)?;
         queue.send(request).await.map_err(|_| RequestError::NoHandler)?;
         drop(queue);
         let answer = answer.await.map_err(|_| RequestError::Dropped)?;
         if answer.len() > limit {
-            error!(
-                len = answer.len(),
-                limit, "dropped the application's answer to a request: it is too long"
-            );
+            if let Some(more) = self.long_answers.allow() {
+                let len = answer.len();
+                error!(len, limit, more, "dropped an answer to a request: it exceeds the limit");
+            }
             return Err(RequestError::Dropped);
         }
         Ok(answer)

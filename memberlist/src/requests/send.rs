@@ -27,8 +27,8 @@ use crate::stream::memory::Share;
 impl<T: Transport> Memberlist<T> {
     /// Sends a request to the application of a live member, and returns its answer.
     ///
-    /// The member reads requests from the queue of [`Builder::requests`](crate::Builder::requests). It may be this node
-    /// itself. The request is delivered at most once. The payload has at most 20 MiB less 517 bytes.
+    /// The member reads requests from the queue of [`Builder::requests`](crate::Builder::requests). The member may be
+    /// this node. The request is delivered at most once. The payload has at most 20 MiB less 517 bytes.
     ///
     /// `timeout` covers the whole call. At most 32 requests and reliable messages to one member are on their way, and
     /// further calls wait. TCP and QUIC also end a stream after their own `stream_timeout`, 5 min by default.

@@ -16,7 +16,7 @@ use crate::stream::channel::Channel;
 use crate::stream::context::StreamContext;
 use crate::stream::error::ChannelError;
 
-/// Passes a request to the application, and sends its answer. Until then, the sender gets requests to wait.
+/// Passes a request to the application, and sends its answer. Meanwhile, `WAIT` keeps the stream from timing out.
 pub(crate) async fn serve_one<S>(
     channel: &mut Channel<S>,
     context: &StreamContext,

@@ -71,6 +71,17 @@ async fn only_the_timeout_of_a_request_limits_its_handler() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_answer_above_the_limit_is_dropped() {
+    let network = MemoryNetwork::new(1);
+    let (server, mut requests) = builder(0).requests();
+    let _server = start(&network, 0, server).await;
+    let client = start(&network, 1, builder(1)).await;
+    let answering = async { requests.next().await.unwrap().respond(vec![0; (20 << 20) + 1]) };
+    let (answer, ()) = tokio::join!(client.request("n0", "", MINUTE), answering);
+    assert_eq!(answer.err(), Some(RequestError::Dropped));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_request_that_may_have_arrived_is_not_repeated() {
     let network = MemoryNetwork::new(1);
     let (server, mut requests) = builder(0).requests();
