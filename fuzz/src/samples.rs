@@ -57,6 +57,7 @@ pub fn messages() -> Vec<Message<'static>> {
         Message::Broadcast(broadcast),
         Message::View(View { digest: 5, node: "a", ask: true }),
         Message::Sync(&[4; 9]),
+        Message::MemberState(b"abc\x03\x01a\x01a\0\0\0\x01\x02\0\0\x01k\x01\x01\x01v\0"),
         Message::CrashCheck(CrashCheck { step: CrashStep::Refused, incarnation: 1, node: "a" }),
     ]
 }

@@ -11,8 +11,8 @@ use memberlist_protocol::wire::stream::{Busy, RemoteState, SnapshotRecord};
 use memberlist_protocol::wire::sync::SyncBody;
 use memberlist_protocol::{
     BroadcastError, Config, DropReason, ExchangeError, Explanation, Health, MetaError, NodeId,
-    OperationId, Peer, Priority, ReconfigureError, Relation, Stats, StreamEnd, StreamResponse,
-    Tombstone,
+    OperationId, Peer, Priority, ReconfigureError, Relation, StateBatch, StateError, Stats,
+    StreamEnd, StreamResponse, Tombstone,
 };
 use tokio::sync::{oneshot, watch};
 
@@ -83,6 +83,10 @@ pub(crate) enum Command {
     UpdateMeta {
         meta: Bytes,
         reply: oneshot::Sender<Result<oneshot::Receiver<()>, MetaError>>,
+    },
+    UpdateState {
+        batch: StateBatch,
+        reply: oneshot::Sender<Result<(), StateError>>,
     },
     Ping {
         peer: Peer,
@@ -182,6 +186,12 @@ pub(crate) enum Command {
     ServeSync {
         peer: Peer,
         body: SyncBody,
+        reply: oneshot::Sender<Result<Bytes, ExchangeError>>,
+    },
+    /// Requests the answer to a pull of member state.
+    ServeMemberState {
+        peer: Peer,
+        body: Bytes,
         reply: oneshot::Sender<Result<Bytes, ExchangeError>>,
     },
     /// Requests that the primary key is sent to a peer that used another key.

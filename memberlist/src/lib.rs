@@ -28,6 +28,7 @@
 //! - [`Config`]: settings, with presets for LAN, WAN and one machine.
 //! - [`Delegate`]: decisions, state and notifications of the application.
 //! - [`Event`] and [`Subscription`]: changes in the cluster.
+//! - [`MemberState`]: the keys and values that each member publishes.
 //! - [`WireFormat`]: this library's own format, or HashiCorp's for clusters with nodes of Go memberlist.
 //! - [`Transport`]: carries packets and streams. [`net`] is UDP and TCP, [`memory`] is for tests. [`AnyTransport`] is
 //!   chosen at run time.
@@ -63,6 +64,7 @@ mod reliable;
 mod requests;
 mod seeds;
 mod shared;
+mod state;
 mod stream;
 #[doc(hidden)]
 pub mod testing;
@@ -84,6 +86,7 @@ pub use error::{
 };
 pub use events::Event;
 pub use events::subscription::Subscription;
+pub use handle::member_changes::{MemberChange, MemberChanges};
 pub use handle::member_watch::MemberWatch;
 pub use handle::weak::WeakMemberlist;
 pub use handle::{Drops, Memberlist};
@@ -94,9 +97,9 @@ pub use layers::LayerError;
 pub use layers::status::KeyringStatus;
 pub use memberlist_protocol as protocol;
 pub use memberlist_protocol::{
-    BroadcastError, Death, EcoString, ExchangeError, Explanation, Finding, Health, Member, Node,
-    NodeId, NodeState, Peer, Priority, Refusal, Rejection, Relation, Stats, Tombstone, WireFormat,
-    wire::stream::RemoteRecord,
+    BroadcastError, Death, EcoString, ExchangeError, Explanation, Finding, Health, Member,
+    MemberState, Node, NodeId, NodeState, Peer, Priority, Refusal, Rejection, Relation, RunId,
+    StateBatch, StateError, Stats, Tombstone, WireFormat, wire::stream::RemoteRecord,
 };
 pub use memberlist_security as security;
 pub use memberlist_transport::{self as transport, Transport, memory};
@@ -106,6 +109,7 @@ pub use requests::{IncomingRequest, IncomingRequests, RequestError};
 pub use seeds::Seeds;
 #[cfg(feature = "dns")]
 pub use seeds::dns::settings::Dns;
+pub use state::{StateChange, StateWatch};
 
 /// UDP and TCP on one port.
 #[cfg(feature = "net")]

@@ -204,6 +204,11 @@ pub struct Config {
     /// Default 1,024. The oldest entry is removed first. The entries serve reconnects, the rejection of outdated
     /// updates, and explanations.
     pub max_tombstones: usize,
+    /// The largest total size of the [member state](crate::MemberState) of all members, in bytes.
+    ///
+    /// Default 64 MiB. Use the same value on all nodes. A change that would exceed it fails. Several members can write at
+    /// the same time, so a node stores up to twice as much. It drops, counts and reports further changes.
+    pub max_member_state_bytes: usize,
 
     /// The largest packet in bytes, outer layers included.
     ///
@@ -319,6 +324,7 @@ impl Config {
             reconnect_interval: Duration::from_secs(30),
             reconnect_timeout: Duration::from_secs(24 * 3600),
             max_tombstones: 1024,
+            max_member_state_bytes: 64 << 20,
             max_packet_bytes: 1400,
             max_meta_bytes: 512,
             max_members: 131_072,

@@ -257,6 +257,7 @@ human_fields!(Config {
     reconnect_interval: duration,
     reconnect_timeout: duration,
     max_tombstones: plain,
+    max_member_state_bytes: plain,
     max_packet_bytes: plain,
     max_meta_bytes: plain,
     max_members: plain,

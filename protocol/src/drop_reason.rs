@@ -100,6 +100,11 @@ named_enum! {
         Replayed => "replayed",
         /// A packet for another node or for an earlier run of this node. A few are normal after a restart.
         OtherSession => "other_session",
+        /// Received member state above a limit. See
+        /// [`Config::max_member_state_bytes`](crate::Config::max_member_state_bytes).
+        MemberStateLimit => "member_state_limit",
+        /// A pull of member state above the limit for each second. The peer retries.
+        TooManyPulls => "too_many_pulls",
     }
 }
 

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use crate::field_error::BodyError;
 use crate::replay::SessionId;
+use crate::run_id::RunId;
 
 /// The longest extension field in bytes. An announcement with such a field still fits
 /// [`ALIVE_FIXED_BYTES`](crate::ALIVE_FIXED_BYTES).
@@ -22,16 +23,17 @@ const INLINE_BYTES: usize = 14;
 /// The type whose value is the set of capabilities.
 const CAPABILITIES: u8 = 1;
 /// The capabilities that every node of this release has.
-const OWN_CAPABILITIES: u8 =
-    1 << Capability::KeepsExtensions as u8 | 1 << Capability::AcceptsMoves as u8;
+const OWN_CAPABILITIES: u8 = 1 << Capability::KeepsExtensions as u8
+    | 1 << Capability::AcceptsMoves as u8
+    | 1 << Capability::SharesState as u8;
 /// The type whose value is the list of former addresses, the latest first.
 const FORMER_ADDRS: u8 = 2;
 /// The maximum number of former addresses. Without a zone, they fit the field even if all of them are IPv6.
 pub(crate) const MAX_FORMER_ADDRS: usize = 3;
 /// The type whose value is the name of the node's zone.
 const ZONE: u8 = 3;
-/// The type whose value is the node's session for replay protection.
-const SESSION: u8 = 4;
+/// The type whose value begins with the node's run id. With replay protection, its last five bytes are the session.
+const RUN: u8 = 4;
 /// The longest name of a zone in bytes.
 pub(crate) const MAX_ZONE_BYTES: usize = 32;
 
@@ -47,6 +49,8 @@ pub enum Capability {
     ShowsCrashes = 2,
     /// The node checks the stamps of packets: see [`replay`](crate::replay).
     ChecksStamps = 3,
+    /// The node stores and forwards [member state](crate::MemberState).
+    SharesState = 4,
 }
 
 /// The extensions of a member's record, in ascending order of their types.
@@ -107,29 +111,38 @@ impl Extensions {
         former: &[SocketAddr],
         shows_crashes: bool,
         zone: &str,
+        run: RunId,
         session: Option<SessionId>,
     ) -> Self {
         let set = [OWN_CAPABILITIES
             | u8::from(shows_crashes) << Capability::ShowsCrashes as u8
             | u8::from(session.is_some()) << Capability::ChecksStamps as u8];
-        let with = |count: usize, session: &[u8]| {
+        let with = |count: usize, run: &[u8]| {
             let mut addrs = Vec::new();
             former.iter().take(count).for_each(|addr| write_addr(&mut addrs, *addr));
             let entries = [
                 (CAPABILITIES, &set[..]),
                 (FORMER_ADDRS, &addrs),
                 (ZONE, zone.as_bytes()),
-                (SESSION, session),
+                (RUN, run),
             ];
             Self::new(entries.into_iter().filter(|(_, value)| !value.is_empty())).ok()
         };
-        let session = session.map_or(Vec::new(), |session| session.to_bytes().to_vec());
-        let whole = (1..=MAX_FORMER_ADDRS).rev().find_map(|count| with(count, &session));
-        whole.or_else(|| with(1, &[])).unwrap_or_default()
+        let with_session = match session.map(SessionId::to_bytes) {
+            None => run.0.to_vec(),
+            Some(session) if session.starts_with(&run.0) => session.to_vec(),
+            Some(session) => [&run.0[..], &session].concat(),
+        };
+        let whole = (1..=MAX_FORMER_ADDRS).rev().find_map(|count| with(count, &with_session));
+        whole.or_else(|| with(1, &run.0)).unwrap_or_default()
+    }
+
+    pub(crate) fn run_id(&self) -> Option<RunId> {
+        self.get(RUN)?.first_chunk().copied().map(RunId)
     }
 
     pub(crate) fn session(&self) -> Option<SessionId> {
-        self.get(SESSION)?.try_into().ok().map(SessionId::from_bytes)
+        self.get(RUN)?.last_chunk().copied().map(SessionId::from_bytes)
     }
 
     /// Returns the name of the zone, if the field has a valid one.
@@ -288,6 +301,8 @@ mod tests {
 
     use super::*;
 
+    const RUN_ID: RunId = RunId([9, 8, 7, 6]);
+
     fn error(bytes: &[u8]) -> String {
         Extensions::from_bytes(bytes).unwrap_err().to_string()
     }
@@ -330,10 +345,21 @@ mod tests {
         };
         assert!(announced(&[1]) && announced(&[0xFF, 0xFF]));
         assert!(!announced(&[]) && !announced(&[0xFE, 1]));
-        assert!(Extensions::own(&[], false, "", None).has_capability(Capability::KeepsExtensions));
-        assert!(Extensions::own(&[], false, "", None).has_capability(Capability::AcceptsMoves));
-        assert_eq!(Extensions::own(&[], false, "", None).as_bytes(), [1, 1, 3]);
-        assert_eq!(Extensions::own(&[], true, "", None).as_bytes(), [1, 1, 7]);
+        assert!(
+            Extensions::own(&[], false, "", RUN_ID, None)
+                .has_capability(Capability::KeepsExtensions)
+        );
+        assert!(
+            Extensions::own(&[], false, "", RUN_ID, None).has_capability(Capability::AcceptsMoves)
+        );
+        assert_eq!(
+            Extensions::own(&[], false, "", RUN_ID, None).as_bytes(),
+            [1, 1, 19, 4, 4, 9, 8, 7, 6]
+        );
+        assert_eq!(
+            Extensions::own(&[], true, "", RUN_ID, None).as_bytes(),
+            [1, 1, 23, 4, 4, 9, 8, 7, 6]
+        );
         assert!(!Extensions::default().has_capability(Capability::KeepsExtensions));
     }
 
@@ -341,10 +367,10 @@ mod tests {
     fn former_addresses_can_be_read() {
         let addrs = ["10.0.0.1:7946", "[2001:db8::1]:80", "[2001:db8::2]:80", "10.0.0.2:1"];
         let addrs = addrs.map(|addr| addr.parse::<SocketAddr>().unwrap());
-        let extensions = Extensions::own(&addrs, true, "", None);
+        let extensions = Extensions::own(&addrs, true, "", RUN_ID, None);
         assert_eq!(addrs.map(|addr| extensions.lists_former_addr(addr)), [true, true, true, false]);
         assert!(!extensions.lists_former_addr("10.0.0.1:7947".parse().unwrap()));
-        let longest = Extensions::own(&[addrs[1], addrs[2], addrs[1]], true, "", None);
+        let longest = Extensions::own(&[addrs[1], addrs[2], addrs[1]], true, "", RUN_ID, None);
         assert!(
             longest.lists_former_addr(addrs[2]) && longest.as_bytes().len() <= MAX_EXTENSION_BYTES
         );
@@ -355,10 +381,23 @@ mod tests {
     fn a_zone_has_priority_over_old_addresses() {
         let zone = "z".repeat(MAX_ZONE_BYTES);
         let addrs = ["[2001:db8::1]:80", "[2001:db8::2]:80"].map(|addr| addr.parse().unwrap());
-        let extensions = Extensions::own(&addrs, true, &zone, None);
+        let extensions = Extensions::own(&addrs, true, &zone, RUN_ID, None);
         assert_eq!(extensions.zone(), Some(zone.as_str()));
         assert_eq!(addrs.map(|addr| extensions.lists_former_addr(addr)), [true, false]);
-        assert_eq!(Extensions::own(&[], true, "", None).zone(), None);
+        assert_eq!(Extensions::own(&[], true, "", RUN_ID, None).zone(), None);
+    }
+
+    #[test]
+    fn the_run_id_always_fits_and_shares_its_bytes_with_the_first_session() {
+        let former = ["[2001:db8::1]:80".parse().unwrap()];
+        for (session, bytes) in [(SessionId::first(RUN_ID, 5), 5), (SessionId::new(u64::MAX), 9)] {
+            let roomy = Extensions::own(&former, true, "", RUN_ID, Some(session));
+            assert_eq!((roomy.run_id(), roomy.session()), (Some(RUN_ID), Some(session)));
+            assert_eq!(roomy.get(RUN).unwrap().len(), bytes);
+            let zone = "z".repeat(MAX_ZONE_BYTES);
+            let full = Extensions::own(&former, true, &zone, RUN_ID, Some(session));
+            assert_eq!((full.run_id(), full.session()), (Some(RUN_ID), None));
+        }
     }
 
     #[test]

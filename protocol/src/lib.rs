@@ -15,11 +15,12 @@
 //!
 //! As in every SWIM implementation, a peer that can send packets is trusted: it may report any state of any member.
 //! The effect of one hostile or broken packet is limited (see [`MAX_INCARNATION_JUMP`]), and a live member can refute
-//! every report about itself. Two attacks remain:
+//! every report about itself. Three attacks remain:
 //!
 //! - A peer that raises a member's incarnation by 2^20 every ten minutes can exhaust the range in two weeks. The
 //!   member can then no longer refute.
 //! - A peer that forges a leave message *and* an announcement at another address takes over the member's name.
+//! - A peer that forges member state with a high version hides the owner's changes until the owner restarts.
 //!
 //! Encryption keeps such peers out.
 
@@ -41,6 +42,7 @@ mod compact_instant;
 pub mod keys;
 #[cfg(feature = "serde")]
 mod member_serde;
+mod member_state;
 pub mod membership;
 pub mod message;
 mod names;
@@ -50,6 +52,7 @@ mod packet_kind;
 mod printable;
 mod rejection;
 pub mod replay;
+mod run_id;
 mod stats;
 pub mod user_state;
 pub mod wire;
@@ -63,13 +66,14 @@ pub use error::{
     ReconfigureError, Refusal, StartError,
 };
 pub use extensions::{Capability, Extensions, MAX_EXTENSION_BYTES};
+pub use member_state::{MemberState, StateBatch, StateError};
 pub use membership::{
     AddressFault, Application, CrashEvidence, Death, Encoded, Event, Explanation, FailedProbe,
     Finding, Gauges, Health, HealthCause, HealthChange, Invalidates, MAX_INCARNATION,
-    MAX_INCARNATION_JUMP, Member, Membership, OperationId, Pending, Priority, ProbeOutcome,
-    ProbeRecord, QueueGauge, Relation, RelayOutcome, SYNC_TOPIC, SeedSchedule, Shown, Stall,
-    StreamEnd, StreamOutcome, StreamRecord, StreamRequest, StreamRequestKind, StreamResponse,
-    SuspicionStatus, SuspicionSummary, Tombstone, Transmit, WATCH_TOPIC,
+    MAX_INCARNATION_JUMP, MEMBER_STATE_TOPIC, Member, Membership, OperationId, Pending, Priority,
+    ProbeOutcome, ProbeRecord, QueueGauge, Relation, RelayOutcome, SYNC_TOPIC, SeedSchedule, Shown,
+    Stall, StreamEnd, StreamOutcome, StreamRecord, StreamRequest, StreamRequestKind,
+    StreamResponse, SuspicionStatus, SuspicionSummary, Tombstone, Transmit, WATCH_TOPIC,
 };
 pub use message::MessageKind;
 pub use node::{
@@ -77,5 +81,6 @@ pub use node::{
     Versions, canonical,
 };
 pub use rejection::Rejection;
+pub use run_id::RunId;
 pub use stats::{DropReason, PacketKind, Packets, Stats};
 pub use wire::{Dialect, WireFormat};

@@ -5,6 +5,7 @@ use serde::ser::{Serialize, SerializeStruct, Serializer};
 
 use crate::membership::Member;
 use crate::node::{NodeId, NodeState};
+use crate::run_id::RunId;
 
 impl Serialize for NodeId {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
@@ -15,6 +16,12 @@ impl Serialize for NodeId {
 impl<'de> Deserialize<'de> for NodeId {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         String::deserialize(deserializer)?.parse().map_err(D::Error::custom)
+    }
+}
+
+impl Serialize for RunId {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
     }
 }
 
@@ -32,17 +39,18 @@ impl<'de> Deserialize<'de> for NodeState {
     }
 }
 
-/// Writes the fields `name`, `addr`, `state`, `incarnation`, `zone` and `meta`.
+/// Writes the fields `name`, `addr`, `state`, `incarnation`, `run_id`, `zone` and `meta`.
 ///
 /// A member cannot be deserialized, since its times belong to this process's clock. Read the fields into a type of your
 /// own.
 impl Serialize for Member {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut member = serializer.serialize_struct("Member", 6)?;
+        let mut member = serializer.serialize_struct("Member", 7)?;
         member.serialize_field("name", self.id())?;
         member.serialize_field("addr", &self.addr())?;
         member.serialize_field("state", &self.state)?;
         member.serialize_field("incarnation", &self.incarnation)?;
+        member.serialize_field("run_id", &self.run_id())?;
         member.serialize_field("zone", &self.zone())?;
         member.serialize_field("meta", &self.node.meta[..])?;
         member.end()

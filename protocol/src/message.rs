@@ -120,6 +120,8 @@ messages! {
     Sync(&'a [u8]) = 11, "sync", Sync;
     /// Asks whether a member's process has exited, or reports the result. Go's format does not have it.
     CrashCheck(CrashCheck<'a>) = 12, "crash_check", CrashCheck;
+    /// The digest of the sender's [member state](crate::MemberState), and changes. Go's format does not have it.
+    MemberState(&'a [u8]) = 14, "member_state", MemberState;
 }
 
 impl MessageKind {

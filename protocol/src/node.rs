@@ -11,6 +11,7 @@ use ecow::EcoString;
 use crate::extensions::{Capability, Extensions};
 pub use crate::field_error::MAX_NAME_BYTES;
 use crate::field_error::NameError;
+use crate::run_id::RunId;
 
 /// The lowest protocol version that this library supports, in Go `memberlist`'s numbering.
 pub const PROTOCOL_VERSION_MIN: u8 = 1;
@@ -231,6 +232,11 @@ impl Node {
     /// Returns the node's zone, if it names one. See [`Config::zone`](crate::Config::zone).
     pub fn zone(&self) -> Option<&str> {
         self.extensions.zone()
+    }
+
+    /// Returns the node's run id. See [`Member::run_id`](crate::Member::run_id).
+    pub fn run_id(&self) -> Option<RunId> {
+        self.extensions.run_id()
     }
 
     /// Returns whether the node announces this capability. Check it before you rely on the capability.

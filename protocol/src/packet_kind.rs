@@ -23,6 +23,8 @@ named_enum! {
         Unreadable => "unreadable",
         /// A request to check whether a member's process has exited, or the result.
         CrashCheck => "crash_check",
+        /// Changes of member state, or its digest.
+        MemberState => "member_state",
     }
 }
 

@@ -103,6 +103,10 @@ pub struct Stats {
     pub members_lost: u64,
     /// Updates about this node that it refuted.
     pub refutations: u64,
+    /// Started pulls of member state.
+    pub member_state_pulls: u64,
+    /// Failed pulls of member state.
+    pub member_state_pulls_failed: u64,
     /// Started state exchanges, including joins. Go: `tcp.connect`.
     pub push_pulls: u64,
     /// Failed state exchanges.

@@ -10,8 +10,8 @@ use memberlist_protocol::wire::stream::{
 };
 use memberlist_protocol::wire::sync::{self, Partitioning, SyncBody};
 use memberlist_protocol::{
-    Config, Dialect, DropReason, ExchangeError, Membership, NodeId, Peer, SYNC_TOPIC,
-    StreamRequestKind, StreamResponse, user_state,
+    Config, Dialect, DropReason, ExchangeError, MEMBER_STATE_TOPIC, Membership, NodeId, Peer,
+    SYNC_TOPIC, StreamRequestKind, StreamResponse, user_state,
 };
 
 use crate::process::PendingRequest;
@@ -35,6 +35,9 @@ pub(crate) fn write_request(
         }
         StreamRequestKind::Sync { body } => {
             write(dialect, MessageFrames::request(SYNC_TOPIC, body.clone()))
+        }
+        StreamRequestKind::MemberState { body } => {
+            write(dialect, MessageFrames::request(MEMBER_STATE_TOPIC, body.clone()))
         }
         &StreamRequestKind::PushPull { join } => {
             let records = machine.local_state();
@@ -104,14 +107,21 @@ pub(crate) fn serve(
         }
         StreamItem::Request { topic: SYNC_TOPIC, body } => {
             let body = SyncBody::read(&body, &machine.config().sync_limits());
-            let answer = match machine.serve_sync(peer, body, now) {
-                Ok(answer) => MessageFrames::response(0, answer),
-                Err(refusal) => MessageFrames::error(dialect, &refusal.to_string()),
-            };
-            Some(write(dialect, answer).into())
+            Some(respond(dialect, machine.serve_sync(peer, body, now)))
+        }
+        StreamItem::Request { topic: MEMBER_STATE_TOPIC, body } => {
+            Some(respond(dialect, machine.serve_member_state(peer, &body, now)))
         }
         _ => None,
     }
+}
+
+fn respond(dialect: Dialect, answer: Result<Bytes, ExchangeError>) -> Answer {
+    let message = match answer {
+        Ok(answer) => MessageFrames::response(0, answer),
+        Err(refusal) => MessageFrames::error(dialect, &refusal.to_string()),
+    };
+    write(dialect, message).into()
 }
 
 /// Decodes an answer.
@@ -130,6 +140,9 @@ pub(crate) fn read_answer(
         }
         (Some(StreamItem::PushPull(state)), None) => StreamResponse::PushPull(state),
         (Some(StreamItem::Busy(busy)), None) => StreamResponse::Busy(busy),
+        (Some(StreamItem::Response { status: 0, body }), None) if request.is_pull => {
+            StreamResponse::MemberState(body)
+        }
         (Some(StreamItem::Response { status: 0, body }), None) => {
             StreamResponse::Sync(SyncBody::read(&body, &config.sync_limits()))
         }

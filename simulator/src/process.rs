@@ -81,6 +81,8 @@ pub(crate) struct PendingRequest {
     pub(crate) timeout: Duration,
     /// The sequence number, if the request is a ping.
     pub(crate) ping: Option<u32>,
+    /// Whether the request is a pull of member state.
+    pub(crate) is_pull: bool,
     /// The exchange, if the request is about application states.
     pub(crate) user_state: Option<Asking>,
 }

@@ -36,7 +36,7 @@ macro_rules! times {
 }
 
 fn settings() -> Vec<Setting> {
-    let counts: [Setting; 25] = counts![
+    let counts: [Setting; 26] = counts![
         default_port,
         join_concurrency,
         max_inbound_streams,
@@ -54,6 +54,7 @@ fn settings() -> Vec<Setting> {
         protocol.max_user_broadcasts,
         protocol.max_push_pulls,
         protocol.max_tombstones,
+        protocol.max_member_state_bytes,
         protocol.max_packet_bytes,
         protocol.max_meta_bytes,
         protocol.max_members,
@@ -96,6 +97,8 @@ async fn live(change: impl Fn(&mut Config)) -> Result<(), StartError> {
     let a = Builder::new(config("a")).delegate(App).start(bind(&network)).await?;
     let (builder, mut messages) = Builder::new(config("b")).messages();
     let b = builder.start(bind(&network)).await?;
+    // A limit of the settings may reject the change.
+    let _ = a.set_state("key", "value").await;
     let limit = Duration::from_secs(2);
     let mut events = a.subscribe();
     // These operations may fail, because some settings prevent them.

@@ -28,7 +28,9 @@ use memberlist_protocol::wire::Dialect;
 use memberlist_protocol::wire::stream::{
     Busy, MessageFrames, RemoteState, SnapshotRecord, StreamItem,
 };
-use memberlist_protocol::{DropReason, ExchangeError, NodeId, Peer, SYNC_TOPIC, WATCH_TOPIC};
+use memberlist_protocol::{
+    DropReason, ExchangeError, MEMBER_STATE_TOPIC, NodeId, Peer, SYNC_TOPIC, WATCH_TOPIC,
+};
 use memberlist_transport::{RecvError, Source, Transport};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{mpsc, oneshot};
@@ -321,11 +323,11 @@ impl Server {
             StreamItem::Request { topic: SYNC_TOPIC, body } => {
                 let body = channel.read_sync(&body).await?;
                 let command = |reply| Command::ServeSync { peer: peer.clone(), body, reply };
-                match self.ask(command).await {
-                    Some(Ok(answer)) => channel.send(MessageFrames::response(0, answer)).await,
-                    Some(Err(error)) => channel.send_error(&rejection_text(&error)).await,
-                    None => Ok(()),
-                }
+                respond(channel, self.ask(command).await).await
+            }
+            StreamItem::Request { topic: MEMBER_STATE_TOPIC, body } => {
+                let command = |reply| Command::ServeMemberState { peer: peer.clone(), body, reply };
+                respond(channel, self.ask(command).await).await
             }
             StreamItem::Request { topic: user_state::TOPIC, body } => {
                 let served = user_state::serve(channel, &self.context, peer, &body).await;
@@ -590,6 +592,21 @@ impl Server {
         let (reply, answer) = oneshot::channel();
         self.commands.upgrade()?.send(Box::new(command(reply))).await.ok()?;
         answer.await.ok()
+    }
+}
+
+/// Sends the state machine's answer to a request. `None` means that the node is shut down.
+async fn respond<S>(
+    channel: &mut Channel<S>,
+    answer: Option<Result<Bytes, ExchangeError>>,
+) -> Result<(), ChannelError>
+where
+    S: AsyncRead + AsyncWrite + Unpin,
+{
+    match answer {
+        Some(Ok(answer)) => channel.send(MessageFrames::response(0, answer)).await,
+        Some(Err(error)) => channel.send_error(&rejection_text(&error)).await,
+        None => Ok(()),
     }
 }
 

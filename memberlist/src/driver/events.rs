@@ -71,6 +71,15 @@ impl<T: Transport> Driver<T> {
             MembershipEvent::PacketsLost { node, stray_ack } => {
                 self.log.packets_lost(&node, stray_ack);
             }
+            MembershipEvent::MemberState { member, state } => match self.machine.peek_event() {
+                Some(MembershipEvent::Gone(gone))
+                    if *gone.id() == member && state.version() == 0 =>
+                {
+                    self.shared.hub.remove_state_with(member);
+                }
+                _ => self.shared.hub.set_member_state(&member, state),
+            },
+            MembershipEvent::MemberStateRejected(member) => self.log.state_rejected(&member),
             MembershipEvent::StopWatching(id) => drop(self.watches.remove(&id)),
             MembershipEvent::AddressFault(error) => self.log.address_error(&error),
             other => self.publish(other),
@@ -103,9 +112,7 @@ impl<T: Transport> Driver<T> {
                 self.shared.health.store(score, Ordering::Relaxed);
                 Event::HealthChanged(score)
             }
-            MembershipEvent::Renewed(member) => {
-                return self.shared.hub.renew(member.id().as_str(), member.incarnation);
-            }
+            MembershipEvent::Renewed(member) => return self.shared.hub.replace(member),
             MembershipEvent::Refuted { accusation, by, incarnation } => {
                 debug!(%accusation, ?by, incarnation, "refuted an update about this node");
                 self.shared.hub.renew(self.shared.id.as_str(), incarnation);

@@ -38,7 +38,7 @@ use bytes::Bytes;
 use memberlist_protocol::wire::Dialect;
 use memberlist_protocol::{
     BroadcastError, ExchangeError, Membership, MetaError, OperationId, Peer, Priority, Relation,
-    StreamResponse, Tombstone,
+    StateBatch, StateError, StreamResponse, Tombstone,
 };
 use memberlist_transport::{RecvError, SendError, Transport};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -349,11 +349,7 @@ impl<T: Transport> Driver<T> {
             Command::Join { automatic: true, reply, .. } if self.machine.has_left() => {
                 let _ = reply.send(Err(ExchangeError::Cancelled));
             }
-            Command::Join { peer, cancelled, reply, .. } => {
-                let id = self.machine.join(peer);
-                self.waiting.joins.insert(id, reply);
-                self.watch_join(id, cancelled);
-            }
+            Command::Join { peer, cancelled, reply, .. } => self.join(peer, cancelled, reply),
             Command::CheckSeeds(seeds) => self.machine.check_seeds(seeds, now),
             Command::StopReconnecting { name, reply } => {
                 self.machine.stop_reconnecting(&name);
@@ -362,6 +358,9 @@ impl<T: Transport> Driver<T> {
             Command::Leave { reply } => self.leave(reply, now),
             Command::UpdateMeta { meta, reply } => {
                 let _ = reply.send(self.update_meta(meta, now));
+            }
+            Command::UpdateState { batch, reply } => {
+                drop(reply.send(self.update_state(&batch, now)))
             }
             Command::Ping { peer, reply } => {
                 let id = self.machine.ping(peer, now);
@@ -399,11 +398,7 @@ impl<T: Transport> Driver<T> {
                 self.machine.handle_watcher_end(&watcher, end, now);
             }
             Command::CountDrop { reason } => self.machine.count_drop(reason),
-            Command::CancelJoin { id } => {
-                self.machine.cancel_join(id);
-                // This ends the stream of the join.
-                self.waiting.running_joins.remove(&id);
-            }
+            Command::CancelJoin { id } => self.cancel_join(id),
             Command::StreamDone { id, response } => self.finish_stream(id, response, now),
             Command::StreamPing { peer, node, source, reply } => {
                 let (node, source) = (node.as_ref(), source.as_ref());
@@ -416,11 +411,31 @@ impl<T: Transport> Driver<T> {
             Command::ServeSync { peer, body, reply } => {
                 let _ = reply.send(self.machine.serve_sync(&peer, body, now));
             }
+            Command::ServeMemberState { peer, body, reply } => {
+                let _ = reply.send(self.machine.serve_member_state(&peer, &body, now));
+            }
             Command::FinishPushPull { peer, state } => {
                 self.machine.finish_push_pull(peer, state, now);
             }
         }
         Flow::Continue
+    }
+
+    fn join(
+        &mut self,
+        peer: Peer,
+        cancelled: Cancelled,
+        reply: oneshot::Sender<Result<Answered, ExchangeError>>,
+    ) {
+        let id = self.machine.join(peer);
+        self.waiting.joins.insert(id, reply);
+        self.watch_join(id, cancelled);
+    }
+
+    fn cancel_join(&mut self, id: OperationId) {
+        self.machine.cancel_join(id);
+        // This ends the stream of the join.
+        self.waiting.running_joins.remove(&id);
     }
 
     fn leave(&mut self, reply: oneshot::Sender<()>, now: Instant) {
@@ -443,6 +458,13 @@ impl<T: Transport> Driver<T> {
         let (sender, receiver) = oneshot::channel();
         self.waiting.broadcasts.entry(id).or_default().push(sender);
         Ok(receiver)
+    }
+
+    /// Changes the member state, and publishes it before the caller continues.
+    fn update_state(&mut self, batch: &StateBatch, now: Instant) -> Result<(), StateError> {
+        self.machine.update_state(batch, now)?;
+        self.publish_events();
+        Ok(())
     }
 
     fn finish_stream(&mut self, id: OperationId, response: StreamResponse, now: Instant) {

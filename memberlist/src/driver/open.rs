@@ -13,7 +13,7 @@ use super::Driver;
 use crate::command::{Command, join_cancelled};
 use crate::stream::exchange::{catch_panic, check_process, push_pull, stream_ping, sync};
 use crate::stream::idle::watch;
-use crate::user_state;
+use crate::{state, user_state};
 
 impl<T: Transport> Driver<T> {
     /// Opens an idle stream. Its task uses less memory than that of an exchange.
@@ -63,6 +63,9 @@ impl<T: Transport> Driver<T> {
                     StreamRequestKind::Sync { body } => {
                         sync(&*transport, &context, &peer, dialect, body).await
                     }
+                    StreamRequestKind::MemberState { body } => {
+                        state::pull(&*transport, &context, &peer, body).await
+                    }
                     StreamRequestKind::Dial => {
                         check_process(&*transport, &peer, request.timeout).await
                     }
@@ -97,6 +100,7 @@ fn kind_of(request: &StreamRequestKind) -> &'static str {
         StreamRequestKind::Ping { .. } => "ping",
         StreamRequestKind::Sync { .. } => "sync",
         StreamRequestKind::UserState => "user_state",
+        StreamRequestKind::MemberState { .. } => "member_state",
         StreamRequestKind::Dial => "crash_check",
         _ => "other",
     }

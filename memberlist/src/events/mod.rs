@@ -1,8 +1,9 @@
 //! The events that a node reports, and their way to subscribers and to the delegate.
 //!
 //! [`Event`] lists the events. [`subscription`] queues them for each subscriber. [`view`] is the published copy of the member
-//! table, which `members()` and similar methods read.
+//! table, which `members()` and similar methods read. [`follow`] serves readers that need only its latest values.
 
+pub(crate) mod follow;
 pub(crate) mod subscription;
 pub(crate) mod view;
 

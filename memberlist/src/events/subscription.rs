@@ -10,7 +10,7 @@
 //!
 //! If the queue of a slow subscriber is full, a new snapshot with the number of missed events replaces its events.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,9 +20,10 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use futures_util::Stream;
 use futures_util::task::AtomicWaker;
-use memberlist_protocol::Member;
+use memberlist_protocol::{Member, MemberState, NodeId};
 use memberlist_transport::lock;
 
+use crate::events::follow::{Current, Follower, Followers};
 use crate::events::view::View;
 use crate::events::{Event, Notice};
 use crate::meter::{Meter, Stamp};
@@ -70,6 +71,9 @@ pub(crate) struct Dropped {
 struct HubState {
     view: View,
     subscribers: Vec<Arc<Queue>>,
+    followers: Followers,
+    /// The member whose state is removed together with the next event.
+    leaving: Option<NodeId>,
     closed: bool,
 }
 
@@ -137,7 +141,12 @@ impl Hub {
     pub(crate) fn publish(&self, notice: Notice) -> bool {
         let mut state = lock(&self.state);
         if let Notice::Event(event) = &notice {
-            state.view.apply(event);
+            if let Some(member) = state.leaving.take() {
+                state.view.set_state(&member, MemberState::default());
+            }
+            if let Some(name) = state.view.apply(event) {
+                state.followers.mark(name);
+            }
         }
         let mut has_abandoned = false;
         let mut all_had_room = true;
@@ -159,6 +168,46 @@ impl Hub {
         lock(&self.state).view.renew(name, incarnation);
     }
 
+    /// Replaces a member's record. This causes no event.
+    pub(crate) fn replace(&self, member: Member) {
+        let mut state = lock(&self.state);
+        state.followers.mark(member.id());
+        state.view.put(member);
+    }
+
+    pub(crate) fn member_state(&self, name: &str) -> MemberState {
+        lock(&self.state).view.state(name)
+    }
+
+    pub(crate) fn set_member_state(&self, member: &NodeId, new: MemberState) {
+        let mut state = lock(&self.state);
+        state.followers.mark(member);
+        state.view.set_state(member, new);
+    }
+
+    /// Removes a member's state with the next event, which must be its leave or death. So no reader sees the member live
+    /// without its state.
+    pub(crate) fn remove_state_with(&self, member: NodeId) {
+        lock(&self.state).leaving = Some(member);
+    }
+
+    /// Returns the records and states of these names, all from one moment.
+    pub(super) fn current(&self, names: BTreeSet<NodeId>) -> Vec<Current> {
+        let view = &lock(&self.state).view;
+        let read = |name: NodeId| Current {
+            member: view.get(&name).cloned(),
+            state: view.state(&name),
+            name,
+        };
+        names.into_iter().map(read).collect()
+    }
+
+    pub(crate) fn follow(self: &Arc<Self>) -> Follower {
+        let mut state = lock(&self.state);
+        let is_closed = state.closed;
+        state.followers.add(Arc::clone(self), is_closed)
+    }
+
     pub(crate) fn subscribe(self: &Arc<Self>, capacity: Capacity) -> NoticeStream {
         let mut state = lock(&self.state);
         let first = Some(state.view.list());
@@ -175,6 +224,7 @@ impl Hub {
     pub(crate) fn close(&self) {
         let mut state = lock(&self.state);
         state.closed = true;
+        state.followers.close();
         for queue in state.subscribers.drain(..) {
             lock(&queue.state).closed = true;
             queue.waker.wake();

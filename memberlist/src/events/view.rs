@@ -3,9 +3,10 @@
 //! Members are stored in the order of their arrival. Only their indexes are sorted by name, so that a new member needs
 //! little memory and moves little data. `by_name` always has each index once.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use memberlist_protocol::Member;
+use memberlist_protocol::{Member, MemberState, NodeId};
 
 use crate::events::Event;
 
@@ -18,6 +19,7 @@ pub(crate) struct View {
     live: usize,
     /// All members by name, created at the first request after a change.
     list: Option<Arc<[Member]>>,
+    states: BTreeMap<NodeId, MemberState>,
 }
 
 impl View {
@@ -38,18 +40,36 @@ impl View {
         self.list.get_or_insert_with(all).clone()
     }
 
-    pub(crate) fn apply(&mut self, event: &Event) {
+    pub(crate) fn state(&self, name: &str) -> MemberState {
+        self.states.get(name).cloned().unwrap_or_default()
+    }
+
+    pub(crate) fn set_state(&mut self, member: &NodeId, state: MemberState) {
+        match state.version() {
+            0 => self.states.remove(member),
+            _ => self.states.insert(member.clone(), state),
+        };
+    }
+
+    /// Applies an event. Returns the name of the member that it has changed.
+    pub(crate) fn apply<'a>(&mut self, event: &'a Event) -> Option<&'a NodeId> {
         match event {
             Event::Joined(member)
             | Event::Left(member)
             | Event::Updated(member)
             | Event::Suspected(member)
-            | Event::Cleared(member) => self.put(member.clone()),
-            Event::Forgotten(id) => self.remove(id.as_str()),
+            | Event::Cleared(member) => {
+                self.put(member.clone());
+                Some(member.id())
+            }
+            Event::Forgotten(id) => {
+                self.remove(id.as_str());
+                Some(id)
+            }
             Event::Snapshot { .. }
             | Event::Conflict { .. }
             | Event::HealthChanged(_)
-            | Event::Refuted { .. } => {}
+            | Event::Refuted { .. } => None,
         }
     }
 
@@ -61,7 +81,7 @@ impl View {
         }
     }
 
-    fn put(&mut self, member: Member) {
+    pub(crate) fn put(&mut self, member: Member) {
         self.list = None;
         self.live += usize::from(member.state.is_live());
         match self.rank(member.id().as_str()) {
@@ -110,11 +130,10 @@ impl View {
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use std::collections::BTreeMap;
     use std::time::Instant;
 
     use bytes::Bytes;
-    use memberlist_protocol::{Config, Membership, NodeId, NodeState};
+    use memberlist_protocol::{Config, Membership, NodeState};
     use proptest::prelude::*;
 
     use super::*;
@@ -140,12 +159,12 @@ pub(crate) mod tests {
                 let mut new = member(&name);
                 new.incarnation = incarnation;
                 match step {
-                    0 => view.apply(&Event::Joined(new.clone())),
+                    0 => _ = view.apply(&Event::Joined(new.clone())),
                     1 => {
                         new.state = NodeState::Dead;
                         view.apply(&Event::Left(new.clone()));
                     }
-                    2 => view.apply(&Event::Forgotten(NodeId::new(&name).unwrap())),
+                    2 => _ = view.apply(&Event::Forgotten(NodeId::new(&name).unwrap())),
                     _ => view.renew(&name, incarnation),
                 }
                 match (step, model.get_mut(&name)) {

@@ -1,8 +1,9 @@
-//! The manual for users. Start with the first two pages.
+//! The manual for users. Start with the first three pages.
 //!
 //! | page | content |
 //! |---|---|
-//! | [`first_cluster`] | three nodes that exchange messages and requests; cargo features |
+//! | [`first_cluster`] | three nodes that exchange messages; cargo features |
+//! | [`applications`] | member state, requests, sharding, restarts |
 //! | [`concepts`] | failure detection, gossip, and their terms |
 //! | [`transports`] | UDP and TCP, TCP alone, or QUIC; addresses and firewalls |
 //! | [`security`] | what labels, keys and certificates protect |
@@ -26,6 +27,9 @@ pub mod concepts {}
 
 #[doc = include_str!("first_cluster.md")]
 pub mod first_cluster {}
+
+#[doc = include_str!("applications.md")]
+pub mod applications {}
 
 #[doc = include_str!("transports.md")]
 pub mod transports {}

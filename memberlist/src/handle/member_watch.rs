@@ -62,16 +62,22 @@ impl Stream for MemberWatch {
     }
 }
 
-/// Returns whether a member has joined, gone, or changed its state or announcement. A new incarnation alone is no change.
+/// Returns whether a member has joined, gone, or changed.
 fn has_changed(last: &[Member], members: &[Member]) -> bool {
-    let is_same = |(a, b): (&Member, &Member)| a.state == b.state && a.node == b.node;
-    last.len() != members.len() || !last.iter().zip(members).all(is_same)
+    last.len() != members.len() || !last.iter().zip(members).all(|(a, b)| looks_the_same(a, b))
+}
+
+/// Returns whether two records have the same state, name, address, zone, meta and versions.
+pub(super) fn looks_the_same(a: &Member, b: &Member) -> bool {
+    (a.state, a.id(), a.addr(), a.zone()) == (b.state, b.id(), b.addr(), b.zone())
+        && (&a.node.meta, a.node.versions) == (&b.node.meta, b.node.versions)
 }
 
 impl<T: Transport> Memberlist<T> {
     /// Watches the live members.
     ///
-    /// Use it if you need the current list and not each event, for example to distribute keys over the members:
+    /// Use it if you need the current list and not each event. It shows neither member state nor quick restarts; see
+    /// [`member_changes`](Self::member_changes) for those.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -121,8 +127,9 @@ impl<T: Transport> Memberlist<T> {
     /// Waits until other members have confirmed this node's list of live members.
     ///
     /// Call it after a join, before you divide work among the members. Three members must have exactly the same list, or
-    /// all others in a smaller cluster. This usually takes one round trip. Members that join later change the list again,
-    /// so [watch](Self::watch_members) it afterwards.
+    /// all others in a smaller cluster. This node also loads their [member state](Self::member_state) first. This usually
+    /// takes a few round trips. Members that join later change the list again, so
+    /// [follow](Self::member_changes) it afterwards.
     ///
     /// A node without other members never settles. If no member can compare lists, as in Go's format or without
     /// `delta_sync`, the list must stay unchanged for about six gossip intervals instead. In a mixed cluster, a member can

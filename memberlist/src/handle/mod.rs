@@ -1,8 +1,9 @@
 //! The handle of a node, for applications.
 //!
 //! A method of [`Memberlist`] either reads the published view, or sends a `Command` to the driver. The methods for seeds are in
-//! `join`, those for keys in `keys`, and those that wait for members in [`member_watch`].
+//! `join`, those for keys in `keys`, those for member state in `state`, and those that wait for members in [`member_watch`].
 
+pub(crate) mod member_changes;
 pub(crate) mod member_watch;
 pub(crate) mod weak;
 

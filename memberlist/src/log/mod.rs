@@ -33,6 +33,7 @@ pub(crate) struct RateLimitedLog {
     stalls: RateLimit,
     packets_lost: RateLimit,
     disagreements: RateLimit,
+    rejected_states: RateLimit,
     names: RateLimit,
     members: RateLimit,
 }
@@ -48,6 +49,7 @@ impl Default for RateLimitedLog {
             stalls: RateLimit::default(),
             packets_lost: RateLimit::default(),
             disagreements: RateLimit::default(),
+            rejected_states: RateLimit::default(),
             names: RateLimit::default(),
             members: RateLimit::of(MEMBER_LINES),
         }
@@ -144,6 +146,14 @@ impl RateLimitedLog {
             let seconds = now.saturating_duration_since(since).as_secs();
             warn!(%own, member = %Shown(member), seconds, more,
                 "this node and a member list different live members, and delta sync does not resolve it");
+        }
+    }
+
+    pub(crate) fn state_rejected(&mut self, member: &NodeId) {
+        if let Some(more) = self.rejected_states.allow() {
+            warn!(member = %Shown(member), more,
+                "dropped a change of a member's state, since this node stores too much member state; delete keys or raise \
+                 `max_member_state_bytes`");
         }
     }
 

@@ -150,6 +150,13 @@ pub(super) const ROWS: &[Row] = &[
         .help("exchanges of application states alone, started by this node"),
     counter("memberlist.user_states.failed", |s| s.user_state_exchanges_failed)
         .help("exchanges of application states alone that failed"),
+    gauge("memberlist.member_state.size", |s| s.gauges.member_state_bytes as f64)
+        .unit(Bytes)
+        .help("size of the member state of all live members"),
+    counter("memberlist.member_state.pulls", |s| s.member_state_pulls)
+        .help("pulls of member state, started by this node"),
+    counter("memberlist.member_state.pulls_failed", |s| s.member_state_pulls_failed)
+        .help("pulls of member state that failed"),
     counter("memberlist.joins.deferred", |s| s.joins_deferred)
         .help("deferred joins of other nodes, which retry later"),
     counter("memberlist.joins.retried", |s| s.joins_retried)
@@ -166,7 +173,7 @@ pub(super) const ROWS: &[Row] = &[
     })
     .help(
         "packets by purpose: ping, indirect_ping, ack, nack, gossip, user, sync, \
-         crash_check, unreadable; sent, received",
+         crash_check, member_state, unreadable; sent, received",
     ),
     counter_list("memberlist.packet.bytes", &["kind", "direction"], || {
         by_packet_kind(|traffic| traffic.bytes)

@@ -33,7 +33,7 @@ impl<T: Transport> Memberlist<T> {
     /// `timeout` covers the whole call. At most 32 requests and reliable messages to one member are on their way, and
     /// further calls wait. TCP and QUIC also end a stream after their own `stream_timeout`, 5 min by default.
     ///
-    /// [The manual](crate::guide::first_cluster#requests) has an example.
+    /// [The manual](crate::guide::applications#requests) has an example.
     ///
     /// # Errors
     /// [`RequestError`] lists the cases. Go nodes, and nodes before release 0.1.2, have no handler.

@@ -98,14 +98,25 @@ pub(crate) async fn sync<T: Transport>(
     dialect: Dialect,
     body: Bytes,
 ) -> Result<StreamResponse, ExchangeError> {
+    let (mut channel, body) =
+        ask_once(transport, context, peer, dialect, (SYNC_TOPIC, body)).await?;
+    let read = channel.read_sync(&body).await;
+    read.map(StreamResponse::Sync).map_err(|error| error.into_exchange_error(peer.clone()))
+}
+
+/// Sends one request on a new stream. Returns the stream, and the body of the successful response.
+pub(crate) async fn ask_once<T: Transport>(
+    transport: &T,
+    context: &StreamContext,
+    peer: &Peer,
+    dialect: Dialect,
+    (topic, body): (u16, Bytes),
+) -> Result<(Channel<T::Stream>, Bytes), ExchangeError> {
     let mut channel = open(transport, context, peer, dialect, context.timeout, None).await?;
     let failed = |error: ChannelError| error.into_exchange_error(peer.clone());
-    channel.ask(MessageFrames::request(SYNC_TOPIC, body)).await.map_err(failed)?;
+    channel.ask(MessageFrames::request(topic, body)).await.map_err(failed)?;
     match channel.receive().await.map_err(failed)? {
-        StreamItem::Response { status: DONE, body } => {
-            let body = channel.read_sync(&body).await.map_err(failed)?;
-            Ok(StreamResponse::Sync(body))
-        }
+        StreamItem::Response { status: DONE, body } => Ok((channel, body)),
         StreamItem::Error(message) => Err(ExchangeError::Refused { peer: peer.clone(), message }),
         other => Err(unexpected(peer, &other)),
     }

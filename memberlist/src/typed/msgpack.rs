@@ -124,7 +124,7 @@ mod tests {
         let listed: Listed = decode(&encode(&member("a")).unwrap()).unwrap();
         assert_eq!((listed.name.as_str(), listed.state), ("a", NodeState::Alive));
         let json = serde_json::to_string(&member("a")).unwrap();
-        let expected = r#"{"name":"a","addr":"127.0.0.1:7946","state":"alive","incarnation":1,"zone":null,"meta":[]}"#;
-        assert_eq!(json, expected);
+        let expected = r#"{"name":"a","addr":"127.0.0.1:7946","state":"alive","incarnation":1,"run_id":"RUN","zone":null,"meta":[]}"#;
+        assert_eq!(json, expected.replace("RUN", &member("a").run_id().unwrap().to_string()));
     }
 }

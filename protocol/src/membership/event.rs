@@ -9,9 +9,11 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use crate::error::ExchangeError;
+use crate::member_state::MemberState;
 use crate::node::{Node, NodeId, NodeState, Peer};
 use crate::observe::AddressFault;
 use crate::printable::Shown;
+use crate::run_id::RunId;
 
 /// A copy of what this node stored about a member at one moment.
 #[derive(Clone, PartialEq, Debug)]
@@ -43,6 +45,14 @@ impl Member {
     /// Returns the member's zone, if it names one. See [`Config::zone`](crate::Config::zone).
     pub fn zone(&self) -> Option<&str> {
         self.node.zone()
+    }
+
+    /// Returns the number that the member has drawn at its start. Another number means that it has restarted.
+    ///
+    /// Go nodes and releases before 0.1.2 have none. If a Go node or release 0.1.0 has forwarded the member's record, the
+    /// number can be missing for a while. So only a change from one number to another shows a restart.
+    pub fn run_id(&self) -> Option<RunId> {
+        self.node.run_id()
     }
 }
 
@@ -200,8 +210,8 @@ pub enum Event {
     Gone(Member),
     /// A live member announced another meta, other versions or another address.
     Updated(Member),
-    /// A live member has a higher incarnation, and no other change. The member refuted an update that did not reach
-    /// this node.
+    /// A live member has a higher incarnation or other extensions, and no other change. For example, it has restarted, or
+    /// it has refuted an update that did not reach this node.
     ///
     /// Applications can ignore this event. It is for callers that keep a copy of the member table.
     Renewed(Member),
@@ -267,6 +277,15 @@ pub enum Event {
         /// Whether the exchange was a join.
         join: bool,
     },
+    /// The member state of this node or of another member has changed.
+    MemberState {
+        /// The owner of the state.
+        member: NodeId,
+        /// The new state. It is empty and has version 0 if the member is gone or has restarted.
+        state: MemberState,
+    },
+    /// A change of this member's state was dropped, because this node stores too much member state.
+    MemberStateRejected(NodeId),
     /// The leave message or the meta update has been sent as often as the retransmit limit requires. If no other member
     /// can receive it, this event comes at once.
     BroadcastDone(OperationId),

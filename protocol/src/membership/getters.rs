@@ -15,8 +15,8 @@ use crate::stats::Stats;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct Pending {
-    /// Armed timers: at most seven for periodic work, two for each running probe, one for each suspected member and
-    /// deferred join, and two for each ping.
+    /// Armed timers: at most seven for periodic work, three for member state, two for each running probe, one for each
+    /// suspected member and deferred join, and two for each ping.
     pub timers: usize,
     /// Pings that wait for their ack, without the ping of the running probe.
     pub pings: usize,

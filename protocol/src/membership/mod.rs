@@ -13,6 +13,7 @@
 //! | `crash` | `CrashDetection` | crash detection through closed streams |
 //! | `gossip` | `Gossip` | dissemination of updates |
 //! | `user` | `UserBroadcasts` | broadcasts of the application |
+//! | `maps` | `Maps` | the replication of member state |
 //! | `sync` | `StateSync` | delta sync and push/pull |
 //! | `join` | `Joins` | joins, admission and reconnects |
 //! | `io` | `Io` | packets, streams and events |
@@ -29,6 +30,7 @@ mod gossip;
 mod io;
 mod join;
 mod local;
+mod maps;
 mod peers;
 mod probe;
 mod rate;
@@ -59,7 +61,8 @@ pub use event::{
 pub use getters::Pending;
 pub use gossip::queue::{Encoded, Invalidates, Relation};
 pub use io::exchange::{
-    SYNC_TOPIC, StreamEnd, StreamRequest, StreamRequestKind, StreamResponse, WATCH_TOPIC,
+    MEMBER_STATE_TOPIC, SYNC_TOPIC, StreamEnd, StreamRequest, StreamRequestKind, StreamResponse,
+    WATCH_TOPIC,
 };
 pub use io::outgoing::Transmit;
 pub use join::seeds::SeedSchedule;
@@ -77,6 +80,7 @@ use self::gossip::Gossip;
 use self::io::Io;
 use self::join::Joins;
 use self::local::LocalNode;
+use self::maps::Maps;
 use self::peers::Topology;
 use self::probe::Prober;
 use self::sync::StateSync;
@@ -87,6 +91,8 @@ use crate::config::Config;
 use crate::error::{MetaError, Refusal, StartError};
 use crate::node::{Node, NodeId, Peer, canonical};
 use crate::observe::Diagnostics;
+use crate::replay::SessionId;
+use crate::run_id::RunId;
 use crate::stats::{DropReason, Stats};
 use crate::wire::WireFormat;
 
@@ -109,7 +115,7 @@ pub const MAX_INCARNATION_JUMP: u32 = 1 << 20;
 ///   [`handle_stream_response`](Self::handle_stream_response);
 /// - **commands**: [`join`](Self::join), [`cancel_join`](Self::cancel_join), [`leave`](Self::leave),
 ///   [`update_meta`](Self::update_meta), [`ping`](Self::ping), [`broadcast`](Self::broadcast),
-///   [`send`](Self::send);
+///   [`send`](Self::send), [`update_state`](Self::update_state);
 /// - **outputs**: [`poll_transmit`](Self::poll_transmit),
 ///   [`poll_stream_request`](Self::poll_stream_request), [`poll_event`](Self::poll_event),
 ///   [`poll_timeout`](Self::poll_timeout);
@@ -154,6 +160,7 @@ pub struct Membership {
     crash: CrashDetection,
     pub(crate) gossip: Gossip,
     pub(crate) user: UserBroadcasts,
+    pub(crate) maps: Maps,
     pub(crate) sync: StateSync,
     joins: Joins,
     pub(crate) io: Io,
@@ -196,16 +203,20 @@ impl Membership {
         let gossip = Gossip::new(&config, rng.random(), now);
         let user_seed = rng.random();
         let has_stamps = app.has_keys() && config.wire_format == WireFormat::Native;
-        let io = Io::new(&config, has_stamps.then(|| rng.random()));
+        let session_byte = has_stamps.then(|| rng.random::<u64>() as u8);
         let prober = Prober::new(config.awareness_max_multiplier, rng.random());
-        let user = UserBroadcasts::new(user_seed, rng.random(), rng.random());
+        let run = rng.random();
+        let user = UserBroadcasts::new(user_seed, run, rng.random());
+        let run = RunId::new(run);
+        let io = Io::new(&config, session_byte.map(|byte| SessionId::first(run, byte)));
         let mut membership = Self {
-            local: LocalNode::new(id.clone(), now),
+            local: LocalNode::new(id.clone(), run, now),
             crash: CrashDetection::new(app.supports_idle_streams()),
             topology: Topology::new(app.needs_connections()),
             prober,
             gossip,
             user,
+            maps: Maps::new(now),
             sync: StateSync::new(now),
             joins: Joins::default(),
             io,
@@ -263,6 +274,9 @@ impl Membership {
                 Timer::CheckReturn(id) => self.check_return(&id, now),
                 Timer::RepeatPing(sequence) => self.repeat_ping(sequence, now),
                 Timer::LifeSign(id, times) => self.repeat_life_sign(&id, times, now),
+                Timer::MapsPush => self.push_maps(now),
+                Timer::MapsPull => self.pull_maps(now),
+                Timer::MapsExpiry => self.expire_maps(now),
             }
         }
         self.release_packets(now);

@@ -24,4 +24,9 @@ impl Rate {
         self.count = self.count.saturating_add(1);
         self.count <= most
     }
+
+    /// Counts further events in the current period.
+    pub(crate) fn add(&mut self, events: usize) {
+        self.count = self.count.saturating_add(u32::try_from(events).unwrap_or(u32::MAX));
+    }
 }

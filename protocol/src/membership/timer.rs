@@ -51,6 +51,12 @@ pub(crate) enum Timer {
     RepeatPing(u32),
     /// Send this many further life signs to this member.
     LifeSign(NodeId, u32),
+    /// Send the changes of member state.
+    MapsPush,
+    /// Start a pull of member state, if one is due.
+    MapsPull,
+    /// Drop the member state that was kept for a possible return.
+    MapsExpiry,
 }
 
 /// Identifies an armed timer.
@@ -98,6 +104,13 @@ impl Timers {
     pub(crate) fn replace(&mut self, slot: &mut Option<TimerKey>, at: Instant, timer: Timer) {
         self.clear(slot);
         *slot = Some(self.arm(at, timer));
+    }
+
+    /// Arms the timer in `slot`, unless it fires at this time or earlier.
+    pub(crate) fn advance(&mut self, slot: &mut Option<TimerKey>, at: Instant, timer: Timer) {
+        if slot.is_none_or(|key| at < key.at()) {
+            self.replace(slot, at, timer);
+        }
     }
 
     /// Starts periodic work at a random offset within its interval. An interval of zero disables the work.

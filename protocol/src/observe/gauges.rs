@@ -36,6 +36,8 @@ pub struct Gauges {
     pub pending: Pending,
     /// How long no member has shown the same view as this node. Zero if a member has, or if none was asked.
     pub view_unconfirmed: Duration,
+    /// The size of the member state of all live members, in bytes.
+    pub member_state_bytes: usize,
 }
 
 impl Membership {
@@ -64,6 +66,7 @@ impl Membership {
             },
             pending: self.pending(),
             view_unconfirmed: age(self.sync.differs_since()),
+            member_state_bytes: self.maps.bytes(),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Replay protection for authenticated packets, without clocks.
 //!
-//! Each node draws a random [`SessionId`] at its start. Inside the encryption, each packet has a [`Stamp`] with the
+//! A node's first [`SessionId`] extends its [`RunId`]. Inside the encryption, each packet has a [`Stamp`] with the
 //! sessions of its sender and its receiver, and a counter for this pair. A node accepts a stamp only if it names the
 //! node's own session, and only once. So a recorded packet is useless at other members, and after a restart.
 //!
@@ -15,6 +15,7 @@ use std::time::Instant;
 use foldhash::fast::RandomState;
 
 use self::window::Window;
+use crate::run_id::RunId;
 
 const SESSION_BYTES: usize = 5;
 /// The kind and the length of the part that holds a stamp.
@@ -36,6 +37,11 @@ impl SessionId {
     pub(crate) fn to_bytes(self) -> [u8; SESSION_BYTES] {
         let [_, _, _, bytes @ ..] = self.0.to_be_bytes();
         bytes
+    }
+
+    /// Returns the first session of a run: the run id and one further random byte.
+    pub(crate) fn first(RunId([a, b, c, d]): RunId, random: u8) -> Self {
+        Self::from_bytes([a, b, c, d, random.max(1)])
     }
 
     pub(crate) fn from_bytes([a, b, c, d, e]: [u8; SESSION_BYTES]) -> Self {

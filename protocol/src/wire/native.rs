@@ -7,6 +7,7 @@
 mod bodies;
 mod busy;
 mod fields;
+pub(crate) mod maps;
 mod packet;
 
 use std::net::SocketAddr;
@@ -241,7 +242,7 @@ fn write_body(message: &Message<'_>, out: &mut impl Sink) {
         Message::ExtendedAlive(ExtendedAlive { alive, extensions }) => {
             write_alive(alive, extensions, out);
         }
-        Message::User(bytes) | Message::Sync(bytes) => out.put(bytes),
+        Message::User(bytes) | Message::Sync(bytes) | Message::MemberState(bytes) => out.put(bytes),
         Message::View(view) => write_view(view, out),
         Message::CrashCheck(CrashCheck { step, incarnation, node }) => {
             CrashCheckBody { step: *step as u8, incarnation: *incarnation, node }.write(out);
@@ -348,6 +349,7 @@ pub(super) fn decode_body(kind: MessageKind, body: &[u8]) -> Result<Message<'_>,
         MessageKind::User => Message::User(body),
         MessageKind::View => Message::View(read_view(body)?),
         MessageKind::Sync => Message::Sync(body),
+        MessageKind::MemberState => Message::MemberState(body),
         MessageKind::CrashCheck => {
             let CrashCheckBody { step, incarnation, node } =
                 CrashCheckBody::read(&mut Fields(body))?;

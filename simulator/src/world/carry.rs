@@ -119,7 +119,9 @@ impl<W: Watch> World<W> {
             peer: (id, 0),
             before: Before { asking: process.application.updates().clone(), ..Before::default() },
         });
-        let pending = PendingRequest { id: operation, peer: to.clone(), timeout, ping, user_state };
+        let is_pull = matches!(kind, StreamRequestKind::MemberState { .. });
+        let pending =
+            PendingRequest { id: operation, peer: to.clone(), timeout, ping, is_pull, user_state };
         process.pending_requests.insert(exchange, pending);
         let life = Some(process.life);
         let unanswered = |refused| Event::Arrive {

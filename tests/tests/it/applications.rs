@@ -18,16 +18,16 @@ type Node = Memberlist<MemoryTransport>;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-fn addr(number: u8) -> SocketAddr {
+pub(crate) fn addr(number: u8) -> SocketAddr {
     ([10, 0, 0, number + 1], 7946).into()
 }
 
-fn builder(number: u8) -> Builder {
+pub(crate) fn builder(number: u8) -> Builder {
     Builder::new(Config::lan(format!("n{number}")))
 }
 
 /// Starts a node, and joins `n0`.
-async fn start(network: &MemoryNetwork, number: u8, builder: Builder) -> Node {
+pub(crate) async fn start(network: &MemoryNetwork, number: u8, builder: Builder) -> Node {
     let node = builder.start(network.bind(addr(number)).unwrap()).await.unwrap();
     node.join(addr(0)).await.unwrap();
     node
@@ -40,7 +40,7 @@ async fn echo(mut requests: IncomingRequests) {
     }
 }
 
-async fn cluster(network: &MemoryNetwork, size: u8) -> Vec<Node> {
+pub(crate) async fn cluster(network: &MemoryNetwork, size: u8) -> Vec<Node> {
     let mut nodes = Vec::new();
     for number in 0..size {
         nodes.push(start(network, number, builder(number)).await);

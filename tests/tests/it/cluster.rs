@@ -127,6 +127,11 @@ macro_rules! every_scenario {
         });
         section!(native_format, $setup, $runtime, [$($no_native_format)?], {
             messages: [broadcasts_are_delivered_once, a_fast_sender_is_slowed_down],
+            member_state: [
+                maps_reach_joiners_and_agree_after_a_partition,
+                a_restart_is_a_removal_and_an_insert,
+                a_sharded_service_starts_with_twenty_members,
+            ],
             requests: [
                 requests_return_their_answers,
                 two_nodes_answer_each_other_with_full_queues,

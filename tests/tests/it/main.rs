@@ -12,6 +12,7 @@ mod key_messages;
 mod key_rotations;
 mod key_search;
 mod keyring_file;
+mod member_state;
 mod metrics;
 mod packet_limits;
 mod pause;

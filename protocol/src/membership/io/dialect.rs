@@ -80,6 +80,9 @@ impl Membership {
             if canonical(from.addr) == record.node.addr {
                 record.native = native;
             }
+            if record.native {
+                self.request_extensions(name);
+            }
         }
     }
 

@@ -59,7 +59,15 @@ pub enum StreamRequestKind {
     Watch,
     /// Open a connection and close it at once. The result shows whether the peer's process still exists.
     Dial,
+    /// Send a request on [`MEMBER_STATE_TOPIC`], and read the response.
+    MemberState {
+        /// The bytes of the request.
+        body: Bytes,
+    },
 }
+
+/// The topic of pulls of member state. See [`Membership::serve_member_state`].
+pub const MEMBER_STATE_TOPIC: u16 = 10;
 
 /// The topic of requests for delta sync. See [`Membership::serve_sync`].
 pub const SYNC_TOPIC: u16 = 3;
@@ -102,6 +110,8 @@ pub enum StreamResponse {
     Busy(Busy),
     /// The exchange failed.
     Failed(ExchangeError),
+    /// The body of the response to a [`StreamRequestKind::MemberState`].
+    MemberState(Bytes),
 }
 
 /// A stream that was requested and has no result yet.
@@ -124,6 +134,7 @@ pub(crate) enum Purpose {
     ProbePing,
     Sync,
     UserState,
+    MemberState,
 }
 
 impl Io {
@@ -184,7 +195,9 @@ impl Membership {
                 self.stats.push_pulls += 1;
                 self.config.stream_timeout
             }
-            StreamRequestKind::Sync { .. } => self.config.stream_timeout,
+            StreamRequestKind::Sync { .. } | StreamRequestKind::MemberState { .. } => {
+                self.config.stream_timeout
+            }
             StreamRequestKind::UserState => {
                 self.stats.user_state_exchanges += 1;
                 self.config.stream_timeout
@@ -196,7 +209,9 @@ impl Membership {
         self.io.exchanges.insert(id, Exchange { peer: to.clone(), purpose, retry });
         let dialect = match kind {
             // These requests go only to members that show digests, and those read the native format.
-            StreamRequestKind::Sync { .. } | StreamRequestKind::UserState => Dialect::Native,
+            StreamRequestKind::Sync { .. }
+            | StreamRequestKind::MemberState { .. }
+            | StreamRequestKind::UserState => Dialect::Native,
             _ => self.dialect_for(&to),
         };
         self.io.request_stream(StreamRequest { id, to, dialect, kind, timeout });
@@ -225,6 +240,9 @@ impl Membership {
         }
         self.note_stream(&peer, error, now);
         match response {
+            response if purpose == Purpose::MemberState => {
+                self.pull_answered(id, peer, response, now)
+            }
             response if purpose == Purpose::Sync => {
                 let answer = match response {
                     StreamResponse::Sync(body) => Ok(body),
@@ -269,6 +287,7 @@ impl Membership {
             StreamResponse::Ack { .. }
             | StreamResponse::PushPull(_)
             | StreamResponse::Sync(_)
+            | StreamResponse::MemberState(_)
             | StreamResponse::Connected
             | StreamResponse::Ended(_)
             | StreamResponse::UserState => {

@@ -159,7 +159,10 @@ impl Membership {
             {
                 self.count_drop(DropReason::IdentityMismatch);
             }
-            Message::Alive(alive) => self.take_alive(alive, &[], answers, now),
+            Message::Alive(alive) => {
+                self.answer_incomplete_record(from, alive, answers, now);
+                self.take_alive(alive, &[], answers, now);
+            }
             Message::ExtendedAlive(ExtendedAlive { alive, extensions }) => {
                 self.take_alive(alive, extensions, answers, now);
             }
@@ -172,6 +175,7 @@ impl Membership {
             Message::Broadcast(broadcast) => self.handle_broadcast(from.addr, broadcast, now),
             Message::View(view) => self.handle_view(from, view, answers),
             Message::CrashCheck(check) => self.handle_crash_check(from, check, answers),
+            Message::MemberState(body) => self.handle_member_state(from, body, answers, now),
             Message::Sync(body) => {
                 self.handle_sync(from, answers.sender.clone(), body, answers, now);
             }

@@ -30,6 +30,7 @@ use self::outgoing::Outgoing;
 use self::sessions::Sessions;
 use super::OperationId;
 use crate::config::Config;
+use crate::replay::SessionId;
 use crate::wire::{PacketReader, WireFormat};
 
 /// The outputs that wait for the caller, and the rules for packets.
@@ -54,8 +55,8 @@ pub(crate) struct Io {
 }
 
 impl Io {
-    /// `session` is the random number for the first session, if this node uses replay protection.
-    pub(crate) fn new(config: &Config, session: Option<u64>) -> Self {
+    /// `session` is the first session, if this node uses replay protection.
+    pub(crate) fn new(config: &Config, session: Option<SessionId>) -> Self {
         Self {
             outbox: VecDeque::new(),
             requests: VecDeque::new(),

@@ -66,6 +66,12 @@ pub(crate) enum Outgoing {
         /// The wire format of the packet that showed that the peer has missed it.
         dialect: Dialect,
     },
+    /// A member's record, for this member. See `table::extension`.
+    Record {
+        to: Peer,
+        node: Arc<Node>,
+        incarnation: u32,
+    },
     /// Queued updates. A packet of an eager round has new updates only.
     Gossip {
         to: Peer,
@@ -88,6 +94,11 @@ pub(crate) enum Outgoing {
     },
     /// A step of delta sync.
     Sync {
+        to: Peer,
+        body: Bytes,
+    },
+    /// A push of member state.
+    MemberState {
         to: Peer,
         body: Bytes,
     },
@@ -123,11 +134,13 @@ impl Outgoing {
             | Self::Nack { to, .. }
             | Self::Suspicion { to, .. }
             | Self::OwnAlive { to, .. }
+            | Self::Record { to, .. }
             | Self::Gossip { to, .. }
             | Self::Broadcasts { to, .. }
             | Self::User { to, .. }
             | Self::View { to, .. }
             | Self::Sync { to, .. }
+            | Self::MemberState { to, .. }
             | Self::Session { to, .. }
             | Self::CrashCheck { to, .. } => to,
         }
@@ -141,10 +154,12 @@ impl Outgoing {
             Self::Nack { .. } => PacketKind::Nack,
             Self::Suspicion { .. }
             | Self::OwnAlive { .. }
+            | Self::Record { .. }
             | Self::Broadcasts { .. }
             | Self::Gossip { .. } => PacketKind::Gossip,
             Self::User { .. } => PacketKind::User,
             Self::View { .. } | Self::Sync { .. } => PacketKind::Sync,
+            Self::MemberState { .. } => PacketKind::MemberState,
             Self::CrashCheck { .. } => PacketKind::CrashCheck,
         }
     }
@@ -173,9 +188,11 @@ impl Outgoing {
             Self::Ack { dialect, .. }
             | Self::Nack { dialect, .. }
             | Self::OwnAlive { dialect, .. } => Some(*dialect),
-            Self::View { .. } | Self::Sync { .. } | Self::CrashCheck { .. } => {
-                Some(Dialect::Native)
-            }
+            Self::Record { .. }
+            | Self::MemberState { .. }
+            | Self::View { .. }
+            | Self::Sync { .. }
+            | Self::CrashCheck { .. } => Some(Dialect::Native),
             _ => None,
         }
     }
@@ -263,6 +280,10 @@ impl Membership {
         if is_alive && piggyback && dialect == Dialect::Native && self.uses_delta_sync() {
             self.write_digest(&mut writer, carrier);
         }
+        if matches!(out, Outgoing::Ping { piggyback: true, .. } | Outgoing::View { ask: false, .. })
+        {
+            self.write_maps_digest(&mut writer, out.to());
+        }
         let beside = if carrier == Carrier::Piggyback { 0 } else { writer.parts() };
         if piggyback && recipient != Recipient::NonMember {
             self.fill(&mut writer, out.to(), is_alive, carrier);
@@ -333,6 +354,7 @@ impl Membership {
                 self.write_broadcasts(writer, to, broadcasts, *next)
             }
             Outgoing::User { payload, .. } => self.write(writer, &Message::User(payload)),
+            Outgoing::MemberState { body, .. } => self.write(writer, &Message::MemberState(body)),
             Outgoing::CrashCheck { step, member, incarnation, .. } => {
                 let (step, incarnation) = (*step, *incarnation);
                 let check = CrashCheck { step, incarnation, node: member.as_str() };
@@ -344,6 +366,9 @@ impl Membership {
                 self.write(writer, &Message::Suspect(suspect))
             }
             Outgoing::OwnAlive { to, .. } => self.write_own_alive(writer, to),
+            Outgoing::Record { node, incarnation, .. } => {
+                self.write(writer, &Message::announcing(node, *incarnation))
+            }
             Outgoing::View { ask, .. } => {
                 self.write(writer, &Message::View(self.own_view(own.id.as_str(), *ask)))
             }

@@ -29,7 +29,7 @@ impl Io {
     }
 
     /// Returns the longest encoded message in bytes that fits a packet of the safe size.
-    fn safe_part_bytes(&self) -> usize {
+    pub(crate) fn safe_part_bytes(&self) -> usize {
         let missing = self.assured_packet_bytes.saturating_sub(self.safe_packet_bytes);
         self.largest_part_bytes().saturating_sub(missing)
     }
@@ -37,6 +37,10 @@ impl Io {
     /// Returns the bytes that every packet has beside the outer layers and `bytes`. The stamp does not count.
     pub(crate) fn room_beside(&self, bytes: usize) -> usize {
         self.assured_packet_bytes.saturating_sub(bytes + self.outer_overhead - self.stamp_bytes())
+    }
+
+    pub(crate) fn outer_overhead_bytes(&self) -> usize {
+        self.outer_overhead
     }
 
     fn stamp_bytes(&self) -> usize {

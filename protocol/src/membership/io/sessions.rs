@@ -37,11 +37,8 @@ pub(crate) struct Sessions {
 }
 
 impl Sessions {
-    pub(crate) fn new(random: u64) -> Box<Self> {
-        Box::new(Self {
-            guard: ReplayGuard::new(SessionId::new(random)),
-            undelivered: VecDeque::new(),
-        })
+    pub(crate) fn new(session: SessionId) -> Box<Self> {
+        Box::new(Self { guard: ReplayGuard::new(session), undelivered: VecDeque::new() })
     }
 
     fn drop_old_messages(&mut self, now: Instant) {
@@ -169,7 +166,7 @@ impl Membership {
         if !self.io.sessions.as_ref().is_some_and(|sessions| sessions.guard.is_full(max_peers)) {
             return;
         }
-        self.io.sessions = Some(Sessions::new(self.rng.random()));
+        self.io.sessions = Some(Sessions::new(SessionId::new(self.rng.random())));
         let node =
             Node { extensions: self.own_extensions(), ..Node::clone(&self.own_record().node) };
         match self.local.has_left() {

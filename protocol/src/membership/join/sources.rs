@@ -200,10 +200,10 @@ impl Membership {
     }
 }
 
-/// Returns whether a message is an update about a member, or a broadcast.
+/// Returns whether a message is an update about a member or its state, or a broadcast.
 pub(crate) fn is_update(message: &Message<'_>) -> bool {
-    use MessageKind::{Alive, Broadcast, Dead, Suspect};
-    matches!(message.kind(), Alive | Broadcast | Dead | Suspect)
+    use MessageKind::{Alive, Broadcast, Dead, MemberState, Suspect};
+    matches!(message.kind(), Alive | Broadcast | Dead | MemberState | Suspect)
 }
 
 #[cfg(test)]

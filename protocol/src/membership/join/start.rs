@@ -9,14 +9,13 @@
 //! long ago, or the seed may itself be new. So these members become suspect, but only at the returning node.
 
 use std::collections::HashMap;
-use std::sync::Arc;
 use std::time::Instant;
 
 use crate::membership::event::Death;
 use crate::membership::io::exchange::Purpose;
 use crate::membership::table::members::Record;
 use crate::membership::{Event, Membership, OperationId, StreamRequestKind};
-use crate::node::{Node, NodeId, NodeState, Peer, canonical};
+use crate::node::{Node, NodeId, Peer, canonical};
 use crate::wire::stream::{RemoteRecord, RemoteState};
 
 impl Membership {
@@ -75,9 +74,7 @@ impl Membership {
         let declared_by = self.local.id().clone();
         let (probe, suspicion, evidence) = (None, None, None);
         let death = Death { declared_by, at: now, left: false, probe, suspicion, evidence };
-        self.members.at_mut(position).death = Some(Arc::new(death));
-        self.members.set_state(position, NodeState::Dead, now);
-        self.io.push_event(Event::Gone(self.members.at(position).to_member()));
+        self.mark_gone(position, death, now);
     }
 }
 

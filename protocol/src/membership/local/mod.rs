@@ -1,6 +1,6 @@
 //! This node as a member: its announcements, refutations, moves and its leave message.
 //!
-//! [`LocalNode`] owns the name, the incarnation and the stage of a leave. Invariant: the incarnation never falls, and
+//! [`LocalNode`] owns the name, the run id, the incarnation and the stage of a leave. Invariant: the incarnation never falls, and
 //! this node's record in the member table has the same one.
 //!
 //! | module | content |
@@ -24,11 +24,13 @@ use self::refute::RefutationState;
 use self::relocate::Relocation;
 use super::OperationId;
 use crate::node::NodeId;
+use crate::run_id::RunId;
 
 /// The state of this node as a member.
 #[derive(Debug)]
 pub(crate) struct LocalNode {
     id: NodeId,
+    run: RunId,
     incarnation: u32,
     refutations: RefutationState,
     has_left: bool,
@@ -43,9 +45,10 @@ pub(crate) struct LocalNode {
 }
 
 impl LocalNode {
-    pub(crate) fn new(id: NodeId, now: Instant) -> Self {
+    pub(crate) fn new(id: NodeId, run: RunId, now: Instant) -> Self {
         Self {
             id,
+            run,
             incarnation: 0,
             refutations: RefutationState::new(now),
             has_left: false,
@@ -59,6 +62,10 @@ impl LocalNode {
 
     pub(crate) fn id(&self) -> &NodeId {
         &self.id
+    }
+
+    pub(crate) fn run(&self) -> RunId {
+        self.run
     }
 
     pub(crate) fn incarnation(&self) -> u32 {
@@ -90,7 +97,7 @@ mod tests {
     use crate::membership::MAX_INCARNATION_JUMP;
 
     fn local_node(now: Instant) -> LocalNode {
-        LocalNode::new(NodeId::new("a").unwrap(), now)
+        LocalNode::new(NodeId::new("a").unwrap(), RunId::new(1), now)
     }
 
     #[test]

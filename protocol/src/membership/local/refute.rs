@@ -163,6 +163,16 @@ impl Membership {
         self.io.push_event(Event::Refuted { accusation: claimed, by, incarnation });
     }
 
+    /// Raises this node's incarnation above that of an earlier run, so that members accept the new run id.
+    ///
+    /// No member has reported a wrong state. So this is no refutation, and the health score stays.
+    pub(crate) fn renew(&mut self, reported: u32, now: Instant) {
+        self.local.raise_above(reported);
+        self.store_own_incarnation();
+        self.queue_own_alive(None, now);
+        self.io.push_event(Event::Renewed(self.own()));
+    }
+
     /// Lets gossip continue at once on an overloaded host.
     fn end_gossip_delay(&mut self, now: Instant) {
         if self.prober.end_overload(now) {

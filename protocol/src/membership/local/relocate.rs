@@ -100,6 +100,7 @@ impl Membership {
             &self.local.relocation.former,
             self.shows_crashes(),
             &self.config.zone,
+            self.local.run,
             self.io.own_session(),
         )
     }

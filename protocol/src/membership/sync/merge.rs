@@ -125,6 +125,7 @@ impl Membership {
         let joined = matches!(merge.origin, Origin::Joined(_));
         if joined {
             self.start_greeting();
+            self.begin_loading_maps();
         }
         if (joined || merge.origin == Origin::Met) && self.local.incarnation() != merge.incarnation
         {
@@ -132,6 +133,7 @@ impl Membership {
             let (to, dialect) = (merge.peer.clone(), self.dialect_for(&merge.peer));
             self.send_later(Outgoing::OwnAlive { to, dialect });
         }
+        self.offer_maps(merge.from.as_ref());
         let answered = merge.from.clone();
         // A node whose own address is among its seeds joins itself, too.
         let is_own = answered.as_ref() == Some(self.local.id());

@@ -343,6 +343,7 @@ impl Membership {
             return;
         }
         record.sends_digest = Some(true);
+        self.request_extensions(from);
         if let Some(settling) = &mut self.sync.settling {
             settling.note_digest(from, digest, now);
         }

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use crate::membership::Membership;
 use crate::membership::io::exchange::Purpose;
 use crate::membership::io::outgoing::Outgoing;
+use crate::membership::maps::shares_state;
 use crate::membership::scale::gossip_time;
 use crate::membership::table::digest::ViewDigest;
 use crate::membership::table::members::Record;
@@ -60,13 +61,15 @@ impl Settling {
 impl Membership {
     /// Returns whether other members have confirmed this node's view. If not, requests their digests.
     ///
-    /// Call it repeatedly until it returns `true`. The view of a node that is alone, has left, or is joining is not
-    /// settled. If no member can show a digest, a view is settled when it has lasted for some gossip intervals.
+    /// Call it repeatedly until it returns `true`. The view of a node that is alone, has left, is joining or still loads
+    /// member state is not settled. If no member can show a digest, a view is settled when it has lasted for some gossip
+    /// intervals.
     pub fn check_settled(&mut self, now: Instant) -> bool {
         let is_joining = self.io.is_exchanging(Purpose::Join) || self.joins.deferred() > 0;
         if self.has_left()
             || self.members.live() <= 1
             || is_joining
+            || self.is_loading_maps()
             || self.sync.merge_due.is_some()
         {
             return false;
@@ -80,7 +83,7 @@ impl Membership {
         let confirming = settling.confirming(max_age, now);
         let has_lasted = settling.has_lasted(max_age, now) && self.members.suspects() == 0;
         if confirming.len() >= CONFIRMATIONS.min(self.members.live() - 1) {
-            return true;
+            return self.has_seen_maps(&confirming, now);
         }
         if !self.uses_delta_sync() {
             return has_lasted;
@@ -102,5 +105,16 @@ impl Membership {
             self.send_later(Outgoing::View { to: self.peer_at(position), ask: true });
         }
         !is_expected && has_lasted
+    }
+
+    /// Returns whether one of these members would have shown a digest of member state, or no member can. If not, asks one.
+    fn has_seen_maps(&mut self, confirming: &[NodeId], now: Instant) -> bool {
+        if confirming.iter().any(|member| self.members.get(member).is_some_and(shares_state)) {
+            return true;
+        }
+        let can_show = |record: &Record| shares_state(record) && record.sends_digest != Some(false);
+        let Some(position) = self.select(now).any_alive(1, can_show).pop() else { return true };
+        self.send_later(Outgoing::View { to: self.peer_at(position), ask: true });
+        false
     }
 }

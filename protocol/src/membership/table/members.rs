@@ -46,6 +46,8 @@ pub(crate) struct Record {
     pub(crate) native: bool,
     /// Whether the member shows the digest of its view. `None` if unknown.
     pub(crate) sends_digest: Option<bool>,
+    /// How often the member was asked for the extensions of this incarnation.
+    pub(super) extension_requests: u8,
     /// The result of the last check of the member's address. The check starts when another node claims the name.
     pub(crate) tenancy: Tenancy,
     /// Whether the application has ended the reconnects to this dead member.
@@ -70,6 +72,7 @@ impl Record {
             death: None,
             native: false,
             sends_digest: None,
+            extension_requests: 0,
             tenancy: Tenancy::Unchecked,
             is_abandoned: false,
             received_at: None,
@@ -434,6 +437,7 @@ impl Members {
             self.view.add(record.id.as_str(), incarnation);
         }
         record.incarnation = incarnation;
+        record.extension_requests = 0;
     }
 
     /// Moves the dead and left members that `expired` accepts to the tombstones. Returns their names.

@@ -34,6 +34,10 @@ enum Verdict {
     Conflict,
     /// The message is about this node and must be refuted.
     Refute,
+    /// The message is about this node, and differs only in its extensions. It comes from an earlier run.
+    Renew,
+    /// The message has the incarnation of the member's record, but another run id.
+    OtherRun,
     /// The message changes the member table.
     Accept,
     /// The message equals the member's record, but has extensions that the record lacks.
@@ -52,6 +56,8 @@ impl Membership {
         match verdict {
             Verdict::Ignore => {}
             Verdict::Complete => self.complete(alive, extensions, now),
+            Verdict::OtherRun => self.show_both_runs(alive, extensions, now),
+            Verdict::Renew => self.renew(alive.incarnation, now),
             Verdict::Refute => {
                 self.stats.alives_accepted += 1;
                 self.take_name_back(canonical(alive.addr));
@@ -122,13 +128,14 @@ impl Membership {
             return Ok(Verdict::Ignore);
         };
         if own {
-            let identical = alive.incarnation == known
+            let is_same = alive.incarnation == known
                 && !moved
                 && record.node.meta == alive.meta
-                && record.node.versions == alive.versions
-                && extension::are_own(&record.node, extensions);
-            return Ok(match alive.incarnation < known || identical {
-                true => Verdict::Ignore,
+                && record.node.versions == alive.versions;
+            return Ok(match is_same {
+                true if extension::are_own(&record.node, extensions) => Verdict::Ignore,
+                true => Verdict::Renew,
+                false if alive.incarnation < known => Verdict::Ignore,
                 false => Verdict::Refute,
             });
         }
@@ -136,6 +143,7 @@ impl Membership {
         Ok(match moved || alive.incarnation > known {
             true => Verdict::Accept,
             false if extension::completes(record, alive, extensions) => Verdict::Complete,
+            false if extension::is_other_run(record, alive, extensions) => Verdict::OtherRun,
             false => Verdict::Ignore,
         })
     }
@@ -228,10 +236,17 @@ impl Membership {
                 self.queue_update(id, &message, None, now);
             }
         }
+        self.remove_outdated_map(position, now);
+        self.report_alive(position, was, known.is_some(), changed);
+        self.restore_map(position);
+    }
+
+    /// Reports an accepted announcement. `was` is the member's state before it.
+    fn report_alive(&mut self, position: usize, was: NodeState, was_known: bool, changed: bool) {
         let member = self.members.at(position).to_member();
         let refutes = match was {
             NodeState::Suspect => true,
-            NodeState::Dead => known.is_some(),
+            NodeState::Dead => was_known,
             // A renewed announcement may refute a suspicion that has not arrived here.
             NodeState::Alive => !changed,
             NodeState::Left => false,
@@ -347,13 +362,18 @@ impl Membership {
             evidence,
         };
         self.members.set_incarnation(position, dead.incarnation);
-        let record = self.members.at_mut(position);
-        record.death = Some(Arc::new(death));
-        let state = if left { NodeState::Left } else { NodeState::Dead };
-        self.members.set_state(position, state, now);
-        self.io.push_event(Event::Gone(self.members.at(position).to_member()));
+        self.mark_gone(position, death, now);
         self.arm_reconnect(now);
         true
+    }
+
+    /// Marks a live member as dead or left, and reports it.
+    pub(crate) fn mark_gone(&mut self, position: usize, death: Death, now: Instant) {
+        let state = if death.left { NodeState::Left } else { NodeState::Dead };
+        self.members.at_mut(position).death = Some(Arc::new(death));
+        self.members.set_state(position, state, now);
+        self.remove_outdated_map(position, now);
+        self.io.push_event(Event::Gone(self.members.at(position).to_member()));
     }
 
     /// Returns the position of the reported member, unless the incarnation is outdated or out of range.

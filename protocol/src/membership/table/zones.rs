@@ -107,7 +107,7 @@ mod tests {
     fn node(zone: &str) -> Node {
         let id = NodeId::new("a").unwrap();
         let mut node = Node::new(id, ([10, 0, 0, 1], 1).into(), Bytes::new(), Versions::default());
-        node.extensions = Extensions::own(&[], false, zone, None);
+        node.extensions = Extensions::own(&[], false, zone, crate::RunId::new(1), None);
         node
     }
 

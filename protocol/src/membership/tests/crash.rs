@@ -35,7 +35,7 @@ fn watching(others: usize) -> (SingleNode, Vec<(usize, OperationId)>) {
 }
 
 fn add(one: &mut SingleNode, members: impl IntoIterator<Item = usize>) {
-    let extensions = Extensions::own(&[], true, "", None);
+    let extensions = Extensions::own(&[], true, "", crate::RunId::new(1), None);
     for i in members {
         // A greeting makes the node accept updates of this packet.
         let name = name(i);

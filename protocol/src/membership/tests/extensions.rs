@@ -14,8 +14,6 @@ use crate::{Capability, Extensions, MAX_EXTENSION_BYTES};
 
 /// A later release may announce this: nine capabilities, and an unknown type.
 const LATER: &[u8] = &[1, 2, 1, 1, 77, 3, 9, 8, 7];
-/// The extensions that this release announces.
-const OWN: &[u8] = &[1, 1, 3];
 
 /// Returns the extensions in the record of a member.
 fn extensions_of(machine: &Membership, i: usize) -> Vec<u8> {
@@ -51,7 +49,8 @@ fn a_node_announces_that_it_keeps_extensions() {
     let mut one = SingleNode::new(quiet());
     assert!(one.machine.own().node.supports(Capability::KeepsExtensions));
     one.machine.update_meta("new".into(), one.now).unwrap();
-    let expected = Message::announcement(Alive { meta: b"new", ..alive("n0", 0, 2) }, OWN);
+    let own = [&[1, 1, 19, 4, 4][..], &one.machine.local.run().0].concat();
+    let expected = Message::announcement(Alive { meta: b"new", ..alive("n0", 0, 2) }, &own);
     assert_eq!(announced(&one.queued()[0]), [expected]);
     one.add_members([1]);
     assert!(!one.machine.member("n1").unwrap().node.supports(Capability::KeepsExtensions));
@@ -106,7 +105,7 @@ fn lost_extensions_are_added_and_forwarded() {
     one.receive(1, &[complete]);
     assert_eq!(extensions_of(&one.machine, 2), LATER);
     assert_eq!(announced(&one.queued()[0]), [complete]);
-    assert!(one.events().is_empty());
+    assert!(matches!(one.events()[..], [Event::Renewed(_)]));
     // A repeated announcement, one without extensions and one with other extensions change nothing.
     one.machine.testing_clear();
     let other = Message::announcement(alive("n2", 2, 1), &[5, 0]);
@@ -150,15 +149,16 @@ fn malformed_extensions_are_dropped_and_counted() {
 }
 
 #[test]
-fn a_node_refutes_the_extensions_of_its_earlier_run() {
+fn the_extensions_of_an_earlier_run_raise_the_incarnation_without_a_refutation() {
     let mut one = SingleNode::with_members(quiet(), 2);
+    let own = extensions_of(&one.machine, 0);
     one.receive(1, &[Message::Alive(alive("n0", 0, 1))]);
-    one.receive(1, &[Message::announcement(alive("n0", 0, 1), OWN)]);
+    one.receive(1, &[Message::announcement(alive("n0", 0, 1), &own)]);
     assert_eq!(one.incarnation(0), 1, "they were lost on the way, or are the same");
     one.receive(1, &[Message::announcement(alive("n0", 0, 1), LATER)]);
-    assert_eq!(one.incarnation(0), 2);
-    let refutation = Message::announcement(alive("n0", 0, 2), OWN);
-    assert_eq!(announced(&one.queued()[0]), [refutation]);
+    assert_eq!(announced(&one.queued()[0]), [Message::announcement(alive("n0", 0, 2), &own)]);
+    assert!(matches!(one.events()[..], [Event::Renewed(_)]));
+    assert_eq!((one.machine.health_score(), one.machine.stats().refutations), (0, 0));
 }
 
 #[test]
@@ -231,7 +231,10 @@ fn old_nodes_do_not_keep_extensions_from_new_ones() {
     let complete = |net: &Net| {
         let all_known = |i: usize| {
             let of_new = (0..NODES).filter(|of| !is_old(*of));
-            of_new.into_iter().all(|of| extensions_of(&net.hosts[i].machine, of) == OWN)
+            of_new.into_iter().all(|of| {
+                extensions_of(&net.hosts[i].machine, of)
+                    == extensions_of(&net.hosts[of].machine, of)
+            })
         };
         (0..NODES).filter(|i| !is_old(*i)).all(all_known)
     };
@@ -243,14 +246,14 @@ fn old_nodes_do_not_keep_extensions_from_new_ones() {
             net.run(if i == 10 { secs(60) } else { ms(700) });
             net.call(i, |machine, _| machine.join(peer(usize::from(i % 4 == 2))));
         }
-        let took = net.until(secs(3600), complete);
+        let took = net.until(secs(60), complete);
         assert!(took.is_some(), "seed {seed}");
-        assert!(net.agree_on(&(0..NODES).collect::<Vec<_>>()));
+        assert!(net.until(secs(5), |net| net.agree_on(&(0..NODES).collect::<Vec<_>>())).is_some());
         for host in &net.hosts {
             assert_eq!(host.machine.stats().refutations, 0);
         }
         // Announcements with and without extensions must not replace each other for ever.
-        net.run(secs(60));
+        net.run(secs(300));
         net.log.clear();
         net.run(secs(600));
         let announces = |(_, sent): &(usize, Sent)| !announced(sent).is_empty();

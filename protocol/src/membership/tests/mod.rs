@@ -14,6 +14,8 @@ mod gossip;
 mod join_leave;
 mod leave_messages;
 mod load;
+mod maps;
+mod maps_bad_input;
 mod mesh;
 mod net;
 mod outages;
@@ -24,6 +26,7 @@ mod reconfigure;
 mod reconnect;
 mod relay;
 mod relocate;
+mod runs;
 mod sessions;
 mod soak;
 mod suspicion;
@@ -428,6 +431,8 @@ fn event_name(event: &Event) -> String {
         Event::JoinDone { result, .. } => format!("join done {}", result.is_ok()),
         Event::ExchangeFailed(_) => "exchange failed".to_owned(),
         Event::UserState { .. } => "user state".to_owned(),
+        Event::MemberState { member, state } => format!("state {} of {member}", state.version()),
+        Event::MemberStateRejected(member) => format!("state of {member} rejected"),
         Event::BroadcastDone(_) => "broadcast done".to_owned(),
         Event::Converged { .. } => "converged".to_owned(),
         Event::HealthChanged(score) => format!("health {score}"),

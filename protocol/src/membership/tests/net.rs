@@ -112,12 +112,21 @@ impl Net {
     pub(super) fn zoned(n: usize, zones: usize, config: Config, seed: u64) -> Self {
         let mut net = Self { zones, ..Self::empty(config, false, seed) };
         net.add_hosts(n);
-        let nodes: Vec<_> = net.hosts.iter().map(|host| host.machine.own().node).collect();
-        for host in &mut net.hosts {
-            host.machine.testing_adopt(&nodes, net.now);
+        net.adopt_all()
+    }
+
+    /// Returns a cluster in which all records have their extensions.
+    pub(super) fn complete(n: usize, config: Config, needs_connections: bool, seed: u64) -> Self {
+        Self::new(n, config, needs_connections, seed).adopt_all()
+    }
+
+    fn adopt_all(mut self) -> Self {
+        let nodes: Vec<_> = self.hosts.iter().map(|host| host.machine.own().node).collect();
+        for host in &mut self.hosts {
+            host.machine.testing_adopt(&nodes, self.now);
             host.machine.testing_clear();
         }
-        net
+        self
     }
 
     /// Same as [`separate`](Self::separate), with zones.
@@ -146,8 +155,8 @@ impl Net {
         }
     }
 
-    fn add_hosts(&mut self, n: usize) {
-        for i in 0..n {
+    pub(super) fn add_hosts(&mut self, n: usize) {
+        for i in self.hosts.len()..self.hosts.len() + n {
             let machine = self.make(i);
             self.hosts.push(Host {
                 machine,
@@ -424,6 +433,9 @@ fn serve(
             }
             Err(error) => StreamResponse::Failed(error),
         },
+        StreamRequestKind::MemberState { body } => machine
+            .serve_member_state(&from, body, now)
+            .map_or_else(StreamResponse::Failed, StreamResponse::MemberState),
         StreamRequestKind::UserState => StreamResponse::UserState,
         StreamRequestKind::Dial | StreamRequestKind::Watch => StreamResponse::Connected,
         &StreamRequestKind::Ping { sequence, .. } => {

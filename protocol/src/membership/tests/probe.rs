@@ -644,9 +644,12 @@ fn the_second_ping_always_uses_the_other_format() {
         for step in 0..200 {
             one.machine.handle_timeout(one.now);
             while one.machine.poll_transmit(&mut packet, &mut |_| ROOM).is_some() {
-                pings.push(Dialect::of(packet[ROOM.head]).unwrap());
-                // The member sends the other format.
-                one.machine.learn_dialect("n1", &n1, !native_first);
+                let sent = one.machine.stats().packets_sent_of(crate::PacketKind::Ping).packets;
+                if sent > pings.len() as u64 {
+                    pings.push(Dialect::of(packet[ROOM.head]).unwrap());
+                    // The member sends the other format.
+                    one.machine.learn_dialect("n1", &n1, !native_first);
+                }
             }
             one.now += ms(10);
             if pings.len() == 2 {

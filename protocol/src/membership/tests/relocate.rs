@@ -14,7 +14,7 @@ fn new_addr() -> SocketAddr {
 
 /// Announces a member at the new address, with these former addresses.
 fn moved(one: &mut SingleNode, node: &str, incarnation: u32, former: &[SocketAddr]) {
-    let extensions = Extensions::own(former, false, "", None);
+    let extensions = Extensions::own(former, false, "", crate::RunId::new(1), None);
     let announced = Alive { addr: new_addr(), ..alive(node, 1, incarnation) };
     one.receive(2, &[Message::announcement(announced, extensions.as_bytes())]);
 }
@@ -62,7 +62,7 @@ fn a_node_takes_its_name_back() {
     let mut victim = SingleNode::with_members(quiet(), 3);
     let mut member = SingleNode::with_members(quiet(), 3);
     let claim = Alive { addr: new_addr(), ..alive("n0", 0, 5) };
-    let extensions = Extensions::own(&[addr(0)], false, "", None);
+    let extensions = Extensions::own(&[addr(0)], false, "", crate::RunId::new(1), None);
     let claim = Message::announcement(claim, extensions.as_bytes());
     victim.receive(2, &[claim]);
     let own = victim.machine.own();

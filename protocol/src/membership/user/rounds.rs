@@ -198,7 +198,7 @@ impl Membership {
         }
     }
 
-    fn round_spacing(&self) -> Duration {
+    pub(crate) fn round_spacing(&self) -> Duration {
         match self.config.eager_gossip_spacing {
             Duration::ZERO => self.config.gossip_interval,
             spacing => spacing,

@@ -81,7 +81,7 @@ const OUT_OF_RANGE: BodyError = BodyError::Malformed("a number is out of range")
 
 impl<'a> Fields<'a> {
     #[inline]
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], BodyError> {
+    pub(super) fn array<const N: usize>(&mut self) -> Result<[u8; N], BodyError> {
         let (&array, rest) = self.0.split_first_chunk().ok_or(BodyError::Truncated)?;
         self.0 = rest;
         Ok(array)

@@ -52,10 +52,7 @@ fn packet() -> Vec<u8> {
         meta: b"web",
         versions: Versions::default(),
     };
-    assert!(
-        writer
-            .push(&Message::announcement(alive, Extensions::own(&[], false, "", None).as_bytes()))
-    );
+    assert!(writer.push(&Message::announcement(alive, &[1, 1, 3])));
     writer.finish();
     buf
 }
@@ -64,7 +61,7 @@ fn stream() -> Vec<u8> {
     let a = NodeId::new("a").unwrap();
     let addr = source().addr;
     let mut node = Node::new(a.clone(), addr, b"web".as_slice().into(), Versions::default());
-    node.extensions = Extensions::own(&[], false, "", None);
+    node.extensions = Extensions::from_bytes(&[1, 1, 3]).unwrap();
     let record = SnapshotRecord { node: Arc::new(node), incarnation: 1, state: NodeState::Alive };
     let start = PushPullStart { from: a, to: None, join: true };
     let (mut bytes, mut number) = (Vec::new(), FrameNumber::default());

@@ -13,6 +13,7 @@ pub(crate) mod join;
 pub(crate) mod large;
 pub(crate) mod leave;
 pub(crate) mod lockouts;
+pub(crate) mod member_state;
 pub(crate) mod members;
 pub(crate) mod messages;
 pub(crate) mod partition;

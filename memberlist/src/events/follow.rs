@@ -1,0 +1,123 @@
+//! Followers of the published view: readers that need the latest record and state of each member, and not each event.
+//!
+//! A follower has no queue. The node's task only marks the names that have changed, and the follower reads their current
+//! values. So a slow follower misses nothing, and uses bounded memory.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, Weak};
+use std::task::{Context, Poll, Waker};
+
+use memberlist_protocol::{Member, MemberState, NodeId};
+use memberlist_transport::lock;
+
+use super::subscription::Hub;
+
+/// The maximum number of marked names. Above that, the follower reads all members.
+const MAX_MARKED: usize = 1024;
+
+/// The current record and state of one name.
+#[derive(Debug)]
+pub(crate) struct Current {
+    pub(crate) name: NodeId,
+    pub(crate) member: Option<Member>,
+    pub(crate) state: MemberState,
+}
+
+#[derive(Debug, Default)]
+struct Marks {
+    /// The names that have changed. `None` stands for all names.
+    names: Option<BTreeSet<NodeId>>,
+    is_closed: bool,
+    waker: Option<Waker>,
+}
+
+/// The followers of one node.
+#[derive(Debug, Default)]
+pub(super) struct Followers(Vec<Weak<Mutex<Marks>>>);
+
+impl Followers {
+    pub(super) fn add(&mut self, hub: Arc<Hub>, is_closed: bool) -> Follower {
+        let marks = Arc::new(Mutex::new(Marks { is_closed, ..Marks::default() }));
+        self.0.retain(|marks| marks.strong_count() > 0);
+        self.0.push(Arc::downgrade(&marks));
+        Follower { hub, marks }
+    }
+
+    pub(super) fn mark(&mut self, name: &NodeId) {
+        self.wake(|marks| {
+            marks.names.take_if(|names| names.insert(name.clone()) && names.len() > MAX_MARKED);
+        });
+    }
+
+    pub(super) fn close(&mut self) {
+        self.wake(|marks| marks.is_closed = true);
+    }
+
+    fn wake(&mut self, change: impl Fn(&mut Marks)) {
+        self.0.retain(|marks| {
+            let Some(marks) = marks.upgrade() else { return false };
+            let mut marks = lock(&marks);
+            change(&mut marks);
+            marks.waker.take().into_iter().for_each(Waker::wake);
+            true
+        });
+    }
+}
+
+/// One reader of changed members.
+#[derive(Debug)]
+pub(crate) struct Follower {
+    hub: Arc<Hub>,
+    marks: Arc<Mutex<Marks>>,
+}
+
+impl Follower {
+    /// Returns the names that may have changed since the last call, in order, or `None` after shutdown.
+    ///
+    /// The first call returns all members at once. `known` are the names that the caller has stored.
+    pub(crate) fn poll_changed<'a>(
+        &self,
+        cx: &Context<'_>,
+        known: impl Iterator<Item = &'a NodeId>,
+    ) -> Poll<Option<Vec<Current>>> {
+        let mut marks = lock(&self.marks);
+        let names = marks.names.replace(BTreeSet::new());
+        if names.as_ref().is_some_and(BTreeSet::is_empty) {
+            marks.waker = Some(cx.waker().clone());
+            return if marks.is_closed { Poll::Ready(None) } else { Poll::Pending };
+        }
+        // The node's task locks the view first, and then the marks.
+        drop(marks);
+        let names = names.unwrap_or_else(|| {
+            let members = self.hub.members();
+            members.iter().map(|member| member.id().clone()).chain(known.cloned()).collect()
+        });
+        Poll::Ready(Some(self.hub.current(names)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::events::view::tests::member;
+    use crate::events::{Event, Notice};
+
+    #[test]
+    fn a_follower_that_is_far_behind_reads_all_names() {
+        let hub = Arc::new(Hub::default());
+        let follower = hub.follow();
+        let gone: NodeId = "gone".parse().unwrap();
+        let changed = || {
+            let polled =
+                follower.poll_changed(&Context::from_waker(Waker::noop()), [&gone].into_iter());
+            polled.map(|changed| changed.map(|changed| changed.len()))
+        };
+        assert_eq!([changed(), changed()], [Poll::Ready(Some(1)), Poll::Pending]);
+        hub.publish(Notice::Event(Event::Joined(member("a"))));
+        for i in 0..2 * MAX_MARKED {
+            hub.publish(Notice::Event(Event::Forgotten(format!("n{i}").parse().unwrap())));
+        }
+        hub.close();
+        assert_eq!([changed(), changed()], [Poll::Ready(Some(2)), Poll::Ready(None)]);
+    }
+}

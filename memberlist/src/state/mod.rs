@@ -1,0 +1,108 @@
+//! Member state for the application: the methods of the handle, and the watch.
+//!
+//! The rules are in the state machine. The driver copies each new version of a map to the published view, which shares
+//! its memory with the state machine.
+
+mod watch;
+
+use bytes::Bytes;
+use memberlist_protocol::wire::Dialect;
+use memberlist_protocol::{
+    ExchangeError, MEMBER_STATE_TOPIC, MemberState, Peer, StateBatch, StateError, StreamResponse,
+};
+use memberlist_transport::Transport;
+
+pub use self::watch::{StateChange, StateWatch};
+use crate::command::Command;
+use crate::handle::Memberlist;
+use crate::stream::context::StreamContext;
+use crate::stream::exchange::ask_once;
+
+impl<T: Transport> Memberlist<T> {
+    /// Sets a key in this node's [member state](crate::guide::applications#member-state).
+    ///
+    /// When this method returns, [`member_state`](Self::member_state) shows the value at this node. The other members
+    /// have it a moment later, and so do members that join later.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let node = memberlist::Memberlist::bind("127.0.0.1:0", memberlist::Config::lan("a")).await?;
+    /// node.set_state("role", "indexer").await?;
+    /// assert_eq!(node.member_state("a").get_str("role"), Some("indexer"));
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// The same as for [`update_state`](Self::update_state).
+    pub async fn set_state(
+        &self,
+        key: impl Into<String>,
+        value: impl AsRef<[u8]>,
+    ) -> Result<(), StateError> {
+        self.update_state(StateBatch::new().set(key, value)).await
+    }
+
+    /// Deletes a key from this node's member state. A missing key is no error.
+    ///
+    /// # Errors
+    /// The same as for [`update_state`](Self::update_state).
+    pub async fn delete_state(&self, key: impl Into<String>) -> Result<(), StateError> {
+        self.update_state(StateBatch::new().delete(key)).await
+    }
+
+    /// Changes several keys of this node's member state at once. No reader sees only some of the changes.
+    ///
+    /// # Errors
+    /// Fails if a key, a value, this node's map or the maps of all members would be too large. Also fails if this node
+    /// uses only HashiCorp's format, or after shutdown. Then no key changes.
+    pub async fn update_state(&self, batch: StateBatch) -> Result<(), StateError> {
+        let updating = self.ask(|reply| Command::UpdateState { batch, reply });
+        updating.await.unwrap_or(Err(StateError::Closed))
+    }
+
+    /// Returns the current state of a live member, or of this node.
+    ///
+    /// The state is empty if the member has published nothing, if its state has not arrived yet, or if the name is not
+    /// that of a live member. The call is cheap, and never waits for the node.
+    pub fn member_state(&self, name: &str) -> MemberState {
+        self.inner.shared.hub.member_state(name)
+    }
+
+    /// Watches the keys with a prefix, in the states of all live members and of this node.
+    ///
+    /// The first list is a snapshot: it has all current keys, and may be empty. Each later list has the changes since the
+    /// previous one. If a member leaves or dies, its keys are reported as deleted. After a restart, the watch may report
+    /// only the keys that differ; [`member_changes`](Self::member_changes) shows each restart.
+    ///
+    /// A batch is never split between two lists. A slow reader skips versions, but always reaches the latest one.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let node = memberlist::Memberlist::bind("127.0.0.1:0", memberlist::Config::lan("a")).await?;
+    /// let mut watch = node.watch_state("shard/");
+    /// while let Some(changes) = watch.next().await {
+    ///     for change in changes {
+    ///         println!("{} has {} = {:?}", change.member, change.key, change.value);
+    ///     }
+    /// #   break;
+    /// }
+    /// # Ok(()) }
+    /// ```
+    pub fn watch_state(&self, prefix: impl Into<String>) -> StateWatch {
+        StateWatch::new(self.inner.shared.hub.follow(), prefix.into())
+    }
+}
+
+/// Pulls member state from a peer.
+pub(crate) async fn pull<T: Transport>(
+    transport: &T,
+    context: &StreamContext,
+    peer: &Peer,
+    body: Bytes,
+) -> Result<StreamResponse, ExchangeError> {
+    let request = (MEMBER_STATE_TOPIC, body);
+    let (_, answer) = ask_once(transport, context, peer, Dialect::Native, request).await?;
+    Ok(StreamResponse::MemberState(answer))
+}

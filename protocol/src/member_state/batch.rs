@@ -1,0 +1,95 @@
+//! Changes of this node's own map, and their errors.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use crate::wire::maps::{Entry, MAX_KEY_BYTES, MAX_VALUE_BYTES};
+
+/// Changes of this node's member state that take effect together. No reader sees only some of them.
+///
+/// The last change of a key counts.
+///
+/// ```
+/// use memberlist_protocol::StateBatch;
+/// let batch = StateBatch::new().set("shard/7", "ready").delete("loading/7");
+/// ```
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[must_use = "a batch has no effect until it is passed to `update_state`"]
+pub struct StateBatch(BTreeMap<String, Option<Bytes>>);
+
+impl StateBatch {
+    /// Creates a batch without changes.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Sets a key to a value.
+    pub fn set(mut self, key: impl Into<String>, value: impl AsRef<[u8]>) -> Self {
+        self.0.insert(key.into(), Some(Bytes::copy_from_slice(value.as_ref())));
+        self
+    }
+
+    /// Deletes a key. A missing key is no error.
+    pub fn delete(mut self, key: impl Into<String>) -> Self {
+        self.0.insert(key.into(), None);
+        self
+    }
+
+    /// Checks the changes, and returns them as entries of this version.
+    pub(super) fn entries(&self, version: u64) -> Result<Vec<Entry<'_>>, StateError> {
+        let changes = self.0.iter().map(|(key, value)| (key.as_str(), value.as_deref()));
+        changes
+            .map(|(key, value)| match (key.len(), value.map_or(0, <[u8]>::len)) {
+                (len, _) if len == 0 || len > MAX_KEY_BYTES => Err(StateError::KeyLength { len }),
+                (_, len) if len > MAX_VALUE_BYTES => {
+                    Err(StateError::ValueTooLarge { key: key.to_owned(), len })
+                }
+                _ => Ok(Entry { key, version, value }),
+            })
+            .collect()
+    }
+}
+
+/// Why a change of this node's member state was rejected. No key has changed.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum StateError {
+    /// A key is empty, or longer than [`MAX_KEY_BYTES`](crate::MemberState::MAX_KEY_BYTES).
+    #[error("a key has {len} bytes; use 1 to {MAX_KEY_BYTES} bytes")]
+    KeyLength {
+        /// The length of the key in bytes.
+        len: usize,
+    },
+    /// A value is longer than [`MAX_VALUE_BYTES`](crate::MemberState::MAX_VALUE_BYTES).
+    #[error("the value of {key:?} has {len} bytes; the limit is {MAX_VALUE_BYTES}")]
+    ValueTooLarge {
+        /// The key of the value.
+        key: String,
+        /// The length of the value in bytes.
+        len: usize,
+    },
+    /// This node's map would exceed [`MAX_BYTES`](crate::MemberState::MAX_BYTES).
+    #[error("the state of this member would have {size} bytes; the limit is 1 MiB, so delete keys")]
+    MemberTooLarge {
+        /// The size of the map after the change, in bytes.
+        size: usize,
+    },
+    /// The maps of all members would exceed [`Config::max_member_state_bytes`](crate::Config::max_member_state_bytes).
+    #[error(
+        "the state of all members would have {size} bytes; the limit is {limit}, so delete keys or raise \
+         `max_member_state_bytes` on all nodes"
+    )]
+    TotalTooLarge {
+        /// The size of all maps after the change, in bytes.
+        size: usize,
+        /// The limit in bytes.
+        limit: usize,
+    },
+    /// This node uses only HashiCorp's wire format, which cannot carry member state.
+    #[error("HashiCorp's wire format has no member state; use the mixed or the native format")]
+    WireFormat,
+    /// The node is shut down.
+    #[error("the node is shut down")]
+    Closed,
+}

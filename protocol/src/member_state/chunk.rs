@@ -1,0 +1,118 @@
+//! The storage of a map: entries in their wire encoding, in immutable chunks of about 4 KiB.
+//!
+//! An entry needs only a few bytes beside its key and value. A change copies one chunk, so readers can keep earlier
+//! versions without a lock.
+
+use std::cmp::Ordering;
+use std::sync::Arc;
+
+use crate::wire::maps::{self, Entry};
+
+/// A changed chunk above this size in bytes is split into equal parts.
+const MAX_BYTES: usize = 4096;
+/// A changed chunk below this size in bytes is joined with the next one.
+const MIN_BYTES: usize = MAX_BYTES / 4;
+/// The bytes that each entry counts beside its key and value.
+const ENTRY_BYTES: usize = 8;
+
+/// One or more entries, in the order of their keys.
+#[derive(Default)]
+pub(super) struct Chunk {
+    bytes: Box<[u8]>,
+    /// The highest version of an entry.
+    pub(super) version: u64,
+    /// The number of entries with a value.
+    pub(super) keys: usize,
+    pub(super) live_bytes: usize,
+    pub(super) deleted_bytes: usize,
+}
+
+impl Chunk {
+    fn new(entries: &[Entry<'_>]) -> Arc<Self> {
+        let mut chunk = Self::default();
+        let mut bytes = Vec::with_capacity(entries.iter().map(Entry::encoded_len).sum());
+        for entry in entries {
+            entry.write(&mut bytes);
+            chunk.version = chunk.version.max(entry.version);
+            chunk.keys += usize::from(entry.value.is_some());
+            match entry.value {
+                Some(_) => chunk.live_bytes += size(entry),
+                None => chunk.deleted_bytes += size(entry),
+            }
+        }
+        Arc::new(Self { bytes: bytes.into(), ..chunk })
+    }
+
+    pub(super) fn entries(&self) -> impl Iterator<Item = Entry<'_>> {
+        maps::entries(&self.bytes)
+    }
+
+    pub(super) fn first_key(&self) -> &str {
+        self.entries().next().map_or("", |entry| entry.key)
+    }
+}
+
+fn size(entry: &Entry<'_>) -> usize {
+    entry.key.len() + entry.value.map_or(0, <[u8]>::len) + ENTRY_BYTES
+}
+
+/// Returns the chunks with these entries added or replaced. The entries must be in the order of their keys.
+pub(super) fn merge(chunks: &[Arc<Chunk>], mut entries: &[Entry<'_>]) -> Arc<[Arc<Chunk>]> {
+    let mut merged = Vec::with_capacity(chunks.len() + 1);
+    let mut pending = Vec::new();
+    for (index, chunk) in chunks.iter().enumerate() {
+        let count = match chunks.get(index + 1).filter(|_| !entries.is_empty()) {
+            Some(next) => entries.partition_point(|entry| entry.key < next.first_key()),
+            None => entries.len(),
+        };
+        if count == 0 && pending.is_empty() {
+            merged.push(Arc::clone(chunk));
+            continue;
+        }
+        let (changed, later) = entries.split_at(count);
+        entries = later;
+        let pairs = pair(chunk.entries(), changed.iter().copied(), |entry| entry.key);
+        pending.extend(pairs.filter_map(|(old, new)| new.or(old)));
+        if pending.iter().map(size).sum::<usize>() >= MIN_BYTES {
+            split(&std::mem::take(&mut pending), &mut merged);
+        }
+    }
+    pending.extend(entries);
+    split(&pending, &mut merged);
+    merged.into()
+}
+
+/// Appends the entries as chunks of about equal size.
+fn split(entries: &[Entry<'_>], chunks: &mut Vec<Arc<Chunk>>) {
+    let total: usize = entries.iter().map(size).sum();
+    let wanted = total / total.div_ceil(MAX_BYTES).max(1);
+    let mut bytes = 0;
+    let is_last = |entry: &Entry<'_>| {
+        bytes += size(entry);
+        let is_full = bytes >= wanted;
+        if is_full {
+            bytes = 0;
+        }
+        is_full
+    };
+    chunks.extend(entries.split_inclusive(is_last).map(Chunk::new));
+}
+
+/// Goes through two sorted lists, and returns for each key its item in the one list and in the other.
+pub(super) fn pair<'a, T: Copy>(
+    one: impl Iterator<Item = T>,
+    other: impl Iterator<Item = T>,
+    key: impl Fn(T) -> &'a str,
+) -> impl Iterator<Item = (Option<T>, Option<T>)> {
+    let mut one = one.peekable();
+    let mut other = other.peekable();
+    std::iter::from_fn(move || {
+        let order = match (one.peek(), other.peek()) {
+            (Some(a), Some(b)) => key(*a).cmp(key(*b)),
+            (Some(_), None) => Ordering::Less,
+            (None, Some(_)) => Ordering::Greater,
+            (None, None) => return None,
+        };
+        Some((one.next_if(|_| order.is_le()), other.next_if(|_| order.is_ge())))
+    })
+}

@@ -1,0 +1,195 @@
+//! Member state as a value: a sorted map with a version. `membership::maps` replicates it.
+//!
+//! The owner numbers its batches, and each entry has the number of its last change. A deleted key stays as an entry
+//! without a value. So the entries above a version are exactly the changes since this version.
+//!
+//! Deleted keys may use a quarter of a map's size. Above that they are removed, and the map's *floor* rises. A reader
+//! with a version below the floor gets the whole map. So no deleted key returns, and no clock is needed.
+
+mod batch;
+mod chunk;
+#[cfg(test)]
+mod tests;
+
+use std::fmt;
+use std::sync::Arc;
+
+pub use self::batch::{StateBatch, StateError};
+use self::chunk::Chunk;
+use crate::wire::maps::{Entry, Span};
+
+/// The size in bytes that deleted keys may have in any map.
+const MIN_DELETED_BYTES: usize = 1024;
+/// In a larger map, deleted keys may have its size divided by this number.
+const DELETED_DIVISOR: usize = 4;
+
+/// The keys and values that one member has published, at one version.
+///
+/// The value never changes, and clones are cheap. The default is the empty map of a member that has published nothing.
+#[derive(Clone, Default)]
+pub struct MemberState {
+    version: u64,
+    /// Deletions up to this version may be missing.
+    floor: u64,
+    /// All entries in the order of their keys. Versions of a map share their unchanged chunks.
+    chunks: Arc<[Arc<Chunk>]>,
+}
+
+impl MemberState {
+    /// The longest key in bytes.
+    pub const MAX_KEY_BYTES: usize = crate::wire::maps::MAX_KEY_BYTES;
+    /// The longest value in bytes: 64 KiB.
+    pub const MAX_VALUE_BYTES: usize = crate::wire::maps::MAX_VALUE_BYTES;
+    /// The largest [`size`](Self::size) of one member's map: 1 MiB.
+    pub const MAX_BYTES: usize = 1 << 20;
+
+    /// Returns the value of a key.
+    pub fn get(&self, key: &str) -> Option<&[u8]> {
+        let chunk = self.chunks.get(self.chunk_of(key))?;
+        chunk.entries().find(|entry| entry.key == key)?.value
+    }
+
+    /// Returns the value of a key as a string. Returns `None` if the key is missing, or its value is not UTF-8.
+    pub fn get_str(&self, key: &str) -> Option<&str> {
+        std::str::from_utf8(self.get(key)?).ok()
+    }
+
+    /// Returns whether the map has this key.
+    pub fn contains_key(&self, key: &str) -> bool {
+        self.get(key).is_some()
+    }
+
+    /// Returns all keys and values, in the order of the keys.
+    pub fn iter(&self) -> impl Iterator<Item = (&str, &[u8])> {
+        self.with_prefix("")
+    }
+
+    /// Returns the keys that start with a prefix, and their values, in the order of the keys.
+    pub fn with_prefix<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a str, &'a [u8])> {
+        live_entries(self.chunks_with(prefix), prefix)
+    }
+
+    /// Returns the number of keys.
+    pub fn len(&self) -> usize {
+        self.chunks.iter().map(|chunk| chunk.keys).sum()
+    }
+
+    /// Returns whether the map has no keys.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// Returns the size in bytes that counts towards the limits: keys, values, and 8 bytes for each key.
+    pub fn size(&self) -> usize {
+        self.chunks.iter().map(|chunk| chunk.live_bytes).sum()
+    }
+
+    /// Returns the number of batches that have changed the map in this run of its member.
+    pub fn version(&self) -> u64 {
+        self.version
+    }
+
+    /// Returns the keys with a prefix whose values differ from those of `old`, in the order of the keys.
+    ///
+    /// A key that only `old` has comes with `None`. If both are versions of one map, the time depends on the changes.
+    pub fn changes_from<'a>(
+        &'a self,
+        old: &'a Self,
+        prefix: &'a str,
+    ) -> impl Iterator<Item = (&'a str, Option<&'a [u8]>)> {
+        let unshared = |one: &'a Self, other: &'a Self| {
+            live_entries(one.chunks_with(prefix).filter(|chunk| !other.has_chunk(chunk)), prefix)
+        };
+        let pairs = chunk::pair(unshared(old, self), unshared(self, old), |(key, _)| key);
+        pairs.filter(|(old, new)| old != new).filter_map(|(old, new)| {
+            let (key, _) = new.or(old)?;
+            Some((key, new.map(|(_, value)| value)))
+        })
+    }
+
+    /// Returns the index of the chunk to which a key belongs.
+    fn chunk_of(&self, key: &str) -> usize {
+        self.chunks.partition_point(|chunk| chunk.first_key() <= key).saturating_sub(1)
+    }
+
+    fn has_chunk(&self, chunk: &Arc<Chunk>) -> bool {
+        self.chunks.get(self.chunk_of(chunk.first_key())).is_some_and(|own| Arc::ptr_eq(own, chunk))
+    }
+
+    /// Returns the chunks that can have keys with this prefix.
+    fn chunks_with<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a Arc<Chunk>> {
+        self.chunks[self.chunk_of(prefix)..].iter().take_while(move |chunk| {
+            chunk.first_key() <= prefix || chunk.first_key().starts_with(prefix)
+        })
+    }
+
+    /// Returns the next version of this node's own map, or `None` if the batch changes nothing.
+    pub(crate) fn with_batch(&self, batch: &StateBatch) -> Result<Option<Self>, StateError> {
+        let version = self.version + 1;
+        let mut entries = batch.entries(version)?;
+        entries.retain(|entry| self.get(entry.key) != entry.value);
+        let span = Span { since: self.version, version, floor: 0 };
+        let next = self.with_changes(span, &entries);
+        match next.size() {
+            size if size > Self::MAX_BYTES => Err(StateError::MemberTooLarge { size }),
+            _ => Ok(Some(next).filter(|_| !entries.is_empty())),
+        }
+    }
+
+    /// Returns the map at the end of a span, which must start at this map's version or before it.
+    ///
+    /// A span from version 0 is a whole map, and replaces this one.
+    pub(crate) fn with_changes(&self, span: Span, entries: &[Entry<'_>]) -> Self {
+        debug_assert!(span.since <= self.version && self.version < span.version);
+        let (floor, chunks) = match span.since {
+            0 => (span.floor, chunk::merge(&[], entries)),
+            _ => (self.floor, chunk::merge(&self.chunks, entries)),
+        };
+        Self { version: span.version, floor, chunks }.without_many_deletions()
+    }
+
+    fn without_many_deletions(self) -> Self {
+        let deleted: usize = self.chunks.iter().map(|chunk| chunk.deleted_bytes).sum();
+        if deleted <= MIN_DELETED_BYTES.max(self.size() / DELETED_DIVISOR) {
+            return self;
+        }
+        let entries = self.chunks.iter().flat_map(|chunk| chunk.entries());
+        let live: Vec<Entry<'_>> = entries.filter(|entry| entry.value.is_some()).collect();
+        Self { version: self.version, floor: self.version, chunks: chunk::merge(&[], &live) }
+    }
+
+    /// Returns the span and the entries that bring a reader from version `since` to this map.
+    pub(crate) fn changes_since(&self, since: u64) -> (Span, impl Iterator<Item = Entry<'_>>) {
+        let since = if since < self.floor { 0 } else { since };
+        let chunks = self.chunks.iter().filter(move |chunk| chunk.version > since);
+        let entries = chunks.flat_map(|chunk| chunk.entries());
+        let span = Span { since, version: self.version, floor: self.floor };
+        (span, entries.filter(move |entry| entry.version > since))
+    }
+}
+
+fn live_entries<'a>(
+    chunks: impl Iterator<Item = &'a Arc<Chunk>>,
+    prefix: &'a str,
+) -> impl Iterator<Item = (&'a str, &'a [u8])> {
+    let entries = chunks.flat_map(|chunk| chunk.entries());
+    let wanted = entries.filter(move |entry| entry.key.starts_with(prefix));
+    wanted.filter_map(|entry| Some((entry.key, entry.value?)))
+}
+
+/// Maps are equal if they have the same version, keys and values.
+impl PartialEq for MemberState {
+    fn eq(&self, other: &Self) -> bool {
+        self.version == other.version && self.changes_from(other, "").next().is_none()
+    }
+}
+
+impl Eq for MemberState {}
+
+impl fmt::Debug for MemberState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "version {} ", self.version)?;
+        let shown = |(key, value)| (key, bytes::Bytes::copy_from_slice(value));
+        f.debug_map().entries(self.iter().map(shown)).finish()
+    }
+}

@@ -1,0 +1,65 @@
+//! The copies follow the member table: a map goes with its member, and a restart replaces it.
+//!
+//! Go nodes and release 0.1.0 forward a record without its run id. Such a record is usually completed within a second,
+//! so the map stays. If it is not, an old release has replaced the process, and the map expires.
+
+use std::time::Instant;
+
+use super::MAX_RETIRED;
+use super::store::KEPT_FOR;
+use crate::member_state::MemberState;
+use crate::membership::timer::Timer;
+use crate::membership::{Event, Membership};
+use crate::node::{NodeId, NodeState};
+
+impl Membership {
+    /// Removes a member's map if the member is gone or has restarted. Call it before the event about the member.
+    pub(crate) fn remove_outdated_map(&mut self, position: usize, now: Instant) {
+        let record = self.members.at(position);
+        let Some(copy) = self.maps.store.get_mut(&record.id) else { return };
+        let is_incomplete = record.node.extensions.is_empty();
+        let is_same_run = is_incomplete || record.node.run_id() == Some(copy.run);
+        if record.state().is_live() && is_same_run {
+            copy.unconfirmed_since = is_incomplete.then(|| copy.unconfirmed_since.unwrap_or(now));
+            if is_incomplete {
+                self.arm_map_expiry(now + KEPT_FOR);
+            }
+        } else if record.id != *self.local.id() {
+            self.retire_map(record.id.clone(), record.state() == NodeState::Dead, now);
+        }
+    }
+
+    /// Restores the map of a member that has returned in the same run. Call it after the event about the member.
+    pub(crate) fn restore_map(&mut self, position: usize) {
+        let record = self.members.at(position);
+        let restored =
+            record.node.run_id().and_then(|run| self.maps.store.restore(&record.id, run));
+        if let Some(state) = restored {
+            self.io.push_event(Event::MemberState { member: record.id.clone(), state });
+        }
+    }
+
+    fn retire_map(&mut self, member: NodeId, may_return: bool, now: Instant) {
+        self.maps.store.retire(&member, may_return, MAX_RETIRED + self.members.len(), now);
+        self.maps.pushes.cancel(&member);
+        self.maps.pulls.note_digest(self.maps.store.digest());
+        self.io.push_event(Event::MemberState { member, state: MemberState::default() });
+        if may_return {
+            self.arm_map_expiry(now + KEPT_FOR);
+        }
+    }
+
+    fn arm_map_expiry(&mut self, at: Instant) {
+        self.timers.advance(&mut self.maps.expiry_timer, at, Timer::MapsExpiry);
+    }
+
+    pub(crate) fn expire_maps(&mut self, now: Instant) {
+        self.maps.expiry_timer = None;
+        for member in self.maps.store.expire(now) {
+            self.retire_map(member, false, now);
+        }
+        if let Some(at) = self.maps.store.next_expiry() {
+            self.arm_map_expiry(at);
+        }
+    }
+}

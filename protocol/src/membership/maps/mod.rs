@@ -1,0 +1,189 @@
+//! The replication of member state: each member owns a map, and all members store a copy.
+//!
+//! [`Maps`] owns the copies, the changes to forward, and the pulls. Invariant: each copy equals the owner's map at one
+//! version, in the run that the member's record names. Within one run, the version of a copy never falls.
+//!
+//! Three ways bring a change to a node. All of them carry the changes since a version, so they can mix in any order.
+//!
+//! 1. A node whose copy has advanced *pushes* the change to a few members, or only a notice if the change is large.
+//! 2. A node that has a notice, or has missed an earlier change, *pulls* from the sender over a stream.
+//! 3. Each ping has a short digest of all versions. A difference that lasts causes a pull in both directions.
+//!
+//! A node without maps sends nothing. Member state has its own packets and streams, and changes no incarnation.
+//!
+//! | module | content |
+//! |---|---|
+//! | `store` | the copies, their digest and their limit; the maps of members that are gone |
+//! | `follow` | how the copies follow the member table |
+//! | `push` | pushes and digests in packets |
+//! | `hints`, `pull` | the reasons to pull; when a pull starts, and its result |
+//! | `serve` | the answer to a pull |
+
+mod follow;
+mod hints;
+mod pull;
+mod push;
+mod serve;
+mod store;
+
+use std::collections::BTreeSet;
+use std::time::Instant;
+
+use self::pull::Pulls;
+use self::push::Pushes;
+use self::store::Store;
+use super::rate::Rate;
+use super::table::members::Record;
+use super::timer::TimerKey;
+use super::{Event, Membership};
+use crate::extensions::Capability;
+use crate::member_state::{MemberState, StateBatch, StateError};
+use crate::node::NodeId;
+use crate::run_id::RunId;
+use crate::stats::DropReason;
+use crate::wire::Dialect;
+use crate::wire::maps::{self, Delta, Head};
+
+/// The number of retired copies whose versions are stored, beside one for each member.
+const MAX_RETIRED: usize = 1024;
+/// A map within its limit has fewer entries than this, including its deleted keys.
+const MAX_ENTRIES: usize = MemberState::MAX_BYTES / 4;
+
+/// The maps of all members, and their replication.
+#[derive(Debug)]
+pub(crate) struct Maps {
+    store: Store,
+    expiry_timer: Option<TimerKey>,
+    pushes: Pushes,
+    pulls: Pulls,
+    /// The work for the pulls of other nodes.
+    served: Rate,
+}
+
+impl Maps {
+    pub(crate) fn new(now: Instant) -> Self {
+        Self {
+            store: Store::default(),
+            expiry_timer: None,
+            pushes: Pushes::default(),
+            pulls: Pulls::default(),
+            served: Rate::new(serve::PERIOD, now),
+        }
+    }
+
+    /// Returns the size of the maps of all live members, in bytes.
+    pub(crate) fn bytes(&self) -> usize {
+        self.store.bytes()
+    }
+}
+
+/// The effect of a received delta.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Effect {
+    Applied,
+    /// This node has this version or a later one.
+    Known,
+    /// The sender has a later version, but the delta does not lead there, or the member's run is not known yet.
+    Missing,
+    /// The result would exceed a limit.
+    Rejected,
+}
+
+pub(crate) fn shares_state(record: &Record) -> bool {
+    record.state().is_live() && record.node.supports(Capability::SharesState)
+}
+
+impl Membership {
+    /// Changes this node's member state, and sends the change to the cluster.
+    ///
+    /// After a leave, the change is stored for a later join.
+    ///
+    /// # Errors
+    /// Fails if a limit is exceeded, or this node uses only HashiCorp's format. Then nothing changes.
+    pub fn update_state(&mut self, batch: &StateBatch, now: Instant) -> Result<(), StateError> {
+        if !self.config.wire_format.reads(Dialect::Native) {
+            return Err(StateError::WireFormat);
+        }
+        let own = self.local.id().clone();
+        let old = self.member_state(&own);
+        let Some(new) = old.with_batch(batch)? else { return Ok(()) };
+        let size = self.maps.store.bytes() - old.size() + new.size();
+        let limit = self.config.max_member_state_bytes;
+        if new.size() > old.size() && size > limit {
+            return Err(StateError::TotalTooLarge { size, limit });
+        }
+        self.advance_map(own, self.local.run(), new, now);
+        Ok(())
+    }
+
+    /// Returns the state of this node, or of a live member. It is empty for any other name.
+    pub fn member_state(&self, name: &str) -> MemberState {
+        self.maps.store.get(name).map(|copy| copy.state.clone()).unwrap_or_default()
+    }
+
+    /// Returns whether this node exchanges member state with others.
+    fn replicates_maps(&self) -> bool {
+        self.config.wire_format.reads(Dialect::Native) && !self.local.has_left()
+    }
+
+    /// Stores a later version of a map, reports it, and forwards the change.
+    fn advance_map(&mut self, member: NodeId, run: RunId, state: MemberState, now: Instant) {
+        let since = self.maps.store.put(&member, run, state.clone());
+        self.queue_push(&member, since, now);
+        self.io.push_event(Event::MemberState { member, state });
+        self.maps.pulls.note_digest(self.maps.store.digest());
+    }
+
+    /// Applies received deltas in order, and passes each head with its effect to `note`. Malformed bytes end the list.
+    ///
+    /// So does a second delta for one member. Each version waits in an event, so many small deltas could use much memory.
+    fn apply_deltas<'a>(
+        &mut self,
+        bytes: &'a [u8],
+        now: Instant,
+        mut note: impl FnMut(Head<'a>, Effect),
+    ) {
+        let mut members = BTreeSet::new();
+        for delta in maps::read_deltas(bytes, MAX_ENTRIES) {
+            match delta {
+                Ok(delta)
+                    if members.len() < self.config.max_members
+                        && members.insert(delta.head.member) =>
+                {
+                    note(delta.head, self.apply_delta(&delta, now));
+                }
+                Ok(_) => return self.count_drop(DropReason::Malformed),
+                Err(error) => return self.count_drop(error.reason()),
+            }
+        }
+    }
+
+    fn apply_delta(&mut self, delta: &Delta<'_>, now: Instant) -> Effect {
+        let Head { member, run, version } = delta.head;
+        if self.is_self(member) || version <= self.maps.store.last_version(member, run) {
+            return Effect::Known;
+        }
+        let Some(member) = self.running_member(member, run) else { return Effect::Missing };
+        let old = self.member_state(&member);
+        if delta.span.since > old.version() {
+            return Effect::Missing;
+        }
+        let new = old.with_changes(delta.span, &delta.entries);
+        let growth = new.size().saturating_sub(old.size());
+        let limit = self.config.max_member_state_bytes.saturating_mul(2);
+        if new.size() > MemberState::MAX_BYTES || !self.maps.store.make_room(growth, limit) {
+            self.count_drop(DropReason::MemberStateLimit);
+            self.io.push_event(Event::MemberStateRejected(member));
+            return Effect::Rejected;
+        }
+        self.advance_map(member, run, new, now);
+        Effect::Applied
+    }
+
+    /// Returns the name of the member if it is live in this run. If its record has lost the run id, its map has it.
+    fn running_member(&self, name: &str, run: RunId) -> Option<NodeId> {
+        let record = self.members.get(name).filter(|record| record.state().is_live())?;
+        let current = record.node.run_id().or_else(|| Some(self.maps.store.get(name)?.run));
+        (current == Some(run)).then(|| record.id.clone())
+    }
+}

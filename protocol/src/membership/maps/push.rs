@@ -1,0 +1,203 @@
+//! Member state in packets: pushes of changes, and digests.
+//!
+//! A round sends one packet to the same members as a round of user broadcasts. The packet has all changes since the last
+//! round. If a change does not fit, the packet has a notice of its version. If the notices do not fit either, it asks
+//! the receivers to compare digests. So nothing queues up, however fast the members write.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+
+use super::{Effect, shares_state};
+use crate::membership::Membership;
+use crate::membership::io::answers::Answers;
+use crate::membership::io::outgoing::Outgoing;
+use crate::membership::timer::{Timer, TimerKey};
+use crate::message::{Message, MessageKind};
+use crate::node::{NodeId, Peer};
+use crate::stats::DropReason;
+use crate::wire::maps::{Compare, Delta, Push, ShortDigest, Span};
+use crate::wire::{Dialect, PacketWriter};
+
+/// The rate that a node's rounds do not exceed.
+const BYTES_PER_SECOND: u32 = 256 * 1024;
+/// After this many pings without a digest, the digest goes to a random member that can read it.
+const MAX_SKIPPED_DIGESTS: u32 = 4;
+/// The bytes of a push beside its deltas and the sender's name: kind, length, digest, flags, and the name's length.
+const OVERHEAD_BYTES: usize = 1 + 3 + 3 + 1 + 3;
+
+/// The changes for the next round.
+#[derive(Debug, Default)]
+pub(super) struct Pushes {
+    /// For each changed map, its version at the last round.
+    changed: BTreeMap<NodeId, u64>,
+    timer: Option<TimerKey>,
+    not_before: Option<Instant>,
+    salt: u8,
+    /// The number of packets that could not carry the digest.
+    skipped_digests: u32,
+}
+
+impl Pushes {
+    pub(super) fn cancel(&mut self, member: &NodeId) {
+        self.changed.remove(member);
+    }
+}
+
+impl Membership {
+    /// Schedules a push of a map's changes since a version.
+    pub(super) fn queue_push(&mut self, member: &NodeId, since: u64, now: Instant) {
+        let pushes = &mut self.maps.pushes;
+        pushes.changed.entry(member.clone()).or_insert(since);
+        let at = pushes.not_before.map_or(now, |at| at.max(now));
+        self.timers.advance(&mut pushes.timer, at, Timer::MapsPush);
+    }
+
+    /// Sends a round. Without gossip, only the digests in pings spread the changes.
+    pub(crate) fn push_maps(&mut self, now: Instant) {
+        self.maps.pushes.timer = None;
+        let changed = std::mem::take(&mut self.maps.pushes.changed);
+        if changed.is_empty() || !self.replicates_maps() || !self.config.gossips() {
+            return;
+        }
+        let (deltas, is_complete) = self.fitting_deltas(&changed);
+        let body = self.push_body(if is_complete { Compare::No } else { Compare::Now }, &deltas);
+        let receivers = self.push_receivers(changed.contains_key(self.local.id()), now);
+        let bytes = (body.len() + self.io.outer_overhead_bytes()) * receivers.len();
+        for position in receivers {
+            let to = self.peer_at(position);
+            self.send_later(Outgoing::MemberState { to, body: body.clone() });
+        }
+        let spacing = match self.prober.is_overloaded(now) {
+            true => self.config.gossip_interval,
+            false => self.round_spacing(),
+        };
+        let earned_in = Duration::from_secs(bytes as u64) / BYTES_PER_SECOND;
+        self.maps.pushes.not_before = Some(now + spacing.max(earned_in));
+    }
+
+    /// Returns the deltas and notices that fit one packet, and whether each changed map has one.
+    fn fitting_deltas(&self, changed: &BTreeMap<NodeId, u64>) -> (Vec<u8>, bool) {
+        let limit =
+            self.io.safe_part_bytes().saturating_sub(OVERHEAD_BYTES + self.local.id().len());
+        let mut out = Vec::new();
+        let is_complete = changed.iter().all(|(member, since)| {
+            let Some(copy) = self.maps.store.get(member) else { return true };
+            let owner = (member.as_str(), copy.run);
+            let version = copy.state.version();
+            let notice = (Span { since: version, version, floor: 0 }, std::iter::empty());
+            Delta::write(owner, copy.state.changes_since(*since), limit, &mut out)
+                || Delta::write(owner, notice, limit, &mut out)
+        });
+        (out, is_complete)
+    }
+
+    /// Chooses the receivers of a round. Random members replace those without member state.
+    fn push_receivers(&mut self, is_author: bool, now: Instant) -> Vec<usize> {
+        let mut chosen = self.select(now).broadcast();
+        chosen.extend(self.select(now).broadcast_across_zones(is_author, 1));
+        let wanted = chosen.len().max(self.config.gossip_nodes).min(self.members.live() - 1);
+        chosen.retain(|position| shares_state(self.members.at(*position)));
+        if chosen.len() < wanted {
+            chosen.extend(self.select(now).any_alive(wanted - chosen.len(), shares_state));
+        }
+        chosen.sort_unstable();
+        chosen.dedup();
+        chosen
+    }
+
+    fn short_digest(&mut self) -> ShortDigest {
+        self.maps.pushes.salt = self.maps.pushes.salt.wrapping_add(1);
+        self.maps.store.digest().short(self.maps.pushes.salt)
+    }
+
+    fn push_body(&mut self, compare: Compare, deltas: &[u8]) -> Bytes {
+        Push { digest: self.short_digest(), compare, sender: self.local.id() }.encode(deltas).into()
+    }
+
+    /// Returns whether this node has maps, and the member can read them.
+    fn shows_maps_to(&self, member: Option<&NodeId>) -> bool {
+        !self.maps.store.is_empty()
+            && self.replicates_maps()
+            && member.is_some_and(|member| {
+                !self.is_self(member) && self.members.get(member).is_some_and(shares_state)
+            })
+    }
+
+    /// Adds the digest to a packet whose first message identifies this node.
+    ///
+    /// All members that this node pings may be Go nodes or older releases. So some of their digests go to other members.
+    pub(crate) fn write_maps_digest(&mut self, writer: &mut PacketWriter<'_>, to: &Peer) {
+        if self.maps.store.is_empty() {
+            return;
+        }
+        if writer.dialect() == Dialect::Native && self.shows_maps_to(to.name.as_ref()) {
+            if writer.push(&Message::MemberState(&self.short_digest())) {
+                self.stats.count_sent(MessageKind::MemberState);
+            }
+            return;
+        }
+        self.maps.pushes.skipped_digests =
+            (self.maps.pushes.skipped_digests + 1) % MAX_SKIPPED_DIGESTS;
+        if self.maps.pushes.skipped_digests == 0 {
+            let other = self.select(self.clock).any_alive(1, shares_state).pop();
+            let other = other.map(|position| self.members.at(position).id.clone());
+            self.send_maps_digest(other.as_ref(), Compare::Later);
+        }
+    }
+
+    /// Asks a member to compare its maps at once, after both nodes have exchanged member records.
+    pub(crate) fn offer_maps(&mut self, member: Option<&NodeId>) {
+        self.send_maps_digest(member, Compare::Now);
+    }
+
+    fn send_maps_digest(&mut self, member: Option<&NodeId>, compare: Compare) {
+        let member = member.filter(|_| self.shows_maps_to(member));
+        if let Some(position) = member.and_then(|member| self.members.position(member)) {
+            let body = self.push_body(compare, &[]);
+            self.send_later(Outgoing::MemberState { to: self.peer_at(position), body });
+        }
+    }
+
+    /// Handles a push, or a digest after a ping or view.
+    pub(crate) fn handle_member_state(
+        &mut self,
+        from: &Peer,
+        body: &[u8],
+        answers: &mut Answers,
+        now: Instant,
+    ) {
+        if !self.replicates_maps() {
+            return;
+        }
+        let Ok(digest) = ShortDigest::try_from(body) else {
+            return self.handle_push(from, body, now);
+        };
+        let Some(sender) = answers.sender.clone() else { return };
+        let differs = self.compare_maps(&sender, digest, Compare::Later, now);
+        // The sender may be the node that is behind.
+        if differs && self.take_answer(answers) {
+            self.send_maps_digest(Some(&sender), Compare::Later);
+        }
+    }
+
+    fn handle_push(&mut self, from: &Peer, body: &[u8], now: Instant) {
+        let (push, deltas) = match Push::read(body) {
+            Ok(read) => read,
+            Err(error) => return self.count_drop(error.reason()),
+        };
+        let is_verified = |sender: &NodeId| from.name.as_ref().is_none_or(|name| name == sender);
+        let Some(sender) = NodeId::new(push.sender).ok().filter(is_verified) else {
+            return self.count_drop(DropReason::IdentityMismatch);
+        };
+        let mut missing = Vec::new();
+        self.apply_deltas(deltas, now, |head, effect| {
+            missing.extend((effect == Effect::Missing).then_some(head));
+        });
+        self.want_maps(&sender, &missing, now);
+        if push.compare != Compare::No {
+            self.compare_maps(&sender, push.digest, push.compare, now);
+        }
+    }
+}

@@ -1,0 +1,268 @@
+//! The copies of the members' maps, and what remains of removed copies.
+//!
+//! A removed copy is *retired*. Its version stays, so that the map cannot return at an older version from a member that
+//! is behind. The copy of a dead member also keeps its entries for a while, since a partition may end.
+
+use std::collections::{BTreeMap, btree_map};
+use std::hash::Hasher;
+use std::time::{Duration, Instant};
+
+use siphasher::sip::SipHasher13;
+
+use crate::member_state::MemberState;
+use crate::node::NodeId;
+use crate::run_id::RunId;
+use crate::wire::maps::{Head, ShortDigest};
+
+/// How long a retired copy keeps its entries, and how long a copy lasts without a run id in its member's record.
+pub(super) const KEPT_FOR: Duration = Duration::from_secs(300);
+/// `memberlist maps1` as two little-endian numbers.
+const KEY: (u64, u64) = (0x696c_7265_626d_656d, 0x3173_7061_6d20_7473);
+
+/// The map of a live member.
+#[derive(Debug)]
+pub(super) struct Replica {
+    pub(super) run: RunId,
+    pub(super) state: MemberState,
+    /// Since when the member's record has no extensions, and so does not confirm the run.
+    pub(super) unconfirmed_since: Option<Instant>,
+}
+
+#[derive(Debug)]
+struct Retired {
+    version: u64,
+    state: Option<MemberState>,
+    at: Instant,
+}
+
+/// The sum of the hashes of the name, run and version of all copies.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(super) struct Digest(u64);
+
+impl Digest {
+    /// Returns the form for packets. With another salt each time, a collision does not repeat.
+    pub(super) fn short(self, salt: u8) -> ShortDigest {
+        let [a, b, ..] = hash(&[&self.0.to_le_bytes(), &[salt]]).to_le_bytes();
+        [salt, a, b]
+    }
+
+    pub(super) fn matches(self, short: ShortDigest) -> bool {
+        self.short(short[0]) == short
+    }
+}
+
+fn hash(parts: &[&[u8]]) -> u64 {
+    let mut hasher = SipHasher13::new_with_keys(KEY.0, KEY.1);
+    parts.iter().for_each(|part| hasher.write(part));
+    hasher.finish()
+}
+
+impl Replica {
+    fn hash(&self, member: &NodeId) -> u64 {
+        hash(&[&self.run.0, &self.state.version().to_le_bytes(), member.as_bytes()])
+    }
+}
+
+/// All copies. No copy has version 0.
+#[derive(Debug, Default)]
+pub(super) struct Store {
+    live: BTreeMap<NodeId, Replica>,
+    digest: Digest,
+    live_bytes: usize,
+    retired: BTreeMap<(NodeId, RunId), Retired>,
+    retired_bytes: usize,
+}
+
+impl Store {
+    pub(super) fn get(&self, member: &str) -> Option<&Replica> {
+        self.live.get(member)
+    }
+
+    pub(super) fn get_mut(&mut self, member: &str) -> Option<&mut Replica> {
+        self.live.get_mut(member)
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&NodeId, &Replica)> {
+        self.live.iter()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.live.is_empty()
+    }
+
+    pub(super) fn digest(&self) -> Digest {
+        self.digest
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.live_bytes
+    }
+
+    /// Returns the version up to which a map is not needed.
+    ///
+    /// A retired map can return at its last version, so the result is one below it.
+    pub(super) fn last_version(&self, member: &str, run: RunId) -> u64 {
+        if let Some(copy) = self.get(member).filter(|copy| copy.run == run) {
+            return copy.state.version();
+        }
+        let retired = NodeId::new(member).ok().and_then(|member| self.retired.get(&(member, run)));
+        retired.map_or(0, |retired| retired.version - 1)
+    }
+
+    /// Returns the versions of all live copies, and those of recently retired ones.
+    pub(super) fn heads(&self, now: Instant) -> impl Iterator<Item = Head<'_>> {
+        let live = self.iter().map(|(member, copy)| (member, copy.run, copy.state.version()));
+        let recent = self.retired.iter().filter(move |(_, retired)| retired.at + KEPT_FOR > now);
+        let retired = recent.map(|((member, run), retired)| (member, *run, retired.version));
+        live.chain(retired).map(|(member, run, version)| Head { member, run, version })
+    }
+
+    /// Stores a copy. Returns the version that it replaces.
+    pub(super) fn put(&mut self, member: &NodeId, run: RunId, state: MemberState) -> u64 {
+        self.take_retired(member, run);
+        let old = self.remove(member);
+        let unconfirmed_since = old.as_ref().and_then(|old| old.unconfirmed_since);
+        let copy = Replica { run, state, unconfirmed_since };
+        self.digest.0 = self.digest.0.wrapping_add(copy.hash(member));
+        self.live_bytes += copy.state.size();
+        self.live.insert(member.clone(), copy);
+        old.map_or(0, |old| old.state.version())
+    }
+
+    fn remove(&mut self, member: &NodeId) -> Option<Replica> {
+        let copy = self.live.remove(member)?;
+        self.digest.0 = self.digest.0.wrapping_sub(copy.hash(member));
+        self.live_bytes -= copy.state.size();
+        Some(copy)
+    }
+
+    /// Retires a member's copy. Above `max_retired`, the oldest retired copy is removed.
+    pub(super) fn retire(
+        &mut self,
+        member: &NodeId,
+        keeps_entries: bool,
+        max_retired: usize,
+        now: Instant,
+    ) {
+        let Some(Replica { run, state, .. }) = self.remove(member) else { return };
+        if self.retired.len() >= max_retired {
+            let oldest = self.retired.iter().min_by_key(|(_, retired)| retired.at);
+            if let Some((member, run)) = oldest.map(|(key, _)| key.clone()) {
+                self.take_retired(&member, run);
+            }
+        }
+        let version = state.version();
+        let state = keeps_entries.then_some(state);
+        self.retired_bytes += state.as_ref().map_or(0, MemberState::size);
+        self.retired.insert((member.clone(), run), Retired { version, state, at: now });
+    }
+
+    /// Records the version of a map that this node cannot use, so that later pulls skip it.
+    pub(super) fn skip(&mut self, head: Head<'_>, max_retired: usize, now: Instant) {
+        let Ok(member) = NodeId::new(head.member) else { return };
+        let has_room = self.retired.len() < max_retired;
+        let retired = match self.retired.entry((member, head.run)) {
+            btree_map::Entry::Occupied(entry) => entry.into_mut(),
+            btree_map::Entry::Vacant(entry) if has_room => {
+                entry.insert(Retired { version: head.version, state: None, at: now })
+            }
+            btree_map::Entry::Vacant(_) => return,
+        };
+        retired.version = retired.version.max(head.version);
+        if retired.state.is_none() {
+            retired.at = now;
+        }
+    }
+
+    /// Makes a retired copy live again and returns it, if it has kept its entries.
+    pub(super) fn restore(&mut self, member: &NodeId, run: RunId) -> Option<MemberState> {
+        let state = self.retired.get(&(member.clone(), run))?.state.clone()?;
+        self.put(member, run, state.clone());
+        Some(state)
+    }
+
+    fn take_retired(&mut self, member: &NodeId, run: RunId) {
+        let state = self.retired.remove(&(member.clone(), run)).and_then(|retired| retired.state);
+        self.retired_bytes -= state.map_or(0, |state| state.size());
+    }
+
+    /// Returns whether the copies may grow by that many bytes. If necessary, retired copies lose their entries.
+    pub(super) fn make_room(&mut self, growth: usize, limit: usize) -> bool {
+        if self.retired_bytes > 0 && self.live_bytes + self.retired_bytes + growth > limit {
+            self.drop_entries(|_| true);
+        }
+        growth == 0 || self.live_bytes + growth <= limit
+    }
+
+    fn drop_entries(&mut self, is_due: impl Fn(Instant) -> bool) {
+        for retired in self.retired.values_mut().filter(|retired| is_due(retired.at)) {
+            self.retired_bytes -= retired.state.take().map_or(0, |state| state.size());
+        }
+    }
+
+    /// Drops the entries of old retired copies. Returns the members whose runs have been unconfirmed for too long.
+    pub(super) fn expire(&mut self, now: Instant) -> Vec<NodeId> {
+        let is_due = |since: Instant| since + KEPT_FOR <= now;
+        self.drop_entries(is_due);
+        let unconfirmed =
+            self.iter().filter(|(_, copy)| copy.unconfirmed_since.is_some_and(is_due));
+        unconfirmed.map(|(member, _)| member.clone()).collect()
+    }
+
+    /// Returns when [`expire`](Self::expire) has work next.
+    pub(super) fn next_expiry(&self) -> Option<Instant> {
+        let kept = self.retired.values().filter(|retired| retired.state.is_some());
+        let unconfirmed = self.live.values().filter_map(|copy| copy.unconfirmed_since);
+        kept.map(|retired| retired.at).chain(unconfirmed).min().map(|since| since + KEPT_FOR)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::member_state::StateBatch;
+
+    const RUN: RunId = RunId([1, 2, 3, 4]);
+
+    /// Returns a store in which each member has a map of 100 bytes at version 2.
+    fn store_of(members: &[&str]) -> Store {
+        let set = |state: MemberState, value| {
+            state.with_batch(&StateBatch::new().set("k", [value; 91])).unwrap().unwrap()
+        };
+        let mut store = Store::default();
+        for member in members {
+            store.put(&id(member), RUN, [1, 2].into_iter().fold(MemberState::default(), set));
+        }
+        store
+    }
+
+    fn id(name: &str) -> NodeId {
+        name.parse().unwrap()
+    }
+
+    #[test]
+    fn the_digest_and_the_size_cover_only_live_copies() {
+        let mut store = store_of(&["a", "b"]);
+        assert_ne!(store.digest(), store_of(&["a"]).digest());
+        store.retire(&id("b"), true, 8, Instant::now());
+        assert_eq!((store.digest(), store.bytes()), (store_of(&["a"]).digest(), 100));
+        assert!(store.restore(&id("b"), RunId::new(9)).is_none());
+        assert!(store.restore(&id("b"), RUN).is_some());
+        assert_eq!((store.digest(), store.retired_bytes), (store_of(&["b", "a"]).digest(), 0));
+    }
+
+    #[test]
+    fn a_retired_copy_keeps_its_version_longer_than_its_entries() {
+        let now = Instant::now();
+        let mut store = store_of(&["a", "b", "c"]);
+        store.retire(&id("a"), true, 2, now);
+        store.retire(&id("b"), true, 2, now + KEPT_FOR / 2);
+        assert_eq!(store.next_expiry(), Some(now + KEPT_FOR));
+        store.expire(now + KEPT_FOR);
+        assert_eq!((store.retired_bytes, store.last_version("a", RUN)), (100, 1));
+        assert!(store.make_room(100, 200) && !store.make_room(101, 200));
+        assert_eq!((store.retired_bytes, store.next_expiry()), (0, None));
+        store.retire(&id("c"), false, 2, now + KEPT_FOR);
+        assert_eq!(["a", "b", "c"].map(|member| store.last_version(member, RUN)), [0, 1, 1]);
+    }
+}

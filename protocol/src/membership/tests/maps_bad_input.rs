@@ -1,0 +1,140 @@
+//! Member state that is outdated, malformed or too much.
+
+use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
+
+use super::*;
+use crate::wire::maps::{Compare, Delta, Entry, Pull, Push, Span};
+use crate::{Extensions, RunId, StateBatch};
+
+const RUN: RunId = RunId([0, 0, 0, 1]);
+
+/// Announces `n1`. Without a run, the record has no extensions.
+fn announce(one: &mut SingleNode, incarnation: u32, run: Option<RunId>) {
+    let extensions = run.map(|run| Extensions::own(&[], false, "", run, None)).unwrap_or_default();
+    one.receive(2, &[Message::announcement(alive("n1", 1, incarnation), extensions.as_bytes())]);
+}
+
+/// Returns a push by `n2` that sets one key in a member's map.
+fn push_of(member: &str, run: RunId, since: u64, version: u64) -> Vec<u8> {
+    let entry = Entry { key: "k", version, value: Some(b"v") };
+    let changes = (Span { since, version, floor: 0 }, [entry].into_iter());
+    let mut deltas = Vec::new();
+    assert!(Delta::write((member, run), changes, 1000, &mut deltas));
+    Push { digest: [0; 3], compare: Compare::No, sender: "n2" }.encode(&deltas)
+}
+
+/// Pushes a version of the map of `n1`, and returns the stored version.
+fn push(one: &mut SingleNode, run: RunId, since: u64, version: u64) -> u64 {
+    one.receive(2, &[Message::MemberState(&push_of("n1", run, since, version))]);
+    one.machine.member_state("n1").version()
+}
+
+fn with_map() -> SingleNode {
+    let mut one = SingleNode::with_members(quiet(), 2);
+    one.healthy = true;
+    announce(&mut one, 1, Some(RUN));
+    assert_eq!(push(&mut one, RUN, 0, 5), 5);
+    one
+}
+
+#[test]
+fn only_the_next_changes_of_the_current_run_are_applied() {
+    let mut one = with_map();
+    assert_eq!(push(&mut one, RUN, 0, 4), 5);
+    assert_eq!(push(&mut one, RUN, 6, 7), 5);
+    assert_eq!(push(&mut one, RunId::new(2), 0, 9), 5);
+    assert_eq!(push(&mut one, RUN, 3, 7), 7);
+    let own = push_of("n0", one.machine.local.run(), 0, 1);
+    one.receive(2, &[Message::MemberState(&own)]);
+    assert!(one.machine.member_state("n0").is_empty(), "only the owner writes");
+}
+
+#[test]
+fn a_list_ends_at_the_second_delta_for_one_member() {
+    let mut one = with_map();
+    let second = push_of("n1", RUN, 6, 7);
+    let body = [&push_of("n1", RUN, 5, 6), Push::read(&second).unwrap().1].concat();
+    one.receive(2, &[Message::MemberState(&body)]);
+    assert_eq!(
+        (one.machine.member_state("n1").version(), one.drops(DropReason::Malformed)),
+        (6, 1)
+    );
+}
+
+#[test]
+fn a_map_does_not_return_at_an_older_version() {
+    let mut one = with_map();
+    one.receive(1, &[dead("n1", 1, "n1")]);
+    assert_eq!(push(&mut one, RUN, 0, 6), 0);
+    announce(&mut one, 2, Some(RUN));
+    assert_eq!([4, 5].map(|version| push(&mut one, RUN, 0, version)), [0, 5]);
+}
+
+#[test]
+fn a_record_without_extensions_keeps_the_map_for_five_minutes() {
+    let mut one = with_map();
+    announce(&mut one, 2, None);
+    one.advance(secs(299));
+    announce(&mut one, 2, Some(RUN));
+    one.advance(secs(100));
+    announce(&mut one, 3, None);
+    one.advance(secs(299));
+    assert_eq!(push(&mut one, RUN, 5, 6), 6);
+    one.advance(secs(1));
+    assert!(one.machine.member_state("n1").is_empty());
+}
+
+#[test]
+fn a_push_of_an_unknown_sender_or_with_a_false_name_changes_nothing() {
+    let mut one = with_map();
+    let body = push_of("n1", RUN, 5, 6);
+    one.receive_from(&addr(9).into(), &[Message::MemberState(&body)]);
+    one.receive_from(&Peer::named(addr(1), id(1)), &[Message::MemberState(&body)]);
+    assert_eq!(one.machine.member_state("n1").version(), 5);
+    assert_eq!(one.drops(DropReason::IdentityMismatch), 1);
+}
+
+#[test]
+fn pulls_for_another_node_and_above_the_rate_are_rejected() {
+    let mut one = with_map();
+    let mut serve = |server, now| {
+        let body = Pull { wants_all: true, server }.encode(std::iter::empty());
+        one.machine.serve_member_state(&peer(2), &body, now).is_ok()
+    };
+    let now = Instant::now();
+    assert!(!serve("n1", now));
+    let served = (0..2000).filter(|_| serve("n0", now)).count();
+    assert!((1000..1024).contains(&served), "{served}");
+    assert!(serve("n0", now + secs(1)));
+    assert_eq!(one.drops(DropReason::TooManyPulls), 2000 - served as u64);
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig {
+        rng_seed: RngSeed::Fixed(1),
+        ..ProptestConfig::with_cases(500)
+    })]
+
+    #[test]
+    fn damaged_pushes_and_pulls_cause_no_panic(
+        changes in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..4),
+        cut in 0..6_usize,
+    ) {
+        let damage = |mut bytes: Vec<u8>| {
+            changes.iter().for_each(|(at, byte)| *at.get_mut(&mut bytes) = *byte);
+            bytes.truncate(bytes.len() - cut);
+            bytes
+        };
+        let mut one = with_map();
+        one.machine.update_state(&StateBatch::new().set("own", "v"), one.now).unwrap();
+        one.receive(2, &[Message::MemberState(&damage(push_of("n1", RUN, 5, u64::MAX)))]);
+        let head = crate::wire::maps::Head { member: "n1", run: RUN, version: 3 };
+        let pull = Pull { wants_all: true, server: "n0" }.encode([head].into_iter());
+        let before = one.machine.stats().drops_total();
+        let answer = one.machine.serve_member_state(&peer(2), &damage(pull), one.now);
+        prop_assert_eq!(one.machine.stats().drops_total() - before, u64::from(answer.is_err()));
+        one.advance(secs(2));
+        prop_assert!(one.machine.member_state("n1").version() >= 5);
+    }
+}

@@ -1,0 +1,29 @@
+//! The identifier of one run of a node.
+
+use std::fmt;
+
+/// A random number that a node draws at each start.
+///
+/// A member with another run id has restarted, and has lost its memory. Run ids do not show which run is later. Two
+/// runs have the same id by chance once in 2^32 restarts.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct RunId(pub(crate) [u8; 4]);
+
+impl RunId {
+    pub(crate) fn new(random: u32) -> Self {
+        Self(random.to_be_bytes())
+    }
+}
+
+/// Writes eight hexadecimal digits.
+impl fmt::Display for RunId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:08x}", u32::from_be_bytes(self.0))
+    }
+}
+
+impl fmt::Debug for RunId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "RunId({self})")
+    }
+}

@@ -1,0 +1,313 @@
+//! The bodies for member state: pushes in packets, and pulls on streams. `docs/WIRE.md` specifies the bytes.
+
+use super::fields::{Field, Fields};
+use crate::field_error::BodyError;
+use crate::run_id::RunId;
+use crate::wire::check;
+
+pub(crate) const MAX_KEY_BYTES: usize = 255;
+pub(crate) const MAX_VALUE_BYTES: usize = 64 * 1024;
+
+/// Bit 0 of the flags of a push: the receiver should compare the digests.
+const COMPARE: u8 = 1;
+/// Bit 1 of the flags of a push: the receiver should not wait for further pushes before it pulls.
+const AT_ONCE: u8 = 2;
+/// Bit 0 of the flags of a pull: the client also wants the maps that it does not list.
+const WANTS_ALL: u8 = 1;
+/// Bit 0 of the flags of an answer: the server has further changes.
+const HAS_MORE: u8 = 1;
+
+/// A salt, and 16 bits of the hash of the salt and a node's maps.
+pub(crate) type ShortDigest = [u8; 3];
+
+/// The last change of one key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Entry<'a> {
+    pub(crate) key: &'a str,
+    pub(crate) version: u64,
+    /// `None` for a deleted key.
+    pub(crate) value: Option<&'a [u8]>,
+}
+
+impl<'a> Entry<'a> {
+    pub(crate) fn write(&self, out: &mut Vec<u8>) {
+        self.key.write(out);
+        self.version.write(out);
+        self.value.write(out);
+    }
+
+    pub(crate) fn encoded_len(&self) -> usize {
+        self.key.encoded_len() + self.version.encoded_len() + self.value.encoded_len()
+    }
+
+    fn read(from: &mut Fields<'a>) -> Result<Self, BodyError> {
+        Ok(Self { key: Field::read(from)?, version: Field::read(from)?, value: Field::read(from)? })
+    }
+}
+
+/// Returns the entries that [`Entry::write`] has written.
+pub(crate) fn entries(bytes: &[u8]) -> impl Iterator<Item = Entry<'_>> {
+    let mut fields = Fields(bytes);
+    std::iter::from_fn(move || Entry::read(&mut fields).ok())
+}
+
+/// The versions that a list of entries covers: those above `since`, up to `version`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Span {
+    pub(crate) since: u64,
+    pub(crate) version: u64,
+    /// If `since` is 0, deletions up to this version may be missing.
+    pub(crate) floor: u64,
+}
+
+/// One version of a member's map.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Head<'a> {
+    pub(crate) member: &'a str,
+    pub(crate) run: RunId,
+    pub(crate) version: u64,
+}
+
+impl<'a> Head<'a> {
+    fn write(&self, out: &mut Vec<u8>) {
+        self.member.write(out);
+        out.extend_from_slice(&self.run.0);
+        self.version.write(out);
+    }
+
+    fn read(from: &mut Fields<'a>) -> Result<Self, BodyError> {
+        let member = check::name(Field::read(from)?)?;
+        Ok(Self { member, run: RunId(from.array()?), version: Field::read(from)? })
+    }
+}
+
+/// Changes of one map. If `since` equals `version`, it is a *notice*: the sender has this version.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Delta<'a> {
+    pub(crate) head: Head<'a>,
+    pub(crate) span: Span,
+    pub(crate) entries: Vec<Entry<'a>>,
+}
+
+impl<'a> Delta<'a> {
+    /// Appends a delta if `out` then has at most `limit` bytes. Otherwise returns `false`, without a change.
+    pub(crate) fn write<'e>(
+        (member, run): (&str, RunId),
+        (span, entries): (Span, impl Iterator<Item = Entry<'e>>),
+        limit: usize,
+        out: &mut Vec<u8>,
+    ) -> bool {
+        let start = out.len();
+        Head { member, run, version: span.version }.write(out);
+        span.since.write(out);
+        span.floor.write(out);
+        for entry in entries {
+            entry.write(out);
+            if out.len() >= limit {
+                break;
+            }
+        }
+        // An empty key ends the entries.
+        out.push(0);
+        let fits = out.len() <= limit;
+        if !fits {
+            out.truncate(start);
+        }
+        fits
+    }
+
+    fn read(from: &mut Fields<'a>, max_entries: usize) -> Result<Self, BodyError> {
+        let head = Head::read(from)?;
+        let span =
+            Span { version: head.version, since: Field::read(from)?, floor: Field::read(from)? };
+        if span.since.max(span.floor) > span.version {
+            return Err(BodyError::Malformed("the versions of a member's state are not in order"));
+        }
+        let mut entries: Vec<Entry<'a>> = Vec::new();
+        while from.0.first() != Some(&0) {
+            let entry = Entry::read(from)?;
+            let is_valid = entries.len() < max_entries
+                && entries.last().map_or("", |last| last.key) < entry.key
+                && entry.key.len() <= MAX_KEY_BYTES
+                && entry.value.is_none_or(|value| value.len() <= MAX_VALUE_BYTES)
+                && span.since < entry.version
+                && entry.version <= span.version;
+            if !is_valid {
+                return Err(BodyError::Malformed("an entry of a member's state is invalid"));
+            }
+            entries.push(entry);
+        }
+        u8::read(from)?;
+        Ok(Self { head, span, entries })
+    }
+}
+
+/// Reads items up to the end of the bytes, or up to the first error.
+fn read_list<'a, T>(
+    mut fields: Fields<'a>,
+    read: impl Fn(&mut Fields<'a>) -> Result<T, BodyError>,
+) -> impl Iterator<Item = Result<T, BodyError>> {
+    std::iter::from_fn(move || {
+        (!fields.0.is_empty()).then(|| read(&mut fields).inspect_err(|_| fields = Fields(&[])))
+    })
+}
+
+/// Reads a list of deltas. A delta with more than `max_entries` is an error.
+pub(crate) fn read_deltas(
+    bytes: &[u8],
+    max_entries: usize,
+) -> impl Iterator<Item = Result<Delta<'_>, BodyError>> {
+    read_list(Fields(bytes), move |fields| Delta::read(fields, max_entries))
+}
+
+/// The reaction of the receiver of a push, if its digest differs after the push.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Compare {
+    /// Nothing. Digests differ whenever several changes are on their way.
+    No,
+    /// It pulls, unless the missing changes arrive soon.
+    Later,
+    /// It pulls at once.
+    Now,
+}
+
+/// The fields of a push before its deltas.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Push<'a> {
+    pub(crate) digest: ShortDigest,
+    pub(crate) compare: Compare,
+    pub(crate) sender: &'a str,
+}
+
+impl<'a> Push<'a> {
+    pub(crate) fn encode(&self, deltas: &[u8]) -> Vec<u8> {
+        let mut out = self.digest.to_vec();
+        out.push(match self.compare {
+            Compare::No => 0,
+            Compare::Later => COMPARE,
+            Compare::Now => COMPARE | AT_ONCE,
+        });
+        self.sender.write(&mut out);
+        out.extend_from_slice(deltas);
+        out
+    }
+
+    /// Returns the fields, and the bytes of the deltas.
+    pub(crate) fn read(body: &'a [u8]) -> Result<(Self, &'a [u8]), BodyError> {
+        let from = &mut Fields(body);
+        let digest = from.array()?;
+        let compare = match u8::read(from)? {
+            flags if flags & COMPARE == 0 => Compare::No,
+            flags if flags & AT_ONCE == 0 => Compare::Later,
+            _ => Compare::Now,
+        };
+        Ok((Self { digest, compare, sender: check::name(Field::read(from)?)? }, from.0))
+    }
+}
+
+/// The fields of a pull before the versions that the client has.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Pull<'a> {
+    pub(crate) wants_all: bool,
+    pub(crate) server: &'a str,
+}
+
+impl<'a> Pull<'a> {
+    pub(crate) fn encode<'h>(&self, heads: impl Iterator<Item = Head<'h>>) -> Vec<u8> {
+        let mut out = vec![u8::from(self.wants_all) * WANTS_ALL];
+        self.server.write(&mut out);
+        heads.for_each(|head| head.write(&mut out));
+        out
+    }
+
+    pub(crate) fn read(
+        body: &'a [u8],
+    ) -> Result<(Self, impl Iterator<Item = Result<Head<'a>, BodyError>>), BodyError> {
+        let mut from = Fields(body);
+        let wants_all = u8::read(&mut from)? & WANTS_ALL != 0;
+        let server = check::name(Field::read(&mut from)?)?;
+        Ok((Self { wants_all, server }, read_list(from, Head::read)))
+    }
+}
+
+/// Returns the first byte of the answer to a pull. Deltas follow it.
+pub(crate) fn answer_flags(has_more: bool) -> u8 {
+    u8::from(has_more) * HAS_MORE
+}
+
+/// Returns whether the server has further changes, and the bytes of the deltas.
+pub(crate) fn read_answer(body: &[u8]) -> Result<(bool, &[u8]), BodyError> {
+    let (flags, deltas) = body.split_first().ok_or(BodyError::Truncated)?;
+    Ok((flags & HAS_MORE != 0, deltas))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const RUN: RunId = RunId([1, 2, 3, 4]);
+    const SPAN: Span = Span { since: 5, version: 7, floor: 2 };
+    const ENTRIES: [Entry<'_>; 2] = [
+        Entry { key: "a", version: 7, value: Some(b"hi") },
+        Entry { key: "b", version: 6, value: None },
+    ];
+
+    fn delta(span: Span, entries: &[Entry<'_>], limit: usize) -> Vec<u8> {
+        let mut out = Vec::new();
+        Delta::write(("m", RUN), (span, entries.iter().copied()), limit, &mut out);
+        out
+    }
+
+    fn is_valid(bytes: &[u8]) -> bool {
+        read_deltas(bytes, 2).all(|delta| delta.is_ok())
+    }
+
+    #[test]
+    fn pushes_and_pulls_have_the_documented_bytes() {
+        let push = Push { digest: [9, 8, 7], compare: Compare::Now, sender: "s" };
+        let body = push.encode(&delta(SPAN, &ENTRIES, 100));
+        let expected = b"\x09\x08\x07\x03\x01s\x01m\x01\x02\x03\x04\x07\x05\x02\x01a\x07\x01\x02hi\x01b\x06\0\0";
+        assert_eq!(body, expected);
+        let (read, deltas) = Push::read(&body).unwrap();
+        let head = Head { member: "m", run: RUN, version: 7 };
+        assert_eq!(read, push);
+        assert!(read_deltas(deltas, 2).eq([Ok(Delta {
+            head,
+            span: SPAN,
+            entries: ENTRIES.into()
+        })]));
+
+        let pull = Pull { wants_all: true, server: "s" };
+        let body = pull.encode([head].into_iter());
+        assert_eq!(body, b"\x01\x01s\x01m\x01\x02\x03\x04\x07");
+        let (read, heads) = Pull::read(&body).unwrap();
+        assert_eq!((read, heads.collect()), (pull, vec![Ok(head)]));
+    }
+
+    #[test]
+    fn a_delta_is_written_whole_or_not_at_all() {
+        let whole = delta(SPAN, &ENTRIES, usize::MAX);
+        assert_eq!(delta(SPAN, &ENTRIES, whole.len()), whole);
+        assert!((0..whole.len()).all(|limit| delta(SPAN, &ENTRIES, limit).is_empty()));
+        assert!((1..whole.len()).all(|len| !is_valid(&whole[..len])));
+    }
+
+    #[test]
+    fn invalid_deltas_are_rejected() {
+        let [a, b] = ENTRIES;
+        let (key, value) = ("k".repeat(MAX_KEY_BYTES + 1), [0; MAX_VALUE_BYTES + 1]);
+        let lists: [&[Entry<'_>]; 7] = [
+            &[b, a],
+            &[a, a],
+            &[a, b, Entry { key: "c", ..a }],
+            &[Entry { version: 5, ..a }],
+            &[Entry { version: 8, ..a }],
+            &[Entry { key: &key, ..a }],
+            &[Entry { value: Some(&value), ..a }],
+        ];
+        assert!(lists.iter().all(|entries| !is_valid(&delta(SPAN, entries, usize::MAX))));
+        for span in [Span { since: 8, ..SPAN }, Span { floor: 8, ..SPAN }] {
+            assert!(!is_valid(&delta(span, &[], usize::MAX)));
+        }
+    }
+}

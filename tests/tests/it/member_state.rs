@@ -1,0 +1,117 @@
+//! The watches of member state and of members, in virtual time.
+
+use std::time::Duration;
+
+use futures::FutureExt;
+use memberlist::memory::MemoryNetwork;
+use memberlist::{MemberChange, MemberChanges, StateBatch, StateError, StateWatch};
+use tokio::time::sleep;
+
+use crate::applications::{addr, builder, cluster, start};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Returns the list that is ready after a second, as strings.
+async fn next_list(watch: &mut StateWatch) -> Option<Vec<String>> {
+    sleep(SECOND).await;
+    let changes = watch.next().now_or_never()??;
+    let show = |change: memberlist::StateChange| match change.value {
+        Some(value) => format!("{} {}={}", change.member, change.key, value.escape_ascii()),
+        None => format!("{} -{}", change.member, change.key),
+    };
+    Some(changes.into_iter().map(show).collect())
+}
+
+/// Returns the changes that are ready after a second, as strings.
+async fn next_changes(changes: &mut MemberChanges) -> Vec<String> {
+    sleep(SECOND).await;
+    let show = |change| match change {
+        MemberChange::Insert(member) => format!("insert {}", member.id()),
+        MemberChange::Update(member) => format!("update {}", member.id()),
+        MemberChange::Remove(member) => format!("remove {}", member.id()),
+    };
+    std::iter::from_fn(|| changes.next().now_or_never()?).map(show).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_watch_has_a_snapshot_and_then_the_changes_of_its_prefix() {
+    let network = MemoryNetwork::new(1);
+    let nodes = cluster(&network, 3).await;
+    assert_eq!(next_list(&mut nodes[0].watch_state("")).await, Some(vec![]));
+    nodes[0].set_state("s/own", "0").await.unwrap();
+    nodes[1].update_state(StateBatch::new().set("s/a", "1").set("t", "1")).await.unwrap();
+    let mut watch = nodes[0].watch_state("s/");
+    assert_eq!(next_list(&mut watch).await.unwrap(), ["n0 s/own=0", "n1 s/a=1"]);
+
+    nodes[1].set_state("t", "2").await.unwrap();
+    assert_eq!(next_list(&mut watch).await, None);
+    nodes[1].update_state(StateBatch::new().delete("s/a").set("s/b", "1")).await.unwrap();
+    for value in 0..1000 {
+        nodes[2].set_state("s/c", value.to_string()).await.unwrap();
+    }
+    assert_eq!(next_list(&mut watch).await.unwrap(), ["n1 -s/a", "n1 s/b=1", "n2 s/c=999"]);
+
+    nodes[1].leave(SECOND * 5).await.unwrap();
+    nodes[2].shutdown().await;
+    let restarted = start(&network, 2, builder(2)).await;
+    restarted.set_state("s/d", "1").await.unwrap();
+    assert_eq!(next_list(&mut watch).await.unwrap(), ["n1 -s/b", "n2 -s/c", "n2 s/d=1"]);
+    nodes[0].shutdown().await;
+    assert_eq!(watch.next().await, None);
+    assert_eq!(nodes[0].set_state("k", "v").await, Err(StateError::Closed));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_rejected_batch_changes_no_key() {
+    let nodes = cluster(&MemoryNetwork::new(1), 1).await;
+    let batch = StateBatch::new().set("a", "1").set("b", vec![0; 70_000]);
+    let error = nodes[0].update_state(batch).await.unwrap_err();
+    assert_eq!(error.to_string(), "the value of \"b\" has 70000 bytes; the limit is 65536");
+    assert!(nodes[0].member_state("n0").is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn member_changes_follow_the_filter() {
+    let network = MemoryNetwork::new(1);
+    let nodes = cluster(&network, 4).await;
+    nodes[1].set_state("ready", "").await.unwrap();
+    let mut changes = nodes[0].member_changes(|_, state| state.contains_key("ready"));
+    assert_eq!(next_changes(&mut changes).await, ["insert n1"]);
+    nodes[1].update_meta("new").await.unwrap();
+    nodes[2].set_state("ready", "").await.unwrap();
+    nodes[3].update_meta("not ready").await.unwrap();
+    assert_eq!(next_changes(&mut changes).await, ["update n1", "insert n2"]);
+    nodes[1].set_state("other", "").await.unwrap();
+    nodes[2].delete_state("ready").await.unwrap();
+    assert_eq!(next_changes(&mut changes).await, ["remove n2"]);
+
+    network.partition(&[addr(1)], &[addr(0), addr(2), addr(3)]);
+    sleep(SECOND * 60).await;
+    assert_eq!(next_changes(&mut changes).await, ["remove n1"]);
+    network.heal();
+    sleep(SECOND * 60).await;
+    assert_eq!(next_changes(&mut changes).await, ["insert n1"]);
+    nodes[0].shutdown().await;
+    assert_eq!(changes.next().await, None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_quick_restart_is_no_event_for_existing_subscriptions() {
+    let network = MemoryNetwork::new(1);
+    let nodes = cluster(&network, 3).await;
+    let mut changes = nodes[0].member_changes(|member, _| member.id() == "n2");
+    assert_eq!(next_changes(&mut changes).await, ["insert n2"]);
+    let mut events = nodes[0].subscribe();
+    let mut watch = nodes[0].watch_members();
+    events.next().await.unwrap();
+    watch.changed().await.unwrap();
+
+    nodes[2].shutdown().await;
+    let restarted = start(&network, 2, builder(2)).await;
+    restarted.set_state("k", "v").await.unwrap();
+    assert_eq!(next_changes(&mut changes).await, ["remove n2", "insert n2"]);
+    assert_eq!(events.next().now_or_never(), None);
+    assert_eq!(watch.changed().now_or_never(), None);
+    assert_eq!(nodes[0].member("n2").unwrap().run_id(), restarted.local_member().unwrap().run_id());
+    assert_eq!(restarted.health_score(), 0);
+}
