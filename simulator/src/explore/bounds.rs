@@ -6,8 +6,10 @@
 
 use std::time::Duration;
 
-use memberlist_protocol::Config;
 use memberlist_protocol::membership::testing::{push_pull_interval, suspicion_timeout};
+use memberlist_protocol::{Config, WireFormat};
+
+use super::scenario::Scenario;
 
 /// The probability that a random delay exceeds its bound.
 pub const EPSILON: f64 = 1e-6;
@@ -65,6 +67,23 @@ pub fn detection(config: &Config, n: usize, health: u32) -> Duration {
 pub fn reunion(config: &Config, n: usize) -> Duration {
     let health = config.awareness_max_multiplier.saturating_sub(1);
     detection(config, n, health) * 2 + config.stream_timeout
+}
+
+/// Returns the time from equal views until all copies of member state are current.
+///
+/// Pulls from the phase with faults may still have to time out. Then the longest backoff of 32 gossip intervals may
+/// follow. A ping shows the difference, and degraded nodes ping less often. In a mixed cluster, a node may lack the run id
+/// of a member until it has probed this member twice.
+pub fn member_state(scenario: &Scenario) -> Duration {
+    let config = &scenario.config;
+    let probes = match scenario.wire {
+        WireFormat::Native => 2,
+        _ => 4 * scenario.nodes as u32,
+    };
+    config.stream_timeout
+        + config.gossip_interval * 32
+        + longest_probe(config) * 2
+        + config.probe_interval * probes
 }
 
 /// Returns the time from the first declaration of a death until half of `members` have it. `None` without gossip.

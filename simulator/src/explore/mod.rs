@@ -11,6 +11,7 @@ mod run;
 mod scenario;
 mod search;
 mod separation;
+mod writers;
 
 pub use run::{Outcome, run, run_until_stopped};
 pub use scenario::{Fault, Scenario};

@@ -7,11 +7,12 @@ use std::time::Duration;
 use memberlist_protocol::membership::testing::push_pull_interval;
 
 use super::chaos::Chaos;
-use super::check::{Checkers, RecoveryPhase, Violation, disagreement};
+use super::check::{Checkers, RecoveryPhase, Violation, disagreement, outdated_copy};
 use super::islands::islands;
 use super::rotation::find_cut_off;
 use super::scenario::Scenario;
 use super::separation::find_merged_clusters;
+use super::writers::Writers;
 use super::{bounds, regression};
 use crate::network::ProcessId;
 use crate::parallel::Stop;
@@ -81,7 +82,15 @@ fn attempt(scenario: &Scenario, keep_log: bool, stop: &Stop) -> Outcome {
     if keep_log {
         world.trace().keep_log();
     }
-    let mut run = Run { scenario, stop, chaos: Chaos::new(scenario), world };
+    let writers = scenario.member_state.then(|| Writers::new(scenario.seed));
+    let mut run = Run {
+        scenario,
+        stop,
+        chaos: Chaos::new(scenario),
+        writers,
+        writes_until: Time::ZERO,
+        world,
+    };
     run.start_cluster();
     run.world.observe_network();
     run.disturb();
@@ -104,6 +113,8 @@ struct Run<'a> {
     scenario: &'a Scenario,
     stop: &'a Stop,
     chaos: Chaos<'a>,
+    writers: Option<Writers>,
+    writes_until: Time,
     world: World<Checkers>,
 }
 
@@ -144,12 +155,18 @@ impl Run<'_> {
             let slice = next.min(until).min(self.world.now() + SECOND);
             self.world.run_until(slice.max(self.world.now()));
             self.chaos.apply_due(&mut self.world);
+            if let Some(writers) =
+                self.writers.as_mut().filter(|_| self.world.now() < self.writes_until)
+            {
+                writers.write(&mut self.world);
+            }
         }
     }
 
     /// Runs the phase with faults.
     fn disturb(&mut self) {
         let end = self.world.now() + self.scenario.chaos;
+        self.writes_until = end;
         while self.world.now() < end && !self.is_over() {
             let until = (self.world.now() + self.chaos.time_to_next_fault()).min(end);
             self.advance_to(until);
@@ -193,6 +210,7 @@ impl Run<'_> {
         calm.settled = self.world.now();
         self.world.watch.set_calm(calm);
         self.world.note("all views agree");
+        self.wait_for_copies();
         self.broadcast_in_the_calm();
         self.advance_to(self.world.now() + QUIET);
         self.check_agreement();
@@ -252,6 +270,7 @@ impl Run<'_> {
             self.advance_to(self.world.now() + SECOND);
         }
         let took = self.world.now() - since;
+        self.wait_for_copies();
         self.broadcast_in_the_calm();
         self.advance_to(self.world.now() + QUIET);
         self.check_agreement();
@@ -271,6 +290,7 @@ impl Run<'_> {
         let life = self.world.process(id).life + 1;
         self.world.set_config(id, self.scenario.config_of(id, life));
         self.world.restart(id, false);
+        self.writers.iter_mut().for_each(|writers| writers.write_at(&mut self.world, id));
         let config = &self.scenario.config;
         let mut bound = bounds::reunion(config, members);
         if config.crash_detection && !self.scenario.has_digests() {
@@ -279,7 +299,7 @@ impl Run<'_> {
         }
         let until = self.world.now() + bound;
         while !self.is_over() {
-            let Some(what) = missing_link(&self.world, id) else { return };
+            let Some(what) = missing_link(&self.world, id) else { return self.wait_for_copies() };
             if self.world.now() >= until {
                 let at = self.world.now();
                 self.world.watch.report(Violation { check: "reunion", at, what });
@@ -295,6 +315,19 @@ impl Run<'_> {
         if let Some(what) = disagreement(&self.world) {
             let at = self.world.now();
             self.world.watch.report(Violation { check: "agreement", at, what });
+        }
+    }
+
+    /// Checks that all copies of member state become current within the bound. The views must agree.
+    fn wait_for_copies(&mut self) {
+        let until = self.world.now() + bounds::member_state(self.scenario);
+        while self.writers.is_some() && !self.is_over() {
+            let Some(what) = outdated_copy(&self.world) else { return };
+            if self.world.now() >= until {
+                let at = self.world.now();
+                self.world.watch.report(Violation { check: "member state", at, what });
+            }
+            self.advance_to(self.world.now() + SECOND);
         }
     }
 

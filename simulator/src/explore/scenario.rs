@@ -156,6 +156,8 @@ pub struct Scenario {
     pub placement: Vec<usize>,
     /// Whether packets in the native format have stamps against replays.
     pub replay_protection: bool,
+    /// Whether the processes write member state during the faults.
+    pub member_state: bool,
 }
 
 impl Scenario {
@@ -212,6 +214,7 @@ impl Scenario {
             zones: features.random(),
             placement: placement(nodes, &mut features),
             replay_protection: features.random(),
+            member_state: features.random(),
         }
     }
 
@@ -301,6 +304,7 @@ impl fmt::Display for Scenario {
             (self.connections, "connections"),
             (self.zones, "zones"),
             (self.replay_protection, "replay protection"),
+            (self.member_state, "member state"),
             (self.config.crash_detection, "crash detection"),
         ];
         features

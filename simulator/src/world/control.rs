@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use memberlist_protocol::wire::Room;
 use memberlist_protocol::{
-    Config, Membership, Node, NodeId, OperationId, Peer, Priority, Relation,
+    Config, Membership, Node, NodeId, OperationId, Peer, Priority, Relation, StateBatch,
 };
 use rand::RngExt;
 
@@ -226,6 +226,14 @@ impl<W: Watch> World<W> {
         let updated = self.with_machine(id, |machine| machine.update_meta(meta, now));
         debug_assert!(updated.is_none_or(|result| result.is_ok()));
         self.trace.note(self.now, &format!("meta   n{id}"));
+    }
+
+    /// Changes the member state of a running process. A process in Go's format has none.
+    pub fn update_state(&mut self, id: ProcessId, batch: &StateBatch) {
+        let now = self.instant();
+        if let Some(result) = self.with_machine(id, |machine| machine.update_state(batch, now)) {
+            self.trace.note(self.now, &format!("state  n{id}: {result:?}"));
+        }
     }
 
     /// Makes a process broadcast a message of its application. Returns whether the message was accepted.

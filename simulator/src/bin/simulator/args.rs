@@ -193,6 +193,9 @@ pub(crate) struct ExploreArgs {
     /// Let the processes name their zones in every run
     #[arg(long)]
     pub(crate) zones: bool,
+    /// Let the processes write member state in every run
+    #[arg(long)]
+    pub(crate) member_state: bool,
     /// Print all events of each seed; writes no files
     #[arg(long, conflicts_with_all = ["json", "csv", "markdown", "svg"])]
     pub(crate) trace: bool,
@@ -207,6 +210,11 @@ impl ExploreArgs {
         scenario.wire = self.wire.map_or(scenario.wire, Wire::format);
         scenario.connections |= self.connections;
         scenario.zones |= self.zones;
+        scenario.member_state |= self.member_state;
+        if self.member_state && self.wire.is_none() && scenario.wire == WireFormat::Hashicorp {
+            // Go's format has no member state.
+            scenario.wire = WireFormat::Native;
+        }
         scenario
     }
 
@@ -215,7 +223,8 @@ impl ExploreArgs {
         let ticks_only = if self.ticks_only { " --ticks-only" } else { "" };
         let connections = if self.connections { " --connections" } else { "" };
         let zones = if self.zones { " --zones" } else { "" };
-        format!("{}{ticks_only}{connections}{zones}", self.wire.map_or("", Wire::flag))
+        let state = if self.member_state { " --member-state" } else { "" };
+        format!("{}{ticks_only}{connections}{zones}{state}", self.wire.map_or("", Wire::flag))
     }
 }
 

@@ -63,12 +63,12 @@ impl Held {
                 pending.pings,
                 config.max_relays + names + ticks + CONTACT_PINGS + crash_checks,
             ),
-            // Eight fixed timers, two for each probe, one for each suspicion, two for each ping, one for each
+            // Eleven fixed timers, two for each probe, one for each suspicion, two for each ping, one for each
             // deferred join, and three for each check of a crash.
             (
                 "timers",
                 pending.timers,
-                8 + names
+                11 + names
                     + 2 * (MAX_PROBES + pending.pings)
                     + pending.deferred_joins
                     + 3 * crash_checks,
@@ -96,7 +96,8 @@ mod tests {
         (config.max_tombstones, config.max_push_pulls) = (5, 6);
         let full = || {
             let mut pending = Pending::default();
-            (pending.relays, pending.pings, pending.timers) = (3, 3 + 10 + 1 + 4, 8 + 10 + 36 + 36);
+            (pending.relays, pending.pings, pending.timers) =
+                (3, 3 + 10 + 1 + 4, 11 + 10 + 36 + 36);
             (pending.exchanges, pending.merges) = (2, 9);
             Held { pending, user_broadcasts: 4, tombstones: 5 }
         };
@@ -106,7 +107,7 @@ mod tests {
             ("4 relays; the limit is 3", |held| held.pending.relays += 1),
             // Each ping has two timers.
             ("19 pings; the limit is 18", |held| held.pending.pings += 1),
-            ("91 timers; the limit is 90", |held| held.pending.timers += 1),
+            ("94 timers; the limit is 93", |held| held.pending.timers += 1),
             ("5 user broadcasts; the limit is 4", |held| held.user_broadcasts += 1),
             ("6 tombstones; the limit is 5", |held| held.tombstones += 1),
             ("10 merges; the limit is 9", |held| held.pending.merges += 1),

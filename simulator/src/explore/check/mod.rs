@@ -11,6 +11,7 @@ mod crash_evidence;
 mod detection;
 mod incarnation;
 mod limits;
+mod member_state;
 #[cfg(test)]
 mod planted;
 mod quiet;
@@ -28,6 +29,7 @@ use std::time::Duration;
 use memberlist_protocol::Event;
 
 pub use agreement::disagreement;
+pub(crate) use member_state::{RUN_KEY, outdated_copy};
 
 use self::wrong_death::Reachability;
 use super::actual_state::{ActualState, Subject};
@@ -174,6 +176,7 @@ impl Default for Checkers {
                 Box::new(removal::Removal),
                 Box::new(broadcasts::Broadcasts::default()),
                 Box::new(user_states::UserStates),
+                Box::new(member_state::MemberStates::default()),
             ],
             violation: None,
         }

@@ -9,9 +9,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use memberlist_protocol::message::{Alive, CrashStep, Dead, Message};
 use memberlist_protocol::wire::{PacketWriter, Room, read_packet};
-use memberlist_protocol::{Config, Dialect, Event, StreamEnd, Versions};
+use memberlist_protocol::{Config, Dialect, Event, MemberState, StateBatch, StreamEnd, Versions};
 
-use super::{Checkers, RecoveryPhase, disagreement};
+use super::{Checkers, RUN_KEY, RecoveryPhase, disagreement, outdated_copy};
 use crate::explore::scenario::{Fault, Scenario};
 use crate::explore::{bounds, run};
 use crate::network::{LinkModel, Network, ProcessId};
@@ -417,4 +417,52 @@ fn a_death_without_verification_is_found() {
         world.run_for(10 * SECOND);
         assert_eq!(world.watch.violation().map(|violation| violation.check), expected);
     }
+}
+
+/// Lets n2 set a key and delete it again, and then crash. `change` gets each map that n1 reports of n2, and the first one.
+fn with_reported_maps(
+    change: fn(&MemberState, &MemberState) -> Option<MemberState>,
+) -> Option<&'static str> {
+    let mut first = None;
+    let mut world = tampered(move |process, event| match event {
+        Event::MemberState { member, state } if process.id == 1 => {
+            let state = change(state, first.get_or_insert_with(|| state.clone()))?;
+            Some(Event::MemberState { member: member.clone(), state })
+        }
+        _ => Some(event.clone()),
+    });
+    let batch = || StateBatch::new().set(RUN_KEY, "1");
+    for batch in [batch().set("k", "v"), batch().delete("k"), batch().set("other", "v")] {
+        world.update_state(2, &batch);
+        world.run_for(SECOND);
+    }
+    world.crash(2);
+    world.run_for(60 * SECOND);
+    caught_by(&world.watch.checkers)
+}
+
+#[test]
+fn a_deleted_key_that_returns_and_a_map_that_stays_are_found() {
+    assert_eq!(with_reported_maps(|state, _| Some(state.clone())), None);
+    let goes_back = |state: &MemberState, first: &MemberState| {
+        Some(if state.version() == 3 { first } else { state }.clone())
+    };
+    assert_eq!(with_reported_maps(goes_back), Some("member state"));
+    let stays =
+        |state: &MemberState, _: &MemberState| Some(state.clone()).filter(|it| !it.is_empty());
+    assert_eq!(with_reported_maps(stays), Some("member state"));
+}
+
+#[test]
+fn a_map_that_its_owner_never_had_and_an_outdated_copy_are_found() {
+    let mut world = unmodified(&Config::lan());
+    world.update_state(2, &StateBatch::new().set(RUN_KEY, "1"));
+    assert!(outdated_copy(&world).is_some());
+    world.run_for(SECOND);
+    assert_eq!((outdated_copy(&world), caught_by(&world.watch)), (None, None));
+    let run = world.machine(2).unwrap().own().run_id().unwrap().to_string();
+    let run = u32::from_str_radix(&run, 16).unwrap().to_be_bytes();
+    let push = [b"abc\0\x02n2\x02n2", &run[..], b"\x02\x01\0\x01k\x02\x01\x01v\0"].concat();
+    forge(&mut world, &Message::MemberState(&push));
+    assert_eq!(caught_by(&world.watch), Some("member state"));
 }

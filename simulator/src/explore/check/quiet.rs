@@ -35,6 +35,11 @@ impl Check for Quiet {
         if !calm.is_untouched(context.actual.subject(about)) {
             return Ok(());
         }
+        // A record that has lost its extensions may get them back at any time.
+        let known = context.actual.record(process.id, about).map(|record| record.incarnation);
+        if matches!(event, Event::Renewed(member) if known == Some(member.incarnation)) {
+            return Ok(());
+        }
         let what = match member_of(event) {
             Some(member) => format!("lists n{about} as {}", member.state),
             None => "refuted a suspicion or its death".to_owned(),
