@@ -1,7 +1,6 @@
-//! Service discovery. Members announce a service in their meta. A consumer updates a table from events, and serves it
-//! as a web page.
+//! Service discovery. Members announce services in their member state, and a consumer lists them on a web page.
 //!
-//! The meta of a member is up to 512 bytes, which all members receive. Here it is a string such as `web=10.0.0.1:8080`.
+//! A service is a key such as `service/web`, whose value is its address. The keys go with their member.
 //! The page is at `/`, and has the same content as JSON at `/services.json`.
 //!
 //! Without arguments, the program starts three services and the page. It stops one service, waits until the page does
@@ -12,7 +11,6 @@
 //! cargo run --release --example service_discovery -- --serve 127.0.0.1:8080
 //! ```
 
-use std::collections::BTreeMap;
 use std::error::Error;
 use std::fmt::Write as _;
 use std::io::Write as _;
@@ -24,17 +22,16 @@ use axum::response::Html;
 use axum::routing::get;
 use axum::{Json, Router};
 use clap::Parser;
-use memberlist::net::NetTransport;
-use memberlist::{Config, Event, Member, Memberlist, Subscription};
+use memberlist::{Config, Memberlist, NodeState};
 use serde::Serialize;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 type Failure = Box<dyn Error + Send + Sync>;
 
 const ANY_PORT: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
+const PREFIX: &str = "service/";
 /// The longest time to wait. It is sufficient on a busy machine.
 const BOUND: Duration = Duration::from_secs(60);
 
@@ -46,90 +43,53 @@ struct Flags {
     serve: Option<SocketAddr>,
 }
 
-/// A live member and its service.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+/// A service of a live member.
+#[derive(Serialize)]
 struct Listed {
-    member: String,
-    addr: SocketAddr,
-    /// `alive` or `suspect`. The consumer decides whether to use a suspected member.
-    state: String,
-    /// `None` if the member announces no service.
-    service: Option<Service>,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-struct Service {
-    name: String,
+    service: String,
     at: SocketAddr,
+    member: String,
+    /// `alive` or `suspect`. The consumer decides whether to use a suspected member.
+    state: NodeState,
 }
 
-/// The members by name. Readers have a `watch::Receiver`, with which they can also wait for changes.
-type Table = BTreeMap<String, Listed>;
-
-impl From<&Member> for Listed {
-    fn from(member: &Member) -> Self {
-        // The meta comes from the network, so it may be invalid. Then the member is listed without a service.
-        let service = || {
-            let (name, at) = std::str::from_utf8(&member.node.meta).ok()?.split_once('=')?;
-            Some(Service { name: name.to_owned(), at: at.parse().ok()? })
-        };
-        Self {
-            member: member.id().to_string(),
-            addr: member.addr(),
-            state: member.state.to_string(),
-            service: service(),
+fn services(node: &Memberlist) -> Vec<Listed> {
+    let mut listed = Vec::new();
+    for member in node.members() {
+        for (key, value) in node.member_state(member.id()).with_prefix(PREFIX) {
+            // The value comes from the network, so it may be invalid.
+            let Ok(at) = String::from_utf8_lossy(value).parse() else { continue };
+            let service = key[PREFIX.len()..].to_owned();
+            listed.push(Listed {
+                service,
+                at,
+                member: member.id().to_string(),
+                state: member.state,
+            });
         }
     }
+    listed
 }
 
-/// Updates the table until the node is shut down.
-async fn follow(mut events: Subscription, table: watch::Sender<Table>) {
-    while let Some(event) = events.next().await {
-        table.send_modify(|table| match &event {
-            // The first event is a snapshot. Another one follows if this task was too slow, and replaces the table.
-            Event::Snapshot { members, .. } => {
-                let live = members.iter().filter(|member| member.state.is_live());
-                *table = live.map(|member| (member.id().to_string(), member.into())).collect();
-            }
-            // The member is live, and its meta, address or state may have changed.
-            Event::Joined(member)
-            | Event::Updated(member)
-            | Event::Suspected(member)
-            | Event::Cleared(member) => {
-                table.insert(member.id().to_string(), member.into());
-            }
-            Event::Left(member) => {
-                table.remove(member.id().as_str());
-            }
-            _ => {}
-        });
-    }
+fn page(node: Memberlist) -> Router {
+    let json = async |State(node): State<Memberlist>| Json(services(&node));
+    Router::new().route("/", get(html)).route("/services.json", get(json)).with_state(node)
 }
 
-fn page(table: watch::Receiver<Table>) -> Router {
-    Router::new().route("/", get(html)).route("/services.json", get(json)).with_state(table)
-}
-
-async fn json(State(table): State<watch::Receiver<Table>>) -> Json<Vec<Listed>> {
-    Json(table.borrow().values().cloned().collect())
-}
-
-async fn html(State(table): State<watch::Receiver<Table>>) -> Html<String> {
+async fn html(State(node): State<Memberlist>) -> Html<String> {
     let mut rows = String::new();
-    for Listed { member, addr, state, service } in table.borrow().values() {
-        let service =
-            service.as_ref().map_or("-".to_owned(), |s| format!("{} at {}", s.name, s.at));
-        let (member, service) = (escape(member), escape(&service));
+    for Listed { service, at, member, state } in services(&node) {
+        let (service, member) = (escape(&service), escape(&member));
         // Writing into a string cannot fail.
-        let _ = writeln!(rows, "<tr><td>{member}<td>{addr}<td>{state}<td>{service}");
+        let _ = writeln!(rows, "<tr><td>{service}<td>{at}<td>{member}<td>{state}");
     }
     let head = "<!doctype html><title>Services</title><meta http-equiv=refresh content=2>";
     Html(format!(
-        "{head}\n<table>\n<tr><th>member<th>address<th>state<th>service\n{rows}</table>\n"
+        "{head}\n<table>\n<tr><th>service<th>address<th>member<th>state\n{rows}</table>\n"
     ))
 }
 
-/// Escapes names and meta, which come from other nodes and must not become markup of the page.
+/// Escapes names and keys, which come from other nodes and must not become markup of the page.
 fn escape(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }
@@ -137,21 +97,20 @@ fn escape(text: &str) -> String {
 #[tokio::main]
 async fn main() -> Result<(), Failure> {
     let flags = Flags::parse();
-    let consumer = start("consumer", "").await?;
-    let (sender, table) = watch::channel(Table::new());
-    tokio::spawn(follow(consumer.subscribe(), sender));
+    let consumer = Memberlist::bind(ANY_PORT, Config::lan("consumer")).await?;
     let listener = TcpListener::bind(flags.serve.unwrap_or(ANY_PORT)).await?;
     let at = listener.local_addr()?;
-    tokio::spawn(axum::serve(listener, page(table)).into_future());
+    tokio::spawn(axum::serve(listener, page(consumer.clone())).into_future());
 
     let mut services = Vec::new();
-    for (name, meta) in [
-        ("web-1", "web=10.0.0.1:8080"),
-        ("web-2", "web=10.0.0.2:8080"),
-        ("cache", "redis=10.0.0.3:6379"),
+    for (name, key, addr) in [
+        ("web-1", "service/web", "10.0.0.1:8080"),
+        ("web-2", "service/web", "10.0.0.2:8080"),
+        ("cache", "service/redis", "10.0.0.3:6379"),
     ] {
-        let service = start(name, meta).await?;
-        service.join([consumer.addr().to_string()]).await?;
+        let service = Memberlist::bind(ANY_PORT, Config::lan(name)).await?;
+        service.set_state(key, addr).await?;
+        service.join(consumer.addr()).await?;
         services.push(service);
     }
     say(&format!("http://{at}/ and http://{at}/services.json"));
@@ -163,7 +122,7 @@ async fn main() -> Result<(), Failure> {
     let all =
         until_page(at, "all services are listed", |page| listed.iter().all(|s| page.contains(s)));
     say(&all.await?);
-    // This sends no leave message, as if the machine had lost power. The page changes when the member is declared dead.
+    // This sends no leave message, as if the process had crashed. The page changes when the member is declared dead.
     services[1].shutdown().await;
     let gone = until_page(at, "web-2 is not listed any more", |page| !page.contains("web-2"));
     say(&gone.await?);
@@ -173,14 +132,6 @@ async fn main() -> Result<(), Failure> {
         (false, true) => Ok(()),
         _ => Err("the page and the JSON have different content".into()),
     }
-}
-
-async fn start(name: &str, meta: &'static str) -> Result<Memberlist<NetTransport>, Failure> {
-    let mut config = Config::local(name).with_meta(meta);
-    // A failed member is declared dead after some seconds, so that the example ends soon.
-    config.protocol.probe_interval = Duration::from_millis(500);
-    config.protocol.suspicion_max_timeout_mult = 2;
-    Ok(Memberlist::start(NetTransport::bind_addr(ANY_PORT)?, config).await?)
 }
 
 /// Fetches the page until it fits.

@@ -1,6 +1,6 @@
 //! A web service that is ready to copy: several processes share a cache.
 //!
-//! - **Peers**: each process announces its web address in its meta.
+//! - **Peers**: each process publishes its web address in its member state. A process without one gets no pages.
 //! - **Consistent hashing**: each page belongs to one process. The others redirect to it. When a member joins or goes,
 //!   only its share of the pages moves.
 //! - **Invalidation**: a change of a page is broadcast, and the owner drops its copy.
@@ -22,7 +22,6 @@ mod trial;
 
 use std::collections::HashMap;
 use std::error::Error;
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::io::Write;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -35,9 +34,9 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
 use clap::Parser;
-use memberlist::{Builder, Config, Memberlist, Messages, net::NetTransport, typed};
+use memberlist::{Builder, Config, Memberlist, Messages, net::NetTransport};
 use metrics_exporter_prometheus::PrometheusBuilder;
-use serde::{Deserialize, Serialize};
+use siphasher::sip::SipHasher13;
 use tokio::net::TcpListener;
 
 type Failure = Box<dyn Error + Send + Sync>;
@@ -62,18 +61,6 @@ struct Flags {
     join: Vec<String>,
 }
 
-/// The meta of each member.
-#[derive(Serialize, Deserialize)]
-struct Announcement {
-    http: SocketAddr,
-}
-
-#[derive(Serialize, Deserialize)]
-enum Message {
-    /// A page has changed.
-    Invalidate(String),
-}
-
 struct Service {
     node: Memberlist,
     data: PathBuf,
@@ -88,14 +75,11 @@ impl Service {
 
     /// Returns the name and web address of the member to which a page belongs: the one with the highest hash.
     fn owner(&self, page: &str) -> Option<(String, SocketAddr)> {
-        let hasher = BuildHasherDefault::<DefaultHasher>::new();
-        let member = self
-            .node
-            .alive_members()
-            .into_iter()
-            .max_by_key(|member| hasher.hash_one((member.id().as_str(), page)))?;
-        let announced: Announcement = typed::decode(&member.node.meta).ok()?;
-        Some((member.id().to_string(), announced.http))
+        let ready = self.node.alive_members().into_iter().filter_map(|member| {
+            let http = self.node.member_state(member.id()).get_str("http")?.parse().ok()?;
+            Some((member.id().to_string(), http))
+        });
+        ready.max_by_key(|(name, _)| SipHasher13::new().hash(format!("{name}/{page}").as_bytes()))
     }
 
     /// Returns the file of a page, unless its name could lead to another directory.
@@ -134,17 +118,14 @@ async fn write_page(
     let file = service.file(&page).ok_or((StatusCode::BAD_REQUEST, "invalid name".to_owned()))?;
     tokio::fs::write(file, text).await.map_err(|error| failed(&error))?;
     service.cache().remove(&page);
-    let message = typed::encode(&Message::Invalidate(page)).map_err(|error| failed(&error))?;
-    service.node.broadcast(message).await.map_err(|error| failed(&error))?;
+    service.node.broadcast(page).await.map_err(|error| failed(&error))?;
     Ok(StatusCode::NO_CONTENT)
 }
 
+/// Drops the pages that other processes have changed.
 async fn receive(service: Arc<Service>, mut messages: Messages) {
     while let Some(message) = messages.next().await {
-        match message.decode() {
-            Ok(Message::Invalidate(page)) => drop(service.cache().remove(&page)),
-            Err(error) => say(&format!("ignored a message: {error}")),
-        }
+        service.cache().remove(&*String::from_utf8_lossy(&message.payload));
     }
 }
 
@@ -154,11 +135,12 @@ async fn serve(name: String, flags: Flags) -> Result<(), Failure> {
     let http = listener.local_addr()?;
     tokio::fs::create_dir_all(&flags.data).await?;
 
-    let mut config = Config::lan(name).with_meta(typed::encode(&Announcement { http })?);
+    let mut config = Config::lan(name);
     // The node retries while it is alone, so the processes can start in any order.
     config.seeds = flags.join;
     let (builder, messages) = Builder::new(config).messages();
     let node = builder.start(NetTransport::bind_addr(flags.bind)?).await?;
+    node.set_state("http", http.to_string()).await?;
     say(&format!("ready http={http} cluster={}", node.addr()));
 
     let service = Arc::new(Service { node, data: flags.data, cache: Mutex::default() });
