@@ -272,6 +272,9 @@ pub(crate) struct MemberReport {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) zone: Option<String>,
     pub(super) incarnation: u32,
+    /// Changes when the member restarts. Go nodes and releases before 0.1.2 have none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) run_id: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) reason: Option<String>,
 }
@@ -317,6 +320,7 @@ impl From<&Member> for MemberReport {
             tags: tags::decode(&member.node.meta),
             zone: member.zone().map(str::to_owned),
             incarnation: member.incarnation,
+            run_id: member.run_id().map(|id| id.to_string()),
             reason: death.map(ToString::to_string),
         }
     }
@@ -333,6 +337,7 @@ impl MemberReport {
             tags: Some(member.tags),
             zone: None,
             incarnation: 0,
+            run_id: None,
             reason: None,
         }
     }
