@@ -35,17 +35,22 @@ impl Process {
     }
 
     /// Does the same, and also returns the event `ready`.
-    pub fn spawn_with(name: &'static str, mut command: Command) -> (Self, Value) {
+    pub fn spawn_with(name: &'static str, command: Command) -> (Self, Value) {
+        let mut process = Self::spawn_client(name, command);
+        let ready = process.event("ready");
+        assert_eq!(ready["name"], name);
+        process.addr = ready["addr"].as_str().unwrap().to_owned();
+        (process, ready)
+    }
+
+    /// Starts a program that has no event `ready` and no address.
+    pub fn spawn_client(name: &'static str, mut command: Command) -> Self {
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         let (input, output) = (child.stdin.take(), child.stdout.take().unwrap());
         let lines = lines_of(output);
         let log = child.stderr.take().map(lines_of);
         let (pending, addr) = (Vec::new(), String::new());
-        let mut process = Self { name, child, input, lines, log, pending, addr };
-        let ready = process.event("ready");
-        assert_eq!(ready["name"], name);
-        process.addr = ready["addr"].as_str().unwrap().to_owned();
-        (process, ready)
+        Self { name, child, input, lines, log, pending, addr }
     }
 
     /// Writes a line to the standard input.

@@ -72,6 +72,7 @@ impl Agent {
                 Err(error) => Report::error(Some("ping"), error),
             },
             Command::Meta(meta) => self.update_meta(meta).await,
+            Command::State(command) => return self.execute_state(command, output).await,
             Command::Join(seeds) => return self.join(&seeds, output).await,
             Command::Explain(name) => self.explain(&name).await,
             Command::Health => match self.node.health().await {

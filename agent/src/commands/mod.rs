@@ -8,10 +8,12 @@ mod execute;
 pub(crate) mod join;
 mod keys;
 mod serf;
+pub(crate) mod state;
 
 use self::arguments::Arguments;
 use self::keys::KeysCommand;
 use self::serf::SerfCommand;
+use self::state::{STATE, StateCommand};
 
 /// The command on a line.
 #[derive(Debug)]
@@ -22,6 +24,7 @@ pub(crate) enum Command {
     Send { name: String, text: String, reliably: bool },
     Ping(String),
     Meta(String),
+    State(StateCommand),
     Join(Vec<String>),
     Explain(String),
     Health,
@@ -45,7 +48,7 @@ pub(crate) struct BadCommand {
 }
 
 /// Every command with its description, in the order of the help.
-pub(crate) const HELP: [(&str, &str); 29] = [
+pub(crate) const HELP: [(&str, &str); 33] = [
     ("members", "list the members, and those that left or failed"),
     ("info", "print the name, addresses, health and uptime of this node"),
     ("join ADDR...", "join a cluster through any of these members"),
@@ -54,6 +57,10 @@ pub(crate) const HELP: [(&str, &str); 29] = [
     ("send-packet NAME TEXT", "send a string to one member in one packet, best effort"),
     ("ping NAME", "measure the round trip to a member"),
     ("meta [TEXT]", "change the meta of this node, or delete it"),
+    ("state set KEY VALUE", "set a key of this node; KEY=VALUE... sets several at once"),
+    ("state get [NAME [KEY]]", "print the state of all members, of one member, or one key"),
+    ("state delete KEY...", "delete keys of this node, all at once"),
+    ("state watch [PREFIX]", "print the keys of all members, and then each change"),
     ("explain NAME", "explain why a member is in its state"),
     ("health", "explain the health score of this node"),
     ("stats", "print the counters of this node"),
@@ -141,6 +148,7 @@ fn parse_rest(command: &str, mut rest: Arguments<'_>) -> Result<Command, String>
             let seeds = required(Some(rest.text().trim()), "at least one ADDR")?;
             Command::Join(seeds.split_whitespace().map(str::to_owned).collect())
         }
+        (STATE, _) => Command::State(StateCommand::parse(rest)?),
         ("keys", _) => Command::Keys(KeysCommand::parse(&rest.text())?),
         ("tls", ["reload"]) => Command::TlsReload,
         ("tls", words) if words.first() != Some(&"reload") => {

@@ -13,9 +13,11 @@ pub(crate) mod stdin;
 use std::future::Future;
 
 use tokio::sync::mpsc;
+use tokio::task::JoinSet;
 
-use self::stdin::{Line, MAX_LINE_BYTES};
+use self::stdin::Line;
 use crate::commands::join::report_seeds;
+use crate::commands::state::{StateCommand, report_state_changes};
 use crate::commands::{self, Command};
 use crate::node::Agent;
 use crate::node::signals::Signals;
@@ -36,6 +38,8 @@ pub(crate) enum Stop {
 /// What follows a command: the next command, or the end of the agent.
 enum Flow {
     Continue,
+    /// The next command, while a watch of this prefix runs in the background. It replaces the previous watch.
+    Watch(String),
     Quit,
 }
 
@@ -57,9 +61,18 @@ impl Agent {
                 // A panic is already in the log.
                 let _ = (&mut seed_report).await;
             }
+            // Dropping the set ends its task.
+            let mut watching = JoinSet::new();
             while let Some(line) = lines.recv().await {
-                if let Flow::Quit = self.handle(line, output).await {
-                    return;
+                match self.handle(line, output).await {
+                    Flow::Continue => {}
+                    Flow::Watch(prefix) => {
+                        watching.shutdown().await;
+                        if let Some(watch) = self.start_watch(prefix, output).await {
+                            watching.spawn(report_state_changes(watch, output.clone()));
+                        }
+                    }
+                    Flow::Quit => return,
                 }
             }
             std::future::pending().await
@@ -80,8 +93,8 @@ impl Agent {
                 output.send(Report::error(None, text)).await;
                 return Flow::Continue;
             }
-            Line::TooLong => {
-                let text = format!("a line of more than {MAX_LINE_BYTES} bytes was skipped");
+            Line::TooLong { limit } => {
+                let text = format!("a line of more than {limit} bytes was skipped");
                 output.send(Report::error(None, text)).await;
                 return Flow::Continue;
             }
@@ -89,6 +102,7 @@ impl Agent {
         match parsed {
             Ok(None) => Flow::Continue,
             Ok(Some(Command::Quit)) => Flow::Quit,
+            Ok(Some(Command::State(StateCommand::Watch { prefix }))) => Flow::Watch(prefix),
             Ok(Some(command)) => {
                 self.execute(command, output).await;
                 Flow::Continue

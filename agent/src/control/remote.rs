@@ -7,6 +7,7 @@ use clap::{Arg, ArgAction, ArgMatches, Command};
 
 use super::socket::EVENTS;
 use crate::commands::HELP;
+use crate::commands::state::STATE;
 
 /// A command for a running agent.
 pub(crate) struct Remote {
@@ -26,7 +27,11 @@ fn commands() -> Vec<(&'static str, &'static str)> {
     let mut all = vec![(EVENTS, "print all events of the cluster, until Ctrl-C")];
     for (usage, what) in HELP {
         let name = usage.split(' ').next().unwrap_or(usage);
-        let what = if name == "keys" { "list or change the keys of the cluster" } else { what };
+        let what = match name {
+            "keys" => "list or change the keys of the cluster",
+            STATE => "change, print or watch the keys and values that members publish",
+            _ => what,
+        };
         if !EXCLUDED.contains(&name) && all.iter().all(|(known, _)| *known != name) {
             all.push((name, what));
         }
@@ -69,7 +74,11 @@ pub(crate) fn subcommands() -> impl Iterator<Item = Command> {
         let parts = parts.into_iter().map(|((part, rest), what)| {
             Command::new(part).about(what).disable_version_flag(true).arg(words(rest))
         });
-        command.subcommand_required(true).subcommands(parts).args(KEYS_FLAGS.map(|(flag, what)| {
+        let command = command.subcommand_required(true).subcommands(parts);
+        if name == STATE {
+            return command;
+        }
+        command.args(KEYS_FLAGS.map(|(flag, what)| {
             Arg::new(flag).long(flag).action(ArgAction::SetTrue).global(true).help(what)
         }))
     })

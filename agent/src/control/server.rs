@@ -42,22 +42,38 @@ mod unix {
     use tracing::{info, warn};
 
     use super::*;
+    use crate::commands::state::{STATE, StateCommand};
+    use crate::commands::{self, Command};
     use crate::control::socket::{Answer, EVENTS, file_stem, socket_dirs};
-    use crate::control::stdin::{Line, MAX_LINE_BYTES};
+    use crate::control::stdin::{Line, MAX_STATE_LINE_BYTES};
     use crate::output::report::Report;
-    use crate::output::{Entry, Output};
+    use crate::output::{Entry, Output, QUEUE};
 
     /// The maximum number of clients that wait for the answer to a command. Further ones wait.
     const MAX_CLIENTS: usize = 32;
-    /// The maximum number of clients of `events`. Further ones get an error.
+    /// The maximum number of clients of `events`, and that of `state watch`. Further ones get an error.
     const MAX_SUBSCRIBERS: usize = 32;
+    /// The number of reports that wait for a client of `state watch`. Each may be large, so a slow client skips versions.
+    const WATCH_QUEUE: usize = 1;
     /// The time between two checks whether a client that has shut down its sending side is still there.
     const HANGUP_CHECK_INTERVAL: Duration = Duration::from_millis(200);
     /// The length of `text` or `json`, of the longest command, and of two line breaks.
-    const MAX_REQUEST_BYTES: u64 = 4 + MAX_LINE_BYTES as u64 + 2;
+    const MAX_REQUEST_BYTES: u64 = 4 + MAX_STATE_LINE_BYTES as u64 + 2;
     /// The longest time to receive a command.
     const MAX_REQUEST_TIME: Duration = Duration::from_secs(10);
     const ACCEPT_BACKOFF: Duration = Duration::from_secs(1);
+
+    /// A command that is answered until the client closes the connection.
+    enum Subscription {
+        Events,
+        Watch(Command),
+    }
+
+    /// The free places for each kind of [`Subscription`].
+    struct Subscribers {
+        events: Semaphore,
+        watches: Semaphore,
+    }
 
     /// An open socket. Dropping it removes its file.
     pub(crate) struct Socket {
@@ -146,7 +162,10 @@ mod unix {
 
     async fn accept(listener: UnixListener, agent: Arc<Agent>) {
         let places = Arc::new(Semaphore::new(MAX_CLIENTS));
-        let subscribers = Arc::new(Semaphore::new(MAX_SUBSCRIBERS));
+        let subscribers = Arc::new(Subscribers {
+            events: Semaphore::new(MAX_SUBSCRIBERS),
+            watches: Semaphore::new(MAX_SUBSCRIBERS),
+        });
         // The semaphore is never closed.
         while let Ok(place) = Arc::clone(&places).acquire_owned().await {
             match listener.accept().await {
@@ -170,7 +189,7 @@ mod unix {
         client: UnixStream,
         agent: Arc<Agent>,
         place: OwnedSemaphorePermit,
-        subscribers: &Semaphore,
+        subscribers: &Subscribers,
     ) -> io::Result<()> {
         let (read, write) = client.into_split();
         let mut read = BufReader::new(read.take(MAX_REQUEST_BYTES));
@@ -183,27 +202,20 @@ mod unix {
             // Another process has only checked whether this agent runs.
             return Ok(());
         }
-        let command = match command.strip_suffix(b"\n") {
-            Some(line) => String::from_utf8(line.to_vec()).map_or(Line::NotUtf8, Line::Text),
-            None => Line::TooLong,
-        };
-        let (output, entries) = Output::to_client(form == b"json\n");
-        if !is_events(&command) {
+        let is_cut = command.pop_if(|last| *last == b'\n').is_none();
+        let command = Line::new(command, is_cut);
+        let subscription = Subscription::of(&command);
+        let is_watch = matches!(subscription, Some(Subscription::Watch(_)));
+        let capacity = if is_watch { WATCH_QUEUE } else { QUEUE };
+        let (output, entries) = Output::to_client(form == b"json\n", capacity);
+        let Some(subscription) = subscription else {
             // The command continues if the client hangs up, as a command on standard input does.
             tokio::spawn(async move { agent.handle(command, &output).await });
             return write_answers(entries, write).await;
-        }
+        };
         drop(place);
-        let permit = subscribers.try_acquire();
         let report = async {
-            match &permit {
-                Ok(_) => agent.report_all_events(output).await,
-                Err(_) => {
-                    let text = format!("{MAX_SUBSCRIBERS} clients read the events already");
-                    output.send(Report::error(Some(EVENTS), text)).await;
-                    drop(output);
-                }
-            }
+            subscription.report(&agent, subscribers, output).await;
             std::future::pending().await
         };
         tokio::select! {
@@ -213,10 +225,35 @@ mod unix {
         }
     }
 
-    fn is_events(command: &Line) -> bool {
-        let Line::Text(line) = command else { return false };
-        line.trim() == EVENTS
-            || serde_json::from_str(line).is_ok_and(|[it]: [String; 1]| it == EVENTS)
+    impl Subscription {
+        /// Returns `None` for all other commands, and for invalid lines.
+        fn of(command: &Line) -> Option<Self> {
+            let Line::Text(line) = command else { return None };
+            if line.trim() == EVENTS
+                || serde_json::from_str(line).is_ok_and(|[it]: [String; 1]| it == EVENTS)
+            {
+                return Some(Self::Events);
+            }
+            let command = commands::parse(line).ok()??;
+            matches!(command, Command::State(StateCommand::Watch { .. }))
+                .then_some(Self::Watch(command))
+        }
+
+        /// Reports until the node is shut down, or reports that no place is free.
+        async fn report(self, agent: &Agent, subscribers: &Subscribers, output: Output) {
+            let (places, name, activity) = match self {
+                Self::Events => (&subscribers.events, EVENTS, "read the events"),
+                Self::Watch(_) => (&subscribers.watches, STATE, "watch the state"),
+            };
+            let Ok(_place) = places.try_acquire() else {
+                let text = format!("{MAX_SUBSCRIBERS} clients {activity} already");
+                return output.send(Report::error(Some(name), text)).await;
+            };
+            match self {
+                Self::Events => agent.report_all_events(output).await,
+                Self::Watch(command) => agent.execute(command, &output).await,
+            }
+        }
     }
 
     async fn write_answers(

@@ -2,7 +2,7 @@
 //!
 //! A client sends two lines: `text` or `json`, and a command as words or as a JSON list. The agent answers with one
 //! [`Answer`] a line, and closes the connection after the last one.
-//! The command `events` is answered until the client closes the connection.
+//! The commands `events` and `state watch` are answered until the client closes the connection.
 
 use std::path::{Path, PathBuf};
 

@@ -10,8 +10,12 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 
+use crate::commands::state::STATE;
+
 /// The maximum length of a line in bytes, without the line break.
-pub(crate) const MAX_LINE_BYTES: usize = 64 * 1024;
+const MAX_LINE_BYTES: usize = 64 * 1024;
+/// The same for a `state` command. A value may have 64 KiB and a batch 1 MiB, and JSON escapes make them longer.
+pub(crate) const MAX_STATE_LINE_BYTES: usize = 2 << 20;
 
 /// The interval between two attempts to read while the agent is in the background.
 const BACKGROUND_RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -21,8 +25,23 @@ const BACKGROUND_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) enum Line {
     Text(String),
     NotUtf8,
-    /// The line has more than [`MAX_LINE_BYTES`] and was skipped.
-    TooLong,
+    /// The line has more than `limit` bytes and was skipped.
+    TooLong {
+        limit: usize,
+    },
+}
+
+impl Line {
+    /// Checks a line without its line feed. `is_cut` marks a line whose end is missing.
+    pub(crate) fn new(line: Vec<u8>, is_cut: bool) -> Self {
+        let mut words = line.split(|byte| byte.is_ascii_whitespace() || b"[\"".contains(byte));
+        let is_state = words.find(|word| !word.is_empty()) == Some(STATE.as_bytes());
+        let limit = if is_state { MAX_STATE_LINE_BYTES } else { MAX_LINE_BYTES };
+        if is_cut || line.len() > limit {
+            return Self::TooLong { limit };
+        }
+        String::from_utf8(line).map_or(Self::NotUtf8, Self::Text)
+    }
 }
 
 /// Starts the thread. The channel closes at the end of the input.
@@ -86,7 +105,7 @@ fn next_line(input: &mut impl BufRead) -> io::Result<Option<Line>> {
         any = true;
         let end = buffer.iter().position(|byte| *byte == b'\n');
         let part = &buffer[..end.unwrap_or(buffer.len())];
-        too_long |= line.len() + part.len() > MAX_LINE_BYTES;
+        too_long |= line.len() + part.len() > MAX_STATE_LINE_BYTES;
         if !too_long {
             line.extend_from_slice(part);
         }
@@ -97,11 +116,8 @@ fn next_line(input: &mut impl BufRead) -> io::Result<Option<Line>> {
             break;
         }
     }
-    if too_long {
-        return Ok(Some(Line::TooLong));
-    }
     if line.last() == Some(&b'\r') {
         line.pop();
     }
-    Ok(Some(String::from_utf8(line).map_or(Line::NotUtf8, Line::Text)))
+    Ok(Some(Line::new(line, too_long)))
 }

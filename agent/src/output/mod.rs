@@ -15,6 +15,7 @@ pub(crate) mod credentials;
 pub(crate) mod keys;
 pub(crate) mod report;
 pub(crate) mod sanitize;
+pub(crate) mod state;
 mod text;
 
 use std::io::{self, Write};
@@ -22,12 +23,13 @@ use std::thread;
 use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
+use tokio::task::spawn_blocking;
 use tracing::warn;
 
 use self::report::Report;
 
 /// The number of reports that wait to be written.
-const QUEUE: usize = 256;
+pub(crate) const QUEUE: usize = 256;
 /// The backoff before a write is repeated, if the output does not block and its reader is slow.
 const WRITE_BACKOFF: Duration = Duration::from_millis(10);
 
@@ -69,9 +71,9 @@ impl Output {
         Ok((Self { queue, json }, Writer(finished)))
     }
 
-    /// Creates an output for one client, which reads the entries itself.
-    pub(crate) fn to_client(json: bool) -> (Self, mpsc::Receiver<Entry>) {
-        let (queue, receiver) = mpsc::channel(QUEUE);
+    /// Creates an output for one client, which reads the entries itself. Up to `capacity` reports wait for it.
+    pub(crate) fn to_client(json: bool, capacity: usize) -> (Self, mpsc::Receiver<Entry>) {
+        let (queue, receiver) = mpsc::channel(capacity);
         (Self { queue, json }, receiver)
     }
 
@@ -88,6 +90,15 @@ impl Output {
     pub(crate) async fn send(&self, report: Report) {
         // If the queue is closed, `closed` stops the agent.
         let _ = self.queue.send(self.entry(&report)).await;
+    }
+
+    /// Queues a report that may have many MiB. Another thread builds and formats it, so that it delays no probe.
+    pub(crate) async fn send_large(&self, build: impl FnOnce() -> Report + Send + 'static) {
+        let output = self.clone();
+        // A panic is already in the log.
+        if let Ok(entry) = spawn_blocking(move || output.entry(&build())).await {
+            let _ = self.queue.send(entry).await;
+        }
     }
 
     /// Queues a report, or drops it if the queue is full.

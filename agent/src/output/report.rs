@@ -13,6 +13,7 @@ use serde::{Serialize, Serializer};
 use super::credentials::Credentials;
 use super::keys::KeysReport;
 use super::sanitize::{escape_json, lossy, without_keys};
+use super::state::StateReport;
 
 /// One event or answer. In JSON, the field `event` has the name of the variant.
 #[derive(Serialize)]
@@ -229,6 +230,9 @@ pub(crate) enum Report {
         #[serde(serialize_with = "as_sorted_map")]
         commands: &'static [(&'static str, &'static str)],
     },
+    /// The inner report sets the field `event`.
+    #[serde(untagged)]
+    MemberState(StateReport),
 }
 
 fn as_sorted_map<S: Serializer>(rows: &[(&str, &str)], serializer: S) -> Result<S::Ok, S::Error> {
@@ -473,6 +477,7 @@ impl Report {
                 | State { .. }
                 | UserEvent { .. }
                 | Query { .. }
+                | MemberState(StateReport::Snapshot { .. } | StateReport::Change { .. })
         )
     }
 

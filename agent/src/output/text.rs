@@ -111,6 +111,7 @@ impl Report {
                 line("pong", name, &format!("{addr:<21}  {rtt_ms:.3} ms"))
             }
             Self::Meta { name, meta } => line("meta", name, meta),
+            Self::MemberState(state) => state.text(),
             Self::Explain(diagnosis) => diagnosis.text("explain"),
             Self::Health(diagnosis) => diagnosis.text("health"),
             Self::Stats(counts) => counts.text(),
@@ -234,7 +235,7 @@ impl Counts {
 }
 
 /// Formats an output line: the event, the name, and the rest.
-fn line(word: &str, name: &str, rest: &str) -> String {
+pub(super) fn line(word: &str, name: &str, rest: &str) -> String {
     let (name, rest) = (clean(name), clean(rest));
     format!("{word:<9} {name:<16} {rest}").trim_end().to_owned()
 }

@@ -11,20 +11,20 @@ use memberlist_tests::program::{Agent, KEY, TempDir, program};
 use serde_json::Value;
 
 /// Starts an agent that keeps its socket in this directory.
-fn start(dir: &TempDir, name: &'static str, more: &[&str]) -> Agent {
+pub(crate) fn start(dir: &TempDir, name: &'static str, more: &[&str]) -> Agent {
     let mut command = Command::new(program());
     command.args(["--name", name, "--bind", "127.0.0.1:0", "--preset", "local", "--json"]);
     command.args(more).env("XDG_RUNTIME_DIR", dir.file(""));
     Agent::spawn(name, command)
 }
 
-fn ask(dir: &TempDir, command: &[&str]) -> Output {
+pub(crate) fn ask(dir: &TempDir, command: &[&str]) -> Output {
     let mut client = Command::new(program());
     client.args(command).env("XDG_RUNTIME_DIR", dir.file("")).stdin(Stdio::null());
     client.output().unwrap()
 }
 
-fn json(output: &Output) -> Value {
+pub(crate) fn json(output: &Output) -> Value {
     assert!(output.status.success(), "{output:?}");
     serde_json::from_slice(&output.stdout).unwrap()
 }
@@ -124,10 +124,10 @@ fn a_stopped_agent_blocks_no_command_for_another_one() {
 }
 
 /// Subscribes as `nc` does, which shuts down its sending side. Returns the client and the first answer.
-fn subscribe(path: &str) -> (BufReader<UnixStream>, String) {
+pub(crate) fn subscribe(path: &str, command: &str) -> (BufReader<UnixStream>, String) {
     let mut client = UnixStream::connect(path).unwrap();
     client.set_read_timeout(Some(BOUND)).unwrap();
-    client.write_all(b"text\nevents\n").unwrap();
+    client.write_all(format!("text\n{command}\n").as_bytes()).unwrap();
     client.shutdown(std::net::Shutdown::Write).unwrap();
     let mut client = BufReader::new(client);
     let mut first = String::new();
@@ -142,9 +142,9 @@ fn clients_of_events_block_no_command_and_free_their_places() {
     let a = start(&dir, "a", &["--socket", &path]);
     let mut both = [start(&dir, "b", &["--join", &a.addr]), a];
     know_each_other(&mut both);
-    let mut clients: Vec<_> = (0..32).map(|_| subscribe(&path)).collect();
+    let mut clients: Vec<_> = (0..32).map(|_| subscribe(&path, "events")).collect();
     assert!(clients.iter().all(|(_, first)| first.contains("join") && first.contains("Z\"")));
-    assert!(subscribe(&path).1.contains("32 clients"));
+    assert!(subscribe(&path, "events").1.contains("32 clients"));
     json(&ask(&dir, &["info", "--json", "--socket", &path]));
 
     both[0].say("meta new");
@@ -153,7 +153,7 @@ fn clients_of_events_block_no_command_and_free_their_places() {
     assert!(next.contains("update"), "{next}");
     drop(clients);
     let start = std::time::Instant::now();
-    while !subscribe(&path).1.contains("join") {
+    while !subscribe(&path, "events").1.contains("join") {
         assert!(start.elapsed() < BOUND);
         std::thread::sleep(std::time::Duration::from_millis(20));
     }

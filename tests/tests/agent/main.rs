@@ -20,6 +20,7 @@ mod serf;
 mod serf_config;
 mod serf_handlers;
 mod settings;
+mod state;
 mod terminal;
 mod tls;
 mod zones;
