@@ -643,5 +643,6 @@ impl<T: Transport> Drop for Driver<T> {
         self.shared.watchers.abort();
         self.shared.hub.close();
         self.context.handler.close();
+        self.context.reliable.close();
     }
 }

@@ -74,6 +74,9 @@ where
     S: AsyncRead + AsyncWrite + Unpin,
 {
     loop {
+        if context.reliable.is_closed() {
+            return Ok(None);
+        }
         let outcome = match topic {
             requests::TOPIC => {
                 requests::serve_one(channel, context, peer, body, slots.allow_reuse()).await?

@@ -1,7 +1,7 @@
 //! What a node remembers about reliable messages: their identifiers, and the form that each peer supports.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -30,6 +30,7 @@ pub(crate) struct Reliable {
     repeated: AtomicU64,
     delayed: AtomicU64,
     delay_warnings: SharedLimit,
+    is_closed: AtomicBool,
 }
 
 /// The form in which a peer accepts messages.
@@ -53,7 +54,17 @@ impl Reliable {
             repeated: AtomicU64::new(0),
             delayed: AtomicU64::new(0),
             delay_warnings: SharedLimit::default(),
+            is_closed: AtomicBool::new(false),
         }
+    }
+
+    /// Records the shutdown. The task of an open stream may run for a moment longer, but must accept nothing.
+    pub(crate) fn close(&self) {
+        self.is_closed.store(true, Ordering::Release);
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        self.is_closed.load(Ordering::Acquire)
     }
 
     /// Returns an identifier that no other node can guess.

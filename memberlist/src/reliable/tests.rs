@@ -119,6 +119,20 @@ fn each_receiver_gets_its_own_identifier() {
     assert_ne!(reliable.new_id(), reliable.new_id());
 }
 
+/// The sender repeats an unanswered message on a new stream, which reaches the next process at this address.
+#[tokio::test(start_paused = true)]
+async fn an_open_stream_accepts_no_message_after_the_shutdown() {
+    let b = Receiver::new(16);
+    let (mut channel, served) = b.serve(unverified());
+    assert_eq!(send_head(&mut channel, &Head { reuses: true, ..head(1) }).await, GO_ON);
+    send_message(&mut channel).await;
+    assert_eq!(status(&mut channel).await, TAKEN);
+    b.context.reliable.close();
+    channel.send(MessageFrames::request(TOPIC, head(2).encode())).await.unwrap();
+    assert!(matches!(channel.receive().await, Err(ChannelError::Eof)));
+    served.await.unwrap().unwrap();
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_message_whose_receipt_was_lost_is_delivered_once() {
     let mut b = Receiver::new(16);
