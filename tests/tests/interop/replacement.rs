@@ -121,3 +121,33 @@ fn go_nodes_are_replaced_one_by_one_with_label_and_key() {
     let sealed = Options { label: "blue", keys: vec![KEY], ..Options::default() };
     replaced(&Options { wire: "mixed", preset: RELIABLE_PRESET, ..sealed });
 }
+
+/// The agents join through a Go node, which forwards their records without run ids.
+#[test]
+#[ignore = "needs Go: cargo test -p memberlist-tests --test interop -- --ignored"]
+fn agents_share_member_state_beside_go_nodes() {
+    let options = Options { wire: "mixed", preset: RELIABLE_PRESET, ..Options::default() };
+    let mut all: Vec<Process> = Vec::new();
+    for (name, kind) in
+        NAMES.into_iter().zip([Kind::Go, Kind::Go, Kind::Agent, Kind::Agent, Kind::Agent])
+    {
+        let mut node = kind.start(name, &any_port(), &options, &[]);
+        if let Some(seed) = all.first() {
+            join(&mut node, &seed.addr);
+        }
+        all.push(node);
+    }
+    know_each_other(&mut all);
+    all[3..].iter_mut().for_each(|reader| drop(reader.ask("state watch", "state_snapshot")));
+    for value in ["small".to_owned(), "large".repeat(2000)] {
+        all[2].ask(&format!("state set key {value}"), "state_set");
+        for reader in &mut all[3..] {
+            assert_eq!(reader.event("state_change")["entries"][0]["text"], value.as_str());
+        }
+    }
+    messages(&mut all);
+    assert_quiet(&all);
+    for go_node in all.drain(..2) {
+        assert_eq!(checks::warnings(go_node), [""; 0]);
+    }
+}
