@@ -14,7 +14,6 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures::{Stream, StreamExt};
-use memberlist::net::NetTransport;
 use memberlist::{Builder, Bytes, Config, Member, MemberChange, Memberlist, NodeId, RequestError};
 use tokio::time::{sleep, timeout};
 use tower::balance::p2c::Balance;
@@ -65,7 +64,7 @@ fn discover(
 /// Starts a server that answers each request.
 async fn serve(name: &str, at: SocketAddr, seed: SocketAddr) -> Result<Memberlist, BoxError> {
     let (builder, mut requests) = Builder::new(Config::lan(name)).requests();
-    let node = builder.start(NetTransport::bind_addr(at)?).await?;
+    let node = builder.bind(at).await?;
     tokio::spawn(async move {
         while let Some(request) = requests.next().await {
             request.respond("pong");

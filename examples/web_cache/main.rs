@@ -34,9 +34,8 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
 use clap::Parser;
-use memberlist::{Builder, Config, Memberlist, Messages, net::NetTransport};
+use memberlist::{Builder, Config, Memberlist, Messages};
 use metrics_exporter_prometheus::PrometheusBuilder;
-use siphasher::sip::SipHasher13;
 use tokio::net::TcpListener;
 
 type Failure = Box<dyn Error + Send + Sync>;
@@ -73,13 +72,11 @@ impl Service {
         self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the name and web address of the member to which a page belongs: the one with the highest hash.
-    fn owner(&self, page: &str) -> Option<(String, SocketAddr)> {
-        let ready = self.node.alive_members().into_iter().filter_map(|member| {
-            let http = self.node.member_state(member.id()).get_str("http")?.parse().ok()?;
-            Some((member.id().to_string(), http))
-        });
-        ready.max_by_key(|(name, _)| SipHasher13::new().hash(format!("{name}/{page}").as_bytes()))
+    /// Returns the web address of the page's owner, unless that is this process.
+    fn other_owner(&self, page: &str) -> Option<SocketAddr> {
+        let owner =
+            self.node.owner_of(page, "http").filter(|owner| owner.id() != self.node.name())?;
+        self.node.member_state(owner.id()).get_str("http")?.parse().ok()
     }
 
     /// Returns the file of a page, unless its name could lead to another directory.
@@ -91,11 +88,8 @@ impl Service {
 
 async fn read_page(State(service): State<Arc<Service>>, Path(page): Path<String>) -> Response {
     let Some(file) = service.file(&page) else { return StatusCode::BAD_REQUEST.into_response() };
-    match service.owner(&page) {
-        Some((owner, http)) if owner != service.node.name() => {
-            return Redirect::temporary(&format!("http://{http}/pages/{page}")).into_response();
-        }
-        _ => {}
+    if let Some(http) = service.other_owner(&page) {
+        return Redirect::temporary(&format!("http://{http}/pages/{page}")).into_response();
     }
     if let Some(text) = service.cache().get(&page) {
         return ([("x-cache", "hit")], text.clone()).into_response();
@@ -139,7 +133,7 @@ async fn serve(name: String, flags: Flags) -> Result<(), Failure> {
     // The node retries while it is alone, so the processes can start in any order.
     config.seeds = flags.join;
     let (builder, messages) = Builder::new(config).messages();
-    let node = builder.start(NetTransport::bind_addr(flags.bind)?).await?;
+    let node = builder.bind(flags.bind).await?;
     node.set_state("http", http.to_string()).await?;
     say(&format!("ready http={http} cluster={}", node.addr()));
 

@@ -244,6 +244,17 @@ impl Memberlist {
     /// # Errors
     /// Fails if the address or a setting cannot be used.
     pub async fn bind(addr: impl ToSocketAddrs, config: Config) -> Result<Self, StartError> {
+        Builder::new(config).bind(addr).await
+    }
+}
+
+#[cfg(feature = "net")]
+impl Builder {
+    /// Starts the node on UDP and TCP at this address, as [`Memberlist::bind`] does.
+    ///
+    /// # Errors
+    /// Fails if the address or a setting cannot be used.
+    pub async fn bind(self, addr: impl ToSocketAddrs) -> Result<Memberlist, StartError> {
         let mut bound = Err(memberlist_transport_net::BindError::NoBindAddress);
         for addr in addr.to_socket_addrs().map_err(StartError::BindAddress)? {
             bound = NetTransport::bind_addr(addr);
@@ -251,7 +262,7 @@ impl Memberlist {
                 break;
             }
         }
-        start_net(bound?, config).await
+        start_net(bound?, self).await
     }
 }
 
@@ -259,9 +270,9 @@ impl Memberlist {
 #[cfg(feature = "net")]
 fn start_net(
     transport: NetTransport,
-    config: Config,
+    builder: Builder,
 ) -> futures_util::future::BoxFuture<'static, Result<Memberlist, StartError>> {
-    Box::pin(Memberlist::start(transport, config))
+    Box::pin(builder.start(transport))
 }
 
 #[cfg_attr(not(feature = "dns"), allow(unused_variables))]

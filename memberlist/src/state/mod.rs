@@ -1,8 +1,9 @@
-//! Member state for the application: the methods of the handle, and the watch.
+//! Member state for the application: the methods of the handle, the watch, and the owner of a key.
 //!
 //! The rules are in the state machine. The driver copies each new version of a map to the published view, which shares
 //! its memory with the state machine.
 
+mod owner;
 mod watch;
 
 use bytes::Bytes;

@@ -19,7 +19,7 @@ pub(crate) enum ChannelError {
     Eof,
     /// The same as `Eof`, from a peer that had not read the whole request.
     #[error(
-        "{0}: the peer closed the stream without an answer; it may use another label, other keys or another wire format"
+        "{0}: the peer closed the stream without an answer; it may use another label, other keys or another wire format, or have exited"
     )]
     Reset(io::Error),
     #[error("{0}")]

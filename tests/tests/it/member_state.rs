@@ -71,6 +71,27 @@ async fn a_rejected_batch_changes_no_key() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn ready_members_share_the_keys_and_a_leave_moves_only_its_own() {
+    let nodes = cluster(&MemoryNetwork::new(1), 5).await;
+    assert_eq!(nodes[0].owner_of("key", "ready"), None);
+    for node in &nodes[1..] {
+        node.set_state("ready", "").await.unwrap();
+    }
+    sleep(SECOND).await;
+    let owners = |at: usize| -> Vec<String> {
+        let owner = |key: u32| nodes[at].owner_of(key.to_string(), "ready").unwrap();
+        (0..1000).map(|key| owner(key).id().to_string()).collect()
+    };
+    let before = owners(0);
+    assert_eq!(before, owners(3));
+    for name in ["n1", "n2", "n3", "n4"] {
+        assert!((200..300).contains(&before.iter().filter(|owner| *owner == name).count()));
+    }
+    nodes[4].leave(SECOND * 5).await.unwrap();
+    assert!(before.iter().zip(owners(0)).all(|(old, new)| (*old == new) == (old != "n4")));
+}
+
+#[tokio::test(start_paused = true)]
 async fn member_changes_follow_the_filter() {
     let network = MemoryNetwork::new(1);
     let nodes = cluster(&network, 4).await;
