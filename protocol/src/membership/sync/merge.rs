@@ -175,7 +175,21 @@ impl Membership {
             NodeState::Left | NodeState::Dead | NodeState::Suspect => {
                 let own = self.local.id().clone();
                 self.suspect(&Suspect { incarnation, node, from: own.as_str() }, None, now);
+                self.warn_later_run(record);
             }
+        }
+    }
+
+    /// Sends a suspicion directly to a member if it stems from the record of its run at another address.
+    ///
+    /// Members that list the earlier run as dead send no gossip to the new process, and may still spread the death.
+    fn warn_later_run(&mut self, earlier: &RemoteRecord) {
+        let position = self.members.position(earlier.node.id.as_str());
+        let is_suspected = |at: &usize| self.members.at(*at).incarnation() == earlier.incarnation;
+        if let Some(position) =
+            position.filter(is_suspected).filter(|_| self.lives_elsewhere(&earlier.node))
+        {
+            self.send_suspicion_to_member(position);
         }
     }
 

@@ -224,7 +224,7 @@ impl Membership {
     }
 
     /// Sends a suspicion to the suspected member at once. This extends the buddy system of Lifeguard.
-    pub(super) fn send_suspicion_to_member(&mut self, position: usize) {
+    pub(crate) fn send_suspicion_to_member(&mut self, position: usize) {
         let record = self.members.at(position);
         let Some(suspicion) = &record.suspicion else { return };
         let to = Peer::named(record.node.addr, record.node.id.clone());

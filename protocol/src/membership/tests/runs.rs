@@ -57,3 +57,17 @@ fn a_member_without_extensions_is_asked_three_times() {
     };
     assert_eq!(net.log.iter().filter(asks).count(), 3);
 }
+
+/// Until the new process has refuted, a late copy of the earlier run's proven death would apply to it.
+#[test]
+fn a_member_receives_the_death_of_its_run_at_another_address_at_once() {
+    // In a small cluster, the buddy system sends each suspicion to its member in any case.
+    let mut one = SingleNode::with_members(quiet(), 100);
+    let mut earlier = record(1, 2, NodeState::Dead);
+    earlier.node.addr = addr(9);
+    one.machine.testing_merge(&earlier, one.now);
+    one.drain();
+    let sent = one.sent();
+    assert_eq!(sent.len(), 1);
+    assert_eq!((sent[0].to.addr, sent[0].messages()), (addr(1), vec![suspect("n1", 2, "n0")]));
+}
