@@ -81,9 +81,8 @@ func run(settings *settings) error {
 		peer.join("--join", settings.join)
 	}
 	peer.serve(os.Stdin)
-	if err := node.Shutdown(); err != nil {
-		output.fail("", err)
-	}
+	// The exit closes the sockets. After Shutdown, a probe could still dial its TCP fallback, and the exit could cut
+	// this connection before its label. The other peer would log an error.
 	output.report("stopped", fields{"name": settings.config.Name})
 	output.close()
 	return <-written
