@@ -23,6 +23,7 @@ mod open;
 pub(crate) mod own_address;
 mod packets;
 mod push_pull_queue;
+mod timers;
 
 use std::cell::Cell;
 use std::collections::HashMap;
@@ -31,7 +32,6 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -42,7 +42,6 @@ use memberlist_protocol::{
 };
 use memberlist_transport::{RecvError, SendError, Transport};
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::task::coop::unconstrained;
 use tokio::task::{JoinHandle, JoinSet};
 use tracing::Instrument;
 
@@ -64,16 +63,8 @@ use crate::stream::idle::Watches;
 
 /// The maximum number of commands that are handled before the next packets.
 const COMMANDS_PER_TURN: usize = 64;
-/// The maximum number of packet batches that are handled before overdue timers.
-const CATCH_UP_TURNS: usize = 64;
 /// The maximum total time for which the packets of one turn wait for room in the network's buffers.
 const MAX_SEND_WAIT: Duration = Duration::from_millis(20);
-/// If timers are at least this late, the runtime may not have checked its sockets yet. The node's task then yields to
-/// it first.
-const STALE_SOCKETS: Duration = Duration::from_millis(10);
-/// If timers are at least this late, this process may have missed answers. The delay is recorded and reported to the
-/// state machine.
-const STALLED: Duration = Duration::from_millis(100);
 
 /// The maximum number of peers to which the primary key is sent at the same time.
 #[cfg(feature = "encryption")]
@@ -195,10 +186,10 @@ impl<T: Transport> Driver<T> {
 
     /// Waits for the next input and handles it.
     async fn turn(&mut self) -> Flow {
-        let wake = self.machine.poll_timeout().map(tokio::time::Instant::from_std);
+        let due = self.machine.poll_timeout();
         let sleep = async {
-            match wake {
-                Some(at) => tokio::time::sleep_until(at).await,
+            match due {
+                Some(at) => tokio::time::sleep_until(at.into()).await,
                 None => std::future::pending().await,
             }
         };
@@ -212,21 +203,17 @@ impl<T: Transport> Driver<T> {
             }
             poll_fn(|cx| receive(cx, transport, layers, machine, log)).await
         };
+        let mut is_woken_by_timer = false;
         let flow = tokio::select! {
             received = receiving => self.handle_receive_result(received),
             command = self.commands.recv() => self.take_commands(command),
-            () = sleep => Flow::Continue,
+            () = sleep => {
+                is_woken_by_timer = true;
+                Flow::Continue
+            }
             Some(_) = self.streams.join_next() => Flow::Continue,
         };
-        let late = wake.and_then(|at| tokio::time::Instant::now().checked_duration_since(at));
-        if let Some(late) = late.filter(|late| *late >= STALLED) {
-            self.note_stall(late);
-        }
-        match late {
-            Some(late) if self.receive_paused_until.is_none() => self.catch_up(late).await,
-            _ => {}
-        }
-        self.machine.handle_timeout(now());
+        self.handle_timers(due, is_woken_by_timer).await;
         self.push_pulls.serve(&mut self.machine, now());
         flow
     }
@@ -281,12 +268,6 @@ impl<T: Transport> Driver<T> {
         }
     }
 
-    fn note_stall(&mut self, late: Duration) {
-        self.context.meter.stalled(late);
-        self.machine.handle_stall(late, now());
-        self.log.stalled(late, self.machine.config().probe_timeout);
-    }
-
     /// Handles the result of receiving. After an error, the socket is not read for a while, and the rest of
     /// the node continues.
     fn handle_receive_result(&mut self, received: Result<(), RecvError>) -> Flow {
@@ -303,27 +284,6 @@ impl<T: Transport> Driver<T> {
             }
         }
         Flow::Continue
-    }
-
-    /// Handles the packets that have already arrived, before the overdue timers.
-    ///
-    /// After a stall of the process, answers may wait in the socket's buffer. If the timers ran first, this node would
-    /// suspect members that have answered. `unconstrained` is needed because tokio's task budget would stop the reading
-    /// after 128 packets.
-    async fn catch_up(&mut self, late: Duration) {
-        if late >= STALE_SOCKETS {
-            // The runtime checks its sockets before it resumes a task that has yielded.
-            tokio::task::yield_now().await;
-        }
-        for _ in 0..CATCH_UP_TURNS {
-            let (machine, log) = (&mut self.machine, &mut self.log);
-            let transport = &*self.transport;
-            let layers = (&*self.context.layers, &*self.context.large_packets);
-            let received = poll_fn(|cx| Poll::Ready(receive(cx, transport, layers, machine, log)));
-            if !matches!(unconstrained(received).await, Poll::Ready(Ok(()))) {
-                return;
-            }
-        }
     }
 
     fn take_commands(&mut self, first: Option<Box<Command>>) -> Flow {

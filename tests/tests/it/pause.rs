@@ -1,38 +1,84 @@
 //! A process that was paused.
+//!
+//! The sockets are real and the clock is virtual, so each test decides at which step of the node the pause begins.
 
 use std::net::UdpSocket;
-use std::thread;
 use std::time::Duration;
 
-use memberlist::Memberlist;
+use futures::FutureExt;
 use memberlist::net::NetTransport;
+use memberlist::{Memberlist, Stats};
 use memberlist_tests::{quick, within};
 
+/// Tokio's budget lets a task read only 128 packets at a time.
 const PACKETS: usize = 2000;
 /// The buffer space that the system counts for a small waiting packet, with a margin.
 const WAITING_PACKET_BYTES: usize = 1024;
+/// A pause of this length makes a timer due.
+const PROBE_INTERVAL: Duration = Duration::from_millis(4);
+/// The node reports a pause of this length as a stall.
+const LONG_PAUSE: Duration = Duration::from_millis(500);
 
-/// After a pause, the node reads all received packets before it handles the timers that became due. tokio lets a task
-/// read only some of them at a time.
-#[tokio::test(flavor = "current_thread")]
-async fn received_packets_are_read_before_timers_are_handled() {
+type Node = Memberlist<NetTransport>;
+
+/// Returns a node that waits for its next timer.
+async fn start() -> Node {
     let transport = NetTransport::bind_addr("127.0.0.1:0".parse().unwrap()).unwrap();
-    let packets = PACKETS.min(transport.udp_recv_buffer_bytes() / WAITING_PACKET_BYTES);
     let mut config = quick("paused");
-    config.protocol.probe_interval = Duration::from_millis(20);
-    config.protocol.probe_timeout = Duration::from_millis(10);
-    let pause = config.protocol.probe_interval * 3;
+    config.protocol.probe_interval = PROBE_INTERVAL;
+    config.protocol.probe_timeout = PROBE_INTERVAL / 2;
     let node = Memberlist::start(transport, config).await.unwrap();
-    within("the first answer of the node", node.stats()).await.unwrap();
+    stats_after_turn(&node).await;
+    node
+}
 
+async fn stats(node: &Node) -> Stats {
+    within("an answer of the node", node.stats()).await.unwrap()
+}
+
+/// Lets the node complete a turn. Its first answer may come before it handles its timers, but the second one cannot.
+async fn stats_after_turn(node: &Node) -> Stats {
+    stats(node).await;
+    stats(node).await
+}
+
+/// Advances the clock, and lets neither the runtime nor its tasks run.
+fn pause(length: Duration) {
+    assert!(tokio::time::advance(length).now_or_never().is_none());
+}
+
+/// Pauses the node while packets arrive. Checks that the node reads all packets in the turn that handles its timers.
+async fn pause_with_packets(node: &Node, length: Duration) -> Stats {
+    let packets = PACKETS.min(node.transport().udp_recv_buffer_bytes() / WAITING_PACKET_BYTES);
     let sender = UdpSocket::bind("127.0.0.1:0").unwrap();
-    for _ in 0..packets {
-        sender.send_to(b"not even a packet", node.addr()).unwrap();
+    // The system delivers packets on loopback in order, so the last one shows that the others have arrived.
+    for to in std::iter::repeat_n(node.addr(), packets).chain([sender.local_addr().unwrap()]) {
+        sender.send_to(b"not even a packet", to).unwrap();
     }
-    // This blocks the only thread. The node receives nothing, and its next probe becomes due.
-    thread::sleep(pause);
-    // The first answer may come before the packets are read. The second one comes after that.
-    within("an answer", node.stats()).await.unwrap();
-    let stats = within("the next answer", node.stats()).await.unwrap();
-    assert_eq!(stats.packets_received, packets as u64);
+    sender.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+    sender.recv(&mut [0; 32]).unwrap();
+    pause(length);
+    let stats = stats_after_turn(node).await;
+    assert_eq!(stats.packets_received, packets as u64, "after a pause of {length:?}");
+    stats
+}
+
+/// The short pauses leave the timers only a little late. So does a long pause that ends just after a timer is due.
+#[tokio::test(start_paused = true)]
+async fn received_packets_are_read_before_timers_are_handled() {
+    for length in [PROBE_INTERVAL, PROBE_INTERVAL * 2, PROBE_INTERVAL * 10, LONG_PAUSE] {
+        let node = start().await;
+        let stats = pause_with_packets(&node, length).await;
+        assert_eq!(stats.stalls, u64::from(length == LONG_PAUSE));
+        node.shutdown().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pause_while_the_node_catches_up_is_handled_and_reported() {
+    let node = start().await;
+    pause(PROBE_INTERVAL * 10);
+    // The node answers, and then yields to the runtime because its timers are late.
+    stats(&node).await;
+    assert_eq!(pause_with_packets(&node, LONG_PAUSE).await.stalls, 1);
 }
