@@ -71,8 +71,8 @@ named_enum! {
         RelayTarget => "relay_target",
         /// An indirect ping, but this node already relays as many as it may.
         TooManyRelays => "too_many_relays",
-        /// A ping or outdated suspicion above the number that this node answers for each packet. Outdated suspicions
-        /// have a limit for each second as well.
+        /// A ping, or an outdated suspicion or record, above the number that this node answers for each packet. The
+        /// outdated ones have a limit for each second as well.
         TooManyAnswers => "too_many_answers",
         /// A push/pull that was rejected because too many were being served.
         ///

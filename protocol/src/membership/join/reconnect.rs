@@ -20,7 +20,6 @@ use crate::membership::timer::Timer;
 use crate::membership::{Membership, StreamRequestKind};
 use crate::message::PingSource;
 use crate::node::{NodeId, NodeState, Peer};
-use crate::stats::DropReason;
 
 impl Membership {
     /// Ends the reconnects to a dead member. The member can still return by its own join. Other members are unaffected.
@@ -100,15 +99,8 @@ impl Membership {
             return;
         }
         let to = Peer::named(node.addr, node.id.clone());
-        match self.local.allows_answer(now) {
-            true => {
-                self.send_later(Outgoing::Suspicion {
-                    to,
-                    incarnation,
-                    from: self.local.id().clone(),
-                });
-            }
-            false => self.count_drop(DropReason::TooManyAnswers),
+        if self.allows_answer(now) {
+            self.send_later(Outgoing::Suspicion { to, incarnation, from: self.local.id().clone() });
         }
     }
 

@@ -119,16 +119,10 @@ impl Membership {
     /// Sends a member its incarnation in this node's table, so that it repeats its leave message at that incarnation.
     pub(crate) fn answer_old_leave_message(&mut self, answers: &mut Answers, now: Instant) {
         let Some((to, incarnation)) = answers.old_leave.take() else { return };
-        let is_first = std::mem::take(&mut answers.may_answer_old_update);
-        match is_first && self.local.allows_answer(now) {
-            true => {
-                self.send_later(Outgoing::Suspicion {
-                    to,
-                    incarnation,
-                    from: self.local.id.clone(),
-                });
-            }
-            false => self.count_drop(DropReason::TooManyAnswers),
+        if !std::mem::take(&mut answers.may_answer_old_update) {
+            self.count_drop(DropReason::TooManyAnswers);
+        } else if self.allows_answer(now) {
+            self.send_later(Outgoing::Suspicion { to, incarnation, from: self.local.id.clone() });
         }
     }
 

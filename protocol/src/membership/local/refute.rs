@@ -119,14 +119,6 @@ impl LocalNode {
         self.refutations.incarnations_to_skip = 0;
     }
 
-    /// Counts an answer to outdated information. Returns whether it is within the limit and may be sent.
-    ///
-    /// The rate is limited, because the answer is longer than the received message and the sender's address can be
-    /// forged.
-    pub(crate) fn allows_answer(&mut self, now: Instant) -> bool {
-        self.refutations.answers.allows(MAX_ANSWERS_PER_SECOND, now)
-    }
-
     /// Sets the incarnation, as if all members had received it. Only for tests.
     pub(crate) fn testing_set_incarnation(&mut self, incarnation: u32) {
         self.incarnation = incarnation;
@@ -135,6 +127,18 @@ impl LocalNode {
 }
 
 impl Membership {
+    /// Returns whether an answer to outdated information may be sent now. If not, counts a drop.
+    ///
+    /// The rate is limited, because the answer is longer than the received message and the sender's address can be
+    /// forged.
+    pub(crate) fn allows_answer(&mut self, now: Instant) -> bool {
+        let is_allowed = self.local.refutations.answers.allows(MAX_ANSWERS_PER_SECOND, now);
+        if !is_allowed {
+            self.count_drop(DropReason::TooManyAnswers);
+        }
+        is_allowed
+    }
+
     /// Raises this node's incarnation above `reported`, and announces it.
     ///
     /// `claimed` is the state that the refuted update claims for this node. `by` is the member that claimed it, if
@@ -197,12 +201,11 @@ impl Membership {
         if !is_outdated || !is_answered {
             return;
         }
-        let is_first = std::mem::take(&mut answers.may_answer_old_update);
-        if is_first && self.local.allows_answer(now) {
+        if !std::mem::take(&mut answers.may_answer_old_update) {
+            self.count_drop(DropReason::TooManyAnswers);
+        } else if self.allows_answer(now) {
             let (to, dialect) = (from.clone(), answers.dialect);
             self.send_later(Outgoing::OwnAlive { to, dialect });
-        } else {
-            self.count_drop(DropReason::TooManyAnswers);
         }
     }
 }

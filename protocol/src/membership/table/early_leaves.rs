@@ -61,7 +61,7 @@ impl Membership {
     /// Sends the process at an announced address the incarnation at which its name has left.
     pub(super) fn ask_to_refute_leave(&mut self, alive: &Alive<'_>, left_at: u32, now: Instant) {
         let Ok(name) = NodeId::new(alive.node) else { return };
-        if !self.local.has_left() && self.local.allows_answer(now) {
+        if !self.local.has_left() && self.allows_answer(now) {
             let peer = Peer::named(canonical(alive.addr), name);
             self.ask_whether_back(peer, left_at, Purpose::AskToRefute, now);
         }

@@ -100,7 +100,7 @@ impl Membership {
         };
         let stored = Arc::clone(&record.node);
         let received = Arc::new(Node { extensions: self.read_extensions(extensions), ..node });
-        if !self.local.has_left() && self.local.allows_answer(now) {
+        if !self.local.has_left() && self.allows_answer(now) {
             self.show_record(stored, alive.incarnation);
             self.show_record(received, alive.incarnation);
         }
@@ -137,7 +137,7 @@ impl Membership {
         if is_current
             && answers.dialect == Dialect::Native
             && std::mem::take(&mut answers.may_answer_old_update)
-            && self.local.allows_answer(now)
+            && self.allows_answer(now)
         {
             self.send_later(Outgoing::OwnAlive { to: from.clone(), dialect: Dialect::Native });
         }

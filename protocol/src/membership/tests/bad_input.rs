@@ -5,6 +5,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::message::IndirectPing;
 use crate::wire::WireFormat;
+use crate::{Extensions, RunId};
 
 fn indirect(sequence: u32, target: usize, at: usize) -> Vec<u8> {
     let (node, target) = (name(target), addr(at));
@@ -397,6 +398,31 @@ fn old_suspicions_get_few_answers() {
     one.sent();
     one.receive(9, &[suspect("n0", 1, "n2")]);
     assert_eq!(one.sent_first(MessageKind::Alive).len(), 1);
+}
+
+#[test]
+fn all_answers_about_records_are_limited_and_their_drops_counted() {
+    let of_run = |run| Extensions::own(&[], false, "", RunId([0, 0, 0, run]), None);
+    let first_run = of_run(1);
+    let second_run = of_run(2);
+    // The message, and the number of packets in its answer.
+    let cases = [
+        ("no extensions", Message::Alive(alive("n0", 0, 1)), 1),
+        ("another run", Message::announcement(alive("n1", 1, 1), second_run.as_bytes()), 2),
+        ("left before", Message::Alive(alive("n7", 7, 1)), 1),
+    ];
+    for (case, message, packets) in cases {
+        let mut one = SingleNode::with_members(quiet(), 2);
+        one.healthy = true;
+        one.receive(2, &[Message::announcement(alive("n1", 1, 1), first_run.as_bytes())]);
+        one.receive(2, &[dead("n7", 1, "n7")]);
+        one.sent();
+        for _ in 0..100 {
+            one.receive(2, &[message]);
+        }
+        assert!((1..=32 * packets).contains(&one.sent().len()), "{case}");
+        assert_eq!(one.drops(DropReason::TooManyAnswers), 100 - 32, "{case}");
+    }
 }
 
 #[test]
