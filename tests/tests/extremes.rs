@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use memberlist::memory::{MemoryNetwork, MemoryTransport};
-use memberlist::{Builder, Config, Delegate, StartError};
+use memberlist::{Builder, Config, Delegate, StartError, StateError};
 use memberlist_tests::quick;
 
 fn bind(network: &MemoryNetwork) -> MemoryTransport {
@@ -97,8 +97,13 @@ async fn live(change: impl Fn(&mut Config)) -> Result<(), StartError> {
     let a = Builder::new(config("a")).delegate(App).start(bind(&network)).await?;
     let (builder, mut messages) = Builder::new(config("b")).messages();
     let b = builder.start(bind(&network)).await?;
-    // A limit of the settings may reject the change.
-    let _ = a.set_state("key", "value").await;
+    match a.set_state("key", "value").await {
+        Ok(()) => assert_eq!(a.member_state("a").get_str("key"), Some("value")),
+        Err(StateError::TotalTooLarge { limit, .. }) => {
+            assert_eq!(limit, config("a").protocol.max_member_state_bytes);
+        }
+        Err(error) => panic!("{error}"),
+    }
     let limit = Duration::from_secs(2);
     let mut events = a.subscribe();
     // These operations may fail, because some settings prevent them.
