@@ -91,15 +91,11 @@ impl Membership {
     ) {
         let Some(known) = self.members.known(source.node) else { return };
         let (node, incarnation, state) = (known.node, known.incarnation, known.state);
-        if state.is_live()
-            || self.local.has_left()
-            || node.addr != from.addr
-            || !std::mem::take(&mut answers.may_answer_old_update)
-        {
+        if state.is_live() || self.local.has_left() || node.addr != from.addr {
             return;
         }
         let to = Peer::named(node.addr, node.id.clone());
-        if self.allows_answer(now) {
+        if self.allows_answer_to_packet(answers, now) {
             self.send_later(Outgoing::Suspicion { to, incarnation, from: self.local.id().clone() });
         }
     }

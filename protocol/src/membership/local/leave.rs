@@ -21,7 +21,6 @@ use crate::membership::table::transition::check_range;
 use crate::membership::{Event, Membership, OperationId};
 use crate::message::{Dead, Message, Suspect};
 use crate::node::{NodeState, Peer};
-use crate::stats::DropReason;
 
 impl LocalNode {
     /// Marks this node as left. `operation` ends when the leave message has been sent.
@@ -119,9 +118,7 @@ impl Membership {
     /// Sends a member its incarnation in this node's table, so that it repeats its leave message at that incarnation.
     pub(crate) fn answer_old_leave_message(&mut self, answers: &mut Answers, now: Instant) {
         let Some((to, incarnation)) = answers.old_leave.take() else { return };
-        if !std::mem::take(&mut answers.may_answer_old_update) {
-            self.count_drop(DropReason::TooManyAnswers);
-        } else if self.allows_answer(now) {
+        if self.allows_answer_to_packet(answers, now) {
             self.send_later(Outgoing::Suspicion { to, incarnation, from: self.local.id.clone() });
         }
     }

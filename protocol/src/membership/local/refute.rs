@@ -139,6 +139,15 @@ impl Membership {
         is_allowed
     }
 
+    /// Does the same, and also allows only one such answer for each packet.
+    pub(crate) fn allows_answer_to_packet(&mut self, answers: &mut Answers, now: Instant) -> bool {
+        if std::mem::take(&mut answers.may_answer_old_update) {
+            return self.allows_answer(now);
+        }
+        self.count_drop(DropReason::TooManyAnswers);
+        false
+    }
+
     /// Raises this node's incarnation above `reported`, and announces it.
     ///
     /// `claimed` is the state that the refuted update claims for this node. `by` is the member that claimed it, if
@@ -201,9 +210,7 @@ impl Membership {
         if !is_outdated || !is_answered {
             return;
         }
-        if !std::mem::take(&mut answers.may_answer_old_update) {
-            self.count_drop(DropReason::TooManyAnswers);
-        } else if self.allows_answer(now) {
+        if self.allows_answer_to_packet(answers, now) {
             let (to, dialect) = (from.clone(), answers.dialect);
             self.send_later(Outgoing::OwnAlive { to, dialect });
         }

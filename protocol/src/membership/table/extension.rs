@@ -136,8 +136,7 @@ impl Membership {
             && !self.local.has_left();
         if is_current
             && answers.dialect == Dialect::Native
-            && std::mem::take(&mut answers.may_answer_old_update)
-            && self.allows_answer(now)
+            && self.allows_answer_to_packet(answers, now)
         {
             self.send_later(Outgoing::OwnAlive { to: from.clone(), dialect: Dialect::Native });
         }

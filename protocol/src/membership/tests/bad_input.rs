@@ -426,6 +426,17 @@ fn all_answers_about_records_are_limited_and_their_drops_counted() {
 }
 
 #[test]
+fn a_packet_gets_one_answer_about_records_and_the_other_drops_are_counted() {
+    for message in [Message::Alive(alive("n0", 0, 1)), ping(1, "n1", 1)] {
+        let mut one = SingleNode::with_members(quiet(), 2);
+        one.healthy = true;
+        one.receive(1, &[dead("n1", 1, "n1")]);
+        one.receive(1, &[message, message]);
+        assert_eq!(one.drops(DropReason::TooManyAnswers), 1, "{message:?}");
+    }
+}
+
+#[test]
 fn a_broadcast_that_fits_no_packet_is_delivered_but_not_queued() {
     let mut one = SingleNode::with_members(quiet(), 4);
     let payload = vec![7; 20_000];
