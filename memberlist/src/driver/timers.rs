@@ -2,6 +2,9 @@
 //!
 //! After a pause of the process, answers may wait in a socket's buffer. If the timers ran first, this node would suspect
 //! members that have answered. A socket returns its packets only after the runtime has checked it.
+//!
+//! An answer is still missed if another task or thread must pass it on first, as with TCP and QUIC. The state machine's
+//! contact checks and its verification of deaths limit the effect.
 
 use std::future::poll_fn;
 use std::task::Poll;
