@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::answers::Answers;
 use crate::membership::join::sources;
 use crate::membership::{Event, Membership};
-use crate::message::{Alive, ExtendedAlive, Message};
+use crate::message::{Alive, ExtendedAlive, Message, View};
 use crate::node::{NodeId, Peer, canonical};
 use crate::stats::{DropReason, PacketKind};
 use crate::wire::{Dialect, Packet, PacketError};
@@ -90,9 +90,14 @@ impl Membership {
         self.stats.packets_received_hashicorp += u64::from(dialect == Dialect::Hashicorp);
         let mut answers = self.answers_per_packet(dialect, bytes.len());
         let mut kind = None;
+        let mut is_view_answer = true;
         packet.with_extensions().for_each(|message| match message {
             Ok(message) => {
                 kind.get_or_insert(message.kind().packet_kind());
+                is_view_answer &= matches!(
+                    message,
+                    Message::View(View { ask: false, .. }) | Message::MemberState(_)
+                );
                 self.handle_message(from, &message, &mut answers, now);
             }
             Err(error) => self.count_drop(error.reason()),
@@ -110,7 +115,12 @@ impl Membership {
         }
         // The sender's digest already includes the updates of this packet, so it is compared afterwards.
         match (answers.sender, answers.view) {
-            (Some(sender), Some(digest)) => self.receive_digest(&sender, digest, now),
+            (Some(sender), Some(digest)) => {
+                self.receive_digest(&sender, digest, now);
+                if is_view_answer {
+                    self.note_view_answer(&sender, digest, now);
+                }
+            }
             (Some(sender), None) => self.note_missing_digest(&sender),
             (None, _) => {}
         }

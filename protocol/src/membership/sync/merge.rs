@@ -137,6 +137,9 @@ impl Membership {
         let answered = merge.from.clone();
         // A node whose own address is among its seeds joins itself, too.
         let is_own = answered.as_ref() == Some(self.local.id());
+        if joined && !is_own {
+            self.sync.last_seed.clone_from(&answered);
+        }
         if !merge.user_state.is_empty() && !is_own {
             let join = joined || merge.origin == Origin::Joining;
             let (from, state) = (merge.from, merge.user_state);

@@ -30,6 +30,7 @@ use self::schedule::DeltaSync;
 use self::settle::Settling;
 use super::table::digest::ViewDigest;
 use super::timer::{Timer, TimerKey, Timers};
+use crate::node::NodeId;
 
 /// The running exchanges of state, and their schedules.
 #[derive(Debug)]
@@ -37,6 +38,8 @@ pub(crate) struct StateSync {
     delta: DeltaSync,
     /// `None` until a caller waits for a settled view.
     settling: Option<Box<Settling>>,
+    /// The member that this node has joined last.
+    last_seed: Option<NodeId>,
     push_pull_timer: Option<TimerKey>,
     /// The number of push/pulls whose answer is being sent.
     serving: usize,
@@ -50,6 +53,7 @@ impl StateSync {
         Self {
             delta: DeltaSync::new(now),
             settling: None,
+            last_seed: None,
             push_pull_timer: None,
             serving: 0,
             merges: VecDeque::new(),

@@ -30,9 +30,15 @@ pub(super) struct Settling {
     confirmed_by: Vec<(NodeId, Instant)>,
     /// When a member last showed another view.
     disputed_at: Option<Instant>,
+    /// When a member with this view last showed its digest of member state, or that it has no state.
+    maps_shown_at: Option<Instant>,
 }
 
 impl Settling {
+    fn new(view: ViewDigest, since: Instant) -> Self {
+        Self { view, since, confirmed_by: Vec::new(), disputed_at: None, maps_shown_at: None }
+    }
+
     /// Records the digest of a member.
     pub(super) fn note_digest(&mut self, from: &NodeId, digest: u64, now: Instant) {
         if digest != self.view.to_u64() {
@@ -75,15 +81,15 @@ impl Membership {
             return false;
         }
         let view = self.members.view();
+        let max_age = self.max_confirmation_age();
         let known = self.sync.settling.take().filter(|settling| settling.view == view);
-        let new =
-            || Box::new(Settling { view, since: now, confirmed_by: Vec::new(), disputed_at: None });
+        let new = || Box::new(Settling::new(view, now));
         let settling = self.sync.settling.insert(known.unwrap_or_else(new));
-        let max_age = gossip_time(&self.config, self.members.len()) * GOSSIP_TIMES;
         let confirming = settling.confirming(max_age, now);
         let has_lasted = settling.has_lasted(max_age, now) && self.members.suspects() == 0;
         if confirming.len() >= CONFIRMATIONS.min(self.members.live() - 1) {
-            return self.has_seen_maps(&confirming, now);
+            let has_seen_maps = settling.maps_shown_at.is_some_and(|at| at + max_age >= now);
+            return has_seen_maps || !self.request_maps_digest(&confirming, now);
         }
         if !self.uses_delta_sync() {
             return has_lasted;
@@ -107,14 +113,44 @@ impl Membership {
         !is_expected && has_lasted
     }
 
-    /// Returns whether one of these members would have shown a digest of member state, or no member can. If not, asks one.
-    fn has_seen_maps(&mut self, confirming: &[NodeId], now: Instant) -> bool {
-        if confirming.iter().any(|member| self.members.get(member).is_some_and(shares_state)) {
-            return true;
+    /// Records the answer to a request for a view. If its sender has any member state, the answer has the digest.
+    ///
+    /// Acks and gossip confirm a view too, but never have that digest.
+    pub(crate) fn note_view_answer(&mut self, from: &NodeId, digest: u64, now: Instant) {
+        let is_source = self.sync.settling.is_some()
+            && self.members.get(from).is_some_and(shares_state)
+            && self.seed_for_maps(now).is_none_or(|seed| self.members.at(seed).id == *from);
+        let shows_view = |settling: &&mut Settling| is_source && settling.view.to_u64() == digest;
+        if let Some(settling) = self.sync.settling.as_deref_mut().filter(shows_view) {
+            settling.maps_shown_at = Some(now);
         }
-        let can_show = |record: &Record| shares_state(record) && record.sends_digest != Some(false);
-        let Some(position) = self.select(now).any_alive(1, can_show).pop() else { return true };
+    }
+
+    /// Asks a member for its digest of member state. Returns `false` if no member can show one.
+    fn request_maps_digest(&mut self, confirming: &[NodeId], now: Instant) -> bool {
+        let can_show = |record: &Record| {
+            let sends_digest =
+                record.sends_digest != Some(false) || confirming.contains(&record.id);
+            shares_state(record) && sends_digest
+        };
+        let asked =
+            self.seed_for_maps(now).or_else(|| self.select(now).any_alive(1, can_show).pop());
+        let Some(position) = asked else { return false };
         self.send_later(Outgoing::View { to: self.peer_at(position), ask: true });
-        false
+        true
+    }
+
+    /// Returns the position of the seed, if only its digest of member state counts.
+    ///
+    /// Other members may have joined at the same time, and lack the same maps. Their digests count only after a
+    /// while, in case the seed is unreachable or keeps another view.
+    fn seed_for_maps(&self, now: Instant) -> Option<usize> {
+        let position = self.members.position(self.sync.last_seed.as_ref()?)?;
+        let is_recent = now < self.sync.settling.as_ref()?.since + self.max_confirmation_age();
+        (is_recent && shares_state(self.members.at(position))).then_some(position)
+    }
+
+    fn max_confirmation_age(&self) -> Duration {
+        gossip_time(&self.config, self.members.len()) * GOSSIP_TIMES
     }
 }

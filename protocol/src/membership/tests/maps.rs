@@ -93,7 +93,7 @@ fn a_joiner_settles_only_with_all_maps_and_brings_its_own() {
     // These maps need several answers.
     (0..4).for_each(|i| (0..10).for_each(|k| set(&mut net, i, &format!("large{k}"), 60_000)));
     converge(&mut net, secs(2));
-    join_and_settle(&mut net, secs(1));
+    join_and_settle(&mut net, 1, secs(1));
     net.add_hosts(1);
     fill(&mut net, 7, 20);
     net.call(7, |machine, _| machine.join(peer(0)));
@@ -113,17 +113,25 @@ fn a_joiner_settles_although_members_write_all_the_time() {
     assert!(settles && (0..6).all(|of| copy(&net, 6, of).contains_key("k0")));
 }
 
-/// Lets a new node join `n0`, and waits until it has settled. It must then have all maps.
-fn join_and_settle(net: &mut Net, limit: Duration) {
-    let joiner = net.hosts.len();
-    net.add_hosts(1);
-    net.call(joiner, |machine, _| machine.join(peer(0)));
+/// Lets new nodes join `n0` at the same time, and waits until all have settled. Each must then have all maps.
+fn join_and_settle(net: &mut Net, joiners: usize, limit: Duration) {
+    let members = net.hosts.len();
+    net.add_hosts(joiners);
+    let mut waiting: Vec<_> = (members..net.hosts.len()).collect();
+    for joiner in &waiting {
+        net.call(*joiner, |machine, _| machine.join(peer(0)));
+    }
     let began = net.elapsed();
-    while !net.call(joiner, |machine, now| machine.check_settled(now)) {
+    while !waiting.is_empty() {
         assert!(net.elapsed() - began < limit, "not settled");
         net.run(ms(5));
+        waiting.retain(|joiner| {
+            let is_settled = net.call(*joiner, |machine, now| machine.check_settled(now));
+            let has_maps = (0..members).all(|of| copy(net, *joiner, of) == copy(net, of, of));
+            assert!(has_maps || !is_settled, "n{joiner} has settled without all maps");
+            !is_settled
+        });
     }
-    assert!((0..joiner).all(|of| copy(net, joiner, of) == copy(net, of, of)));
 }
 
 #[test]
@@ -134,8 +142,33 @@ fn a_joiner_settles_although_its_streams_to_most_members_fail() {
             (from, to) != (4, 0) && kind == Kind::Stream
                 || (from, to, kind) == (0, 4, Kind::Packet(MessageKind::MemberState))
         });
-        join_and_settle(&mut net, secs(2));
+        join_and_settle(&mut net, 1, secs(2));
     }
+}
+
+/// Acks, gossip and other joiners confirm the view too, but do not show that maps are missing.
+#[test]
+fn joiners_settle_only_with_all_maps_although_packets_are_lost() {
+    for (members, joiners) in [(1, 1), (2, 1), (6, 1), (1, 4), (3, 8)] {
+        for seed in 0..8 {
+            let mut net = filled(members, Config::lan(), seed);
+            let mut losses = seed * 12;
+            net.lose(move |from, _, kind| {
+                let with_digests = [MessageKind::MemberState, MessageKind::View].map(Kind::Packet);
+                let is_lost = from < members && with_digests.contains(&kind) && losses > 0;
+                losses -= u64::from(is_lost);
+                is_lost
+            });
+            join_and_settle(&mut net, joiners, secs(5));
+        }
+    }
+}
+
+#[test]
+fn a_joiner_settles_although_no_packet_of_its_seed_arrives() {
+    let mut net = filled(6, Config::lan(), 1);
+    net.lose(|from, to, kind| (from, to) == (0, 6) && kind != Kind::Stream);
+    join_and_settle(&mut net, 1, secs(5));
 }
 
 #[test]
@@ -144,7 +177,7 @@ fn a_joiner_on_a_slow_link_does_not_settle_between_the_parts_of_a_large_state() 
     (0..8).for_each(|i| (0..17).for_each(|k| set(&mut net, i, &format!("large{k}"), 61_000)));
     converge(&mut net, secs(5));
     net.delay = ms(200);
-    join_and_settle(&mut net, secs(20));
+    join_and_settle(&mut net, 1, secs(20));
 }
 
 #[test]
@@ -164,7 +197,7 @@ fn a_joiner_among_old_nodes_settles_only_with_the_maps_of_the_new_ones() {
     }
     net.lose(|_, to, kind| to < 11 && kind == Kind::Packet(MessageKind::MemberState));
     net.run(secs(5));
-    join_and_settle(&mut net, secs(1));
+    join_and_settle(&mut net, 1, secs(1));
 }
 
 #[test]
