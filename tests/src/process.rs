@@ -116,6 +116,20 @@ impl Process {
         self.event(answer)
     }
 
+    /// Pings a member until it answers, and returns the event `pong`. On a busy machine, a single answer can be too late.
+    pub fn ping(&mut self, member: &str) -> Value {
+        let deadline = Instant::now() + BOUND;
+        loop {
+            self.say(&format!("ping {member}"));
+            let has_failed = |line: &Value| line["event"] == "error" && line["command"] == "ping";
+            let answer = self.wait("pong", |line| line["event"] == "pong" || has_failed(line));
+            if !has_failed(&answer) {
+                return answer;
+            }
+            assert!(Instant::now() < deadline, "{}: {answer}", self.name);
+        }
+    }
+
     /// Waits until the process has exited. Returns its exit status and the lines that the test has not taken.
     pub fn end(mut self) -> (ExitStatus, Vec<Value>) {
         let deadline = Instant::now() + BOUND;

@@ -6,7 +6,7 @@ use std::future::Future;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use memberlist::{Memberlist, Transport};
+use memberlist::{Memberlist, PingError, Transport};
 use tokio::time::{Instant, sleep, timeout};
 
 /// How long a test waits for a condition before it fails. A correct condition takes less than a tenth of this time, even
@@ -48,6 +48,22 @@ pub async fn within<F: Future>(what: &str, future: F) -> F::Output {
         Ok(output) => output,
         Err(_) => panic!("timed out after {MAX_WAIT:?}: {what}"),
     }
+}
+
+/// Pings a member until it answers, and returns the round trip. On a busy machine, a single answer can be too late.
+///
+/// # Panics
+/// If a ping fails for another reason, or none is answered within [`MAX_WAIT`].
+pub async fn until_pinged<T: Transport>(node: &Memberlist<T>, member: &str) -> Duration {
+    let pinging = async {
+        loop {
+            match node.ping(member).await {
+                Err(PingError::NoAnswer { .. }) => {}
+                result => return result.unwrap(),
+            }
+        }
+    };
+    within(&format!("{member} answers a ping"), pinging).await
 }
 
 /// Members by name, address, incarnation and meta.

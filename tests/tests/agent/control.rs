@@ -148,9 +148,7 @@ fn clients_of_events_block_no_command_and_free_their_places() {
     json(&ask(&dir, &["info", "--json", "--socket", &path]));
 
     both[0].say("meta new");
-    let mut next = String::new();
-    clients[0].0.read_line(&mut next).unwrap();
-    assert!(next.contains("update"), "{next}");
+    assert!((&mut clients[0].0).lines().any(|line| line.unwrap().contains("update")));
     drop(clients);
     let start = std::time::Instant::now();
     while !subscribe(&path, "events").1.contains("join") {

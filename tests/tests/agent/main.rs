@@ -56,7 +56,7 @@ fn three_agents_join_and_exchange_messages() {
     let message = c.wait("the reliable message", |line| line["reliable"] == true);
     assert_eq!((&message["text"], &message["bytes"]), (&"käse \u{1}".into(), &7.into()));
 
-    let pong = c.ask("ping a", "pong");
+    let pong = c.ping("a");
     assert_eq!((&pong["name"], &pong["addr"]), (&"a".into(), &a.addr.as_str().into()));
     assert!(pong["rtt_ms"].as_f64().unwrap() > 0.0, "{pong}");
 
@@ -353,7 +353,7 @@ fn the_agent_keeps_running_after_the_end_of_its_input() {
     assert_eq!(a.event_of("update", "b")["meta"], "last words");
     a.ask("send b still there?", "sent");
     assert_eq!(b.event("message")["text"], "still there?");
-    a.ask("ping b", "pong");
+    a.ping("b");
     b.signal("INT");
     assert_eq!(b.end().0.code(), Some(0));
     a.event_of("leave", "b");
@@ -380,8 +380,9 @@ fn the_first_line_shows_tags() {
 #[test]
 fn the_text_output_is_readable_and_has_no_control_characters() {
     let mut a = Agent::start("alpha", &["--preset", "local", "--meta", "steer\u{1b}[2J"]);
+    // The WAN preset gives the only ping 3 s.
     let mut child = Command::new(program())
-        .args(["--name", "b", "--bind", "127.0.0.1:0", "--preset", "local", "--join", &a.addr])
+        .args(["--name", "b", "--bind", "127.0.0.1:0", "--preset", "wan", "--join", &a.addr])
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()

@@ -125,7 +125,7 @@ fn with_nohup_the_agent_keeps_running_when_its_terminal_closes() {
     lines.event("joined");
     let pid = Lines(pid).wait("process id", Value::is_u64).to_string();
     terminal.close();
-    assert_eq!(b.ask("ping a", "pong")["name"], "a");
+    assert_eq!(b.ping("a")["name"], "a");
     let ended = Command::new("kill").arg(pid).status().unwrap();
     assert!(ended.success());
     b.event_of("leave", "a");

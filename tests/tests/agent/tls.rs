@@ -131,7 +131,7 @@ fn three_agents_over_quic_join_and_exchange_messages() {
         let message = agent.wait("the broadcast", |line| line["text"] == "to all");
         assert_eq!((&message["name"], &message["reliable"]), (&"a".into(), &false.into()));
     }
-    assert_eq!(b.ask("ping c", "pong")["addr"], c.addr.as_str());
+    assert_eq!(b.ping("c")["addr"], c.addr.as_str());
 
     // Keys are replaced as over other transports.
     assert_eq!(keys(c), [(fingerprint(&old), 3, 3)]);

@@ -233,7 +233,8 @@ async fn a_stream_is_closed_if_its_answer_is_not_read() {
         joiner.join([victim.addr().to_string()]).await.is_ok()
     })
     .await;
-    assert_eq!(victim.stats().await.unwrap().push_pulls_failed, 1);
+    // The short timeout can also end an attempt of the joiner.
+    assert_ne!(victim.stats().await.unwrap().push_pulls_failed, 0);
 }
 
 /// A Go node with another label, other keys or another wire format closes a stream without reading it. The error names

@@ -70,7 +70,7 @@ pub(crate) fn everything(all: &mut [Process], one: usize, other: usize) {
     for (from, to) in [(one, other), (other, one)] {
         let (from, to) = two(all, from, to);
         message(from, to);
-        let pong = from.ask(&format!("ping {}", to.name), "pong");
+        let pong = from.ping(to.name);
         assert_eq!(pong["addr"], to.addr.as_str());
     }
     for place in [one, other] {

@@ -30,7 +30,7 @@ fn all_exchange_messages(all: &mut [Process]) {
             from.ask(&format!("{command} {} {text}", to.name), "sent");
             checks::receives(to, &text);
         }
-        from.ask(&format!("ping {}", to.name), "pong");
+        from.ping(to.name);
     }
 }
 

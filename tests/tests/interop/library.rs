@@ -9,6 +9,7 @@ use memberlist::security::{Keyring, SecretKey};
 use memberlist::{Builder, Bytes, Config, Delegate, Encryption, Memberlist, Messages, WireFormat};
 use memberlist_tests::process::Process;
 use memberlist_tests::program::KEY;
+use memberlist_tests::wait::until_pinged;
 use memberlist_tests::{until, within};
 
 use crate::checks;
@@ -105,7 +106,7 @@ async fn payloads_of_any_content_and_length_arrive() {
             );
         }
 
-        node.ping("g0").await.unwrap();
+        until_pinged(&node, "g0").await;
         until("the payload of an ack", || {
             app.payloads.lock().unwrap().contains(&Bytes::from_static(b"ack of g"))
         })

@@ -63,7 +63,7 @@ fn two_go_peers_join_exchange_messages_and_leave() {
     b.ask("broadcast to  all ", "broadcast");
     a.wait("the broadcast", |line| line["event"] == "message" && line["text"] == "to  all ");
 
-    assert_eq!(a.ask("ping b", "pong")["addr"], b.addr.as_str());
+    assert_eq!(a.ping("b")["addr"], b.addr.as_str());
     assert_eq!(a.event_of("ping_completed", "b")["text"], "here");
     b.ask("meta zone=2", "meta");
     assert_eq!(a.event_of("update", "b")["meta"], "zone=2");

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use memberlist::net::{NetConfig, NetTransport};
 use memberlist::{Config, Memberlist};
-use memberlist_tests::wait::until_async;
+use memberlist_tests::wait::{until_async, until_pinged};
 use memberlist_tests::{agree, quick};
 
 async fn node(name: &str, bind: &[&str], advertise: Option<&str>) -> Memberlist<NetTransport> {
@@ -40,7 +40,7 @@ async fn dual_stack_nodes_form_one_cluster() {
         .await;
         for other in &nodes {
             if other.name() != node.name() {
-                node.ping(other.name()).await.unwrap();
+                until_pinged(node, other.name()).await;
                 node.send_reliable(other.name(), "hello").await.unwrap();
             }
         }

@@ -8,7 +8,7 @@ use memberlist::{Builder, Config, NodeState};
 use memberlist_tests::cluster::{join_all, state, until_state};
 use memberlist_tests::keys::encrypted;
 use memberlist_tests::transport::Inner;
-use memberlist_tests::wait::until_async;
+use memberlist_tests::wait::{until_async, until_pinged};
 use memberlist_tests::{Cluster, Setup, TestNode, agree, until};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -51,7 +51,7 @@ async fn connections_behind_sidecars_stay_open() {
         for _ in 0..20 {
             for node in &nodes {
                 for other in nodes.iter().filter(|other| other.name() != node.name()) {
-                    until_async("an ack", async || node.ping(other.name()).await.is_ok()).await;
+                    until_pinged(node, other.name()).await;
                 }
             }
         }
@@ -78,7 +78,7 @@ async fn a_connection_without_the_key_gets_no_packets_of_a_member() {
     let b = cluster.start(Builder::new(encrypted("b", &[1]))).await;
     b.join(a.addr()).await.unwrap();
     agree(&[&a, &b]).await;
-    until_async("an ack", async || a.ping("b").await.is_ok()).await;
+    until_pinged(&a, "b").await;
     let SocketAddr::V4(claimed) = b.addr() else { panic!("an IPv4 address") };
     let (ip, port) = (claimed.ip().to_ipv6_mapped().octets(), claimed.port().to_be_bytes());
     let hello = [&b"mbrlist1\x01"[..], &ip, &port, &[0; 16], b"\0\x08no key!!"].concat();
@@ -88,7 +88,7 @@ async fn a_connection_without_the_key_gets_no_packets_of_a_member() {
     until_async("the packet is rejected", async || a.stats().await.unwrap().drops_total() > drops)
         .await;
     for _ in 0..5 {
-        until_async("an ack", async || a.ping("b").await.is_ok()).await;
+        until_pinged(&a, "b").await;
     }
     a.shutdown().await;
     let mut received = Vec::new();
@@ -108,7 +108,7 @@ async fn a_second_node_with_the_private_address_of_a_member_is_rejected() {
         let seed = cluster.start(Builder::new(Config::lan("seed"))).await;
         let first = hidden(&cluster, "first").await;
         first.join(seed.addr()).await.unwrap();
-        until_async("an ack", async || seed.ping("first").await.is_ok()).await;
+        until_pinged(&seed, "first").await;
         let text =
             hidden(&cluster, "second").await.join(seed.addr()).await.unwrap_err().to_string();
         assert!(
@@ -116,7 +116,7 @@ async fn a_second_node_with_the_private_address_of_a_member_is_rejected() {
             "{text}"
         );
         assert_eq!(state(&seed, "second"), None);
-        until_async("an ack", async || seed.ping("first").await.is_ok()).await;
+        until_pinged(&seed, "first").await;
         seed.send_reliable("first", "hello").await.unwrap();
     }
 }
@@ -130,7 +130,7 @@ async fn a_replaced_container_is_reached_over_its_own_connection() {
         for _ in 0..2 {
             let container = hidden(&cluster, "container").await;
             container.join(seed.addr()).await.unwrap();
-            until_async("an ack", async || seed.ping("container").await.is_ok()).await;
+            until_pinged(&seed, "container").await;
             seed.send_reliable("container", "hello").await.unwrap();
             container.shutdown().await;
         }

@@ -187,7 +187,8 @@ pub(crate) async fn a_node_can_be_rejected_by_one_member(setup: Setup) {
         strict.stats().await.unwrap().drops(DropReason::NotAdmitted) >= 2
     })
     .await;
-    assert_eq!((strict.member("bad"), log.count(|_| true)), (None, 1));
+    assert_eq!(strict.member("bad"), None);
+    assert!(!log.texts().iter().any(|text| text.contains("bad")), "{:?}", log.texts());
     assert_eq!(strict.member_count(), 2);
 }
 

@@ -8,7 +8,7 @@ use memberlist::{Builder, Event, LeaveError, NodeState, SendError};
 
 use super::messages::{next, node_with_messages};
 use memberlist_tests::cluster::{state, until_state};
-use memberlist_tests::wait::{MAX_WAIT, agree, until, within};
+use memberlist_tests::wait::{MAX_WAIT, agree, until, until_pinged, within};
 use memberlist_tests::{Cluster, EventLog, Setup, quick};
 
 /// No gossip tick within a test.
@@ -50,7 +50,7 @@ pub(crate) async fn a_node_can_leave_twice(setup: Setup) {
     assert_eq!((state(leaver, "n0"), leaver.member_count()), (Some(NodeState::Left), 2));
     let broadcast = leaver.broadcast("too late").await;
     assert_eq!(broadcast, Err(SendError::Broadcast(BroadcastError::Left)));
-    leaver.ping("n1").await.unwrap();
+    until_pinged(leaver, "n1").await;
     leaver.send_reliable("n1", "goodbye").await.unwrap();
 }
 

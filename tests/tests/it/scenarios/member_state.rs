@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use memberlist::{Builder, Config, MemberChange, StateBatch};
+use memberlist::{Builder, Config, MemberChange, PingError, StateBatch};
 use memberlist_tests::cluster::addrs;
 use memberlist_tests::wait::{MAX_WAIT, agree, until, within};
 use memberlist_tests::{Cluster, Setup, TestNode, quick};
@@ -32,7 +32,11 @@ pub(crate) async fn maps_reach_joiners_and_agree_after_a_partition(setup: Setup)
     a.delete_state("small").await.unwrap();
     b.set_state("during the partition", &large).await.unwrap();
     until_current(&[&b, &c]).await;
-    assert!(!a.member_state("b").contains_key("during the partition"));
+    // A stream that was open before the partition can still carry the large value to `a`. But `a` must be cut off.
+    assert!(matches!(
+        a.ping("b").await,
+        Err(PingError::NoAnswer { .. } | PingError::NotAMember(_))
+    ));
     cluster.rules().heal();
     until_current(&[&a, &b, &c]).await;
 

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use memberlist::{Config, Event, NodeState};
+use memberlist::{Builder, Config, Event, NodeState};
 
 use memberlist_tests::cluster::{addrs, state, until_state};
 use memberlist_tests::wait::{agree, until, until_async};
-use memberlist_tests::{Cluster, EventLog, Setup, TestNode, Traffic};
+use memberlist_tests::{Cluster, EventLog, Setup, TestNode, Traffic, quick};
 
 /// Makes nodes reconnect to failed members after a short time.
 fn reconnect_often(config: &mut Config) {
@@ -140,11 +140,16 @@ pub(crate) async fn stream_probes_keep_a_member_alive(setup: Setup) {
 /// Exchanges of states fail, but packets still arrive.
 pub(crate) async fn members_stay_alive_without_streams(setup: Setup) {
     let cluster = Cluster::new(setup);
-    let change = |config: &mut Config| {
+    let start = |name| {
+        let mut config = quick(name);
         config.protocol.push_pull_interval = Duration::from_millis(200);
         config.protocol.stream_timeout = Duration::from_millis(200);
+        cluster.start(Builder::new(config))
     };
-    let nodes = cluster.joined_with(2, change).await;
+    let nodes = [start("n0").await, start("n1").await];
+    // The short timeout applies to the join too.
+    until_async("the join", async || nodes[1].join(nodes[0].addr()).await.is_ok()).await;
+    agree(&[&nodes[0], &nodes[1]]).await;
     let log = EventLog::of(&nodes[0]).await;
     cluster.rules().block(nodes[0].addr(), nodes[1].addr(), Traffic::Streams);
     until_async("exchanges of states have failed", || async {

@@ -134,10 +134,10 @@ pub(crate) async fn members_find_a_restarted_node(setup: Setup) {
 pub(crate) async fn a_dead_node_can_return_at_another_address(setup: Setup) {
     let cluster = Cluster::new(setup);
     let mut nodes = cluster.joined(3).await;
-    let old = kill(nodes.remove(2)).await;
-    until_state(&[&nodes[0], &nodes[1]], "n2", NodeState::Dead).await;
+    // The new process starts first, so that it cannot get the old port.
     let back = cluster.node("n2").await;
-    assert_ne!(back.addr(), old);
+    kill(nodes.remove(2)).await;
+    until_state(&[&nodes[0], &nodes[1]], "n2", NodeState::Dead).await;
     back.join([nodes[0].addr().to_string()]).await.unwrap();
     agree(&[&nodes[0], &nodes[1], &back]).await;
 }

@@ -9,7 +9,7 @@ use memberlist::{
 use super::messages::node_with_messages;
 use memberlist_tests::cluster::until_state;
 use memberlist_tests::fake_peer::FakePeer;
-use memberlist_tests::wait::{MAX_WAIT, until, until_async, within};
+use memberlist_tests::wait::{MAX_WAIT, until, until_async, until_pinged, within};
 use memberlist_tests::{Cluster, EventLog, Setup, quick};
 
 /// The member table can still be read.
@@ -106,7 +106,7 @@ pub(crate) async fn dropping_the_last_handle_ends_the_node(setup: Setup) {
     let log = EventLog::of(&b).await;
     let clone = b.clone();
     drop(b);
-    assert_eq!(clone.ping("a").await.map(drop), Ok(()));
+    until_pinged(&clone, "a").await;
     drop(clone);
     until_async("the port is free", || cluster.is_free(addr)).await;
     until("the subscription ends", || log.has_ended()).await;

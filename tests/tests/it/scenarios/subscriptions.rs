@@ -10,14 +10,20 @@ use memberlist_tests::{Cluster, EventLog, Setup, quick};
 /// The order is the same for each subscriber. The last events match the member table of the node.
 pub(crate) async fn subscribers_receive_all_events_in_order(setup: Setup) {
     let cluster = Cluster::new(setup);
-    let watcher = cluster.node("watcher").await;
+    // With crash detection, a member can die without a suspicion.
+    let start = |name| {
+        let mut config = quick(name);
+        config.protocol.crash_detection = false;
+        cluster.start(Builder::new(config))
+    };
+    let watcher = start("watcher").await;
     let mut logs = Vec::new();
     for _ in 0..3 {
         logs.push(EventLog::of(&watcher).await);
     }
     let mut nodes = Vec::new();
     for name in ["a", "b", "c", "d"] {
-        let node = cluster.node(name).await;
+        let node = start(name).await;
         node.join([watcher.addr().to_string()]).await.unwrap();
         nodes.push(node);
     }
