@@ -332,6 +332,9 @@ impl Pool {
         let passes_on = match message {
             Message::Leave(leave) => self.receive_leave(&leave, now),
             Message::Join(join) => self.receive_join(&join, now),
+            Message::UserEvent(_) if self.old_events.awaits_first_state() => {
+                self.count(Novelty::Old)
+            }
             Message::UserEvent(_) => {
                 wire::decode(&bytes[1..]).is_ok_and(|event| self.receive_event(event))
             }

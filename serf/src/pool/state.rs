@@ -29,9 +29,17 @@ pub(crate) struct OldEvents {
     pub(crate) running_joins: usize,
     /// Whether this node continues a snapshot, and has joined no seed yet. The next seed supplies the missed events.
     pub(crate) is_catching_up: bool,
+    has_merged_state: bool,
 }
 
 impl OldEvents {
+    /// Returns whether a gossiped event must be dropped, because only the seed's state shows which events are old.
+    ///
+    /// Gossip can overtake this state. A new event is not lost: members repeat it, and their states contain it.
+    pub(super) fn awaits_first_state(&self) -> bool {
+        self.at_first_join && !self.is_catching_up && !self.has_merged_state
+    }
+
     /// Records the join of a seed. Returns whether the earlier events of this seed are ignored.
     fn join_seed(&mut self) -> bool {
         let is_first = std::mem::take(&mut self.at_first_join);
@@ -73,6 +81,7 @@ impl Pool {
         self.event_clock.witness(state.event_time.saturating_sub(1));
         self.query_clock.witness(state.query_time.saturating_sub(1));
         self.merge_members(&state, sender, now);
+        self.old_events.has_merged_state = true;
         if sender == Sender::Seed && self.old_events.join_seed() {
             self.past_events.since = self.past_events.since.max(state.event_time);
         }

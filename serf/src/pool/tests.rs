@@ -219,6 +219,23 @@ fn a_node_that_joins_this_one_first_does_not_make_old_events_run() {
 }
 
 #[test]
+fn gossip_that_overtakes_the_state_of_the_seed_runs_no_old_event() {
+    for (sender, expected) in [(Sender::Seed, 0), (Sender::Joiner, 1), (Sender::Member, 1)] {
+        let mut net = Net::new(2);
+        net.pools[1].old_events.at_first_join = true;
+        net.pools[0].send_event("old", Bytes::new(), false);
+        net.settle();
+        let state = net.pools[0].local_state();
+        net.pools[1].merge_state(&state, sender, net.now);
+        assert_eq!(net.events(1).len(), expected, "{sender:?}");
+
+        net.pools[0].send_event("new", Bytes::new(), false);
+        net.settle();
+        assert!(matches!(&net.events(1)[..], [Event::User(event)] if event.name == "new"));
+    }
+}
+
+#[test]
 fn a_name_that_is_not_utf_8_is_passed_on_unchanged() {
     let mut net = Net::new(2);
     let name = Bytes::from_static(b"caf\xe9");
