@@ -139,7 +139,7 @@ impl Membership {
         is_allowed
     }
 
-    /// Does the same, and also allows only one such answer for each packet.
+    /// Works like [`allows_answer`](Self::allows_answer), but allows only one answer for each packet.
     pub(crate) fn allows_answer_to_packet(&mut self, answers: &mut Answers, now: Instant) -> bool {
         if std::mem::take(&mut answers.may_answer_old_update) {
             return self.allows_answer(now);

@@ -138,7 +138,7 @@ impl Membership {
         // A node whose own address is among its seeds joins itself, too.
         let is_own = answered.as_ref() == Some(self.local.id());
         if joined && !is_own {
-            self.sync.last_seed.clone_from(&answered);
+            self.sync.last_seed = answered.clone().map(|seed| (seed, self.clock));
         }
         if !merge.user_state.is_empty() && !is_own {
             let join = joined || merge.origin == Origin::Joining;

@@ -38,8 +38,8 @@ pub(crate) struct StateSync {
     delta: DeltaSync,
     /// `None` until a caller waits for a settled view.
     settling: Option<Box<Settling>>,
-    /// The member that this node has joined last.
-    last_seed: Option<NodeId>,
+    /// The member that this node has joined last, and when.
+    last_seed: Option<(NodeId, Instant)>,
     push_pull_timer: Option<TimerKey>,
     /// The number of push/pulls whose answer is being sent.
     serving: usize,

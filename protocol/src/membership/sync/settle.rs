@@ -88,8 +88,8 @@ impl Membership {
         let confirming = settling.confirming(max_age, now);
         let has_lasted = settling.has_lasted(max_age, now) && self.members.suspects() == 0;
         if confirming.len() >= CONFIRMATIONS.min(self.members.live() - 1) {
-            let has_seen_maps = settling.maps_shown_at.is_some_and(|at| at + max_age >= now);
-            return has_seen_maps || !self.request_maps_digest(&confirming, now);
+            let is_shown = settling.maps_shown_at.is_some_and(|at| at + max_age >= now);
+            return is_shown || self.check_maps(&confirming, now);
         }
         if !self.uses_delta_sync() {
             return has_lasted;
@@ -113,9 +113,9 @@ impl Membership {
         !is_expected && has_lasted
     }
 
-    /// Records the answer to a request for a view. If its sender has any member state, the answer has the digest.
+    /// Records the answer to a request for a view. Unlike acks and gossip, it has the sender's digest of member state.
     ///
-    /// Acks and gossip confirm a view too, but never have that digest.
+    /// The digest is missing if the sender has no maps, or its record of this node lacks the extensions.
     pub(crate) fn note_view_answer(&mut self, from: &NodeId, digest: u64, now: Instant) {
         let is_source = self.sync.settling.is_some()
             && self.members.get(from).is_some_and(shares_state)
@@ -126,8 +126,8 @@ impl Membership {
         }
     }
 
-    /// Asks a member for its digest of member state. Returns `false` if no member can show one.
-    fn request_maps_digest(&mut self, confirming: &[NodeId], now: Instant) -> bool {
+    /// Returns `true` if no member can show a digest of member state. Otherwise asks one.
+    fn check_maps(&mut self, confirming: &[NodeId], now: Instant) -> bool {
         let can_show = |record: &Record| {
             let sends_digest =
                 record.sends_digest != Some(false) || confirming.contains(&record.id);
@@ -135,18 +135,19 @@ impl Membership {
         };
         let asked =
             self.seed_for_maps(now).or_else(|| self.select(now).any_alive(1, can_show).pop());
-        let Some(position) = asked else { return false };
+        let Some(position) = asked else { return true };
         self.send_later(Outgoing::View { to: self.peer_at(position), ask: true });
-        true
+        false
     }
 
     /// Returns the position of the seed, if only its digest of member state counts.
     ///
-    /// Other members may have joined at the same time, and lack the same maps. Their digests count only after a
-    /// while, in case the seed is unreachable or keeps another view.
+    /// Other members may have joined at the same time, and lack the same maps. Their digests count only a while after the
+    /// join, in case the seed does not answer or keeps another view.
     fn seed_for_maps(&self, now: Instant) -> Option<usize> {
-        let position = self.members.position(self.sync.last_seed.as_ref()?)?;
-        let is_recent = now < self.sync.settling.as_ref()?.since + self.max_confirmation_age();
+        let (seed, joined_at) = self.sync.last_seed.as_ref()?;
+        let position = self.members.position(seed)?;
+        let is_recent = now < *joined_at + self.max_confirmation_age();
         (is_recent && shares_state(self.members.at(position))).then_some(position)
     }
 

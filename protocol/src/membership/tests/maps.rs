@@ -169,6 +169,14 @@ fn a_joiner_settles_although_no_packet_of_its_seed_arrives() {
     let mut net = filled(6, Config::lan(), 1);
     net.lose(|from, to, kind| (from, to) == (0, 6) && kind != Kind::Stream);
     join_and_settle(&mut net, 1, secs(5));
+    // A later change of the view does not repeat the wait for the seed.
+    net.call(3, |machine, now| machine.update_meta("new".into(), now)).unwrap();
+    net.run(ms(200));
+    let settles = (0..40).any(|_| {
+        net.run(ms(5));
+        net.call(6, |machine, now| machine.check_settled(now))
+    });
+    assert!(settles);
 }
 
 #[test]
