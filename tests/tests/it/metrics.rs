@@ -15,6 +15,8 @@ use metrics_util::debugging::{DebugValue, DebuggingRecorder, Snapshotter};
 async fn start(cluster: &Cluster, name: &str, key: &SecretKey) -> (TestNode, Reader) {
     let (mut config, reader) = recorded(name);
     config.encryption = Some(Encryption::new(Keyring::new(key.clone())));
+    // A periodic push/pull would change exact counts at a random time.
+    config.protocol.push_pull_interval = Duration::ZERO;
     (cluster.start(Builder::new(config)).await, reader)
 }
 

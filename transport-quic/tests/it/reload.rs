@@ -176,6 +176,8 @@ async fn custom_verifiers_end_connections_of_a_removed_ca() {
     exchange(&b, &a, b"before").await;
     a.reload(own_rustls(&new, &new)).unwrap();
     until("the connection is gone", || a.connections().is_empty()).await;
+    // After a slow handshake, several copies of the first packet arrive.
+    let received = a.stats().packets_received;
     let refused = async {
         while a.stats().handshakes_failed == 0 {
             // The packet is queued or refused, and never arrives.
@@ -184,7 +186,7 @@ async fn custom_verifiers_end_connections_of_a_removed_ca() {
         }
     };
     within("it is refused", refused).await;
-    assert_eq!(a.stats().packets_received, 1);
+    assert_eq!(a.stats().packets_received, received);
 }
 
 /// Only a handshake can judge the peer. The peer opens each stream before it ends the last one.

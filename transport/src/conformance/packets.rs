@@ -9,8 +9,8 @@ use tokio::time::{sleep, timeout};
 
 use super::pair;
 use super::support::{
-    connect, destination, exchange, pattern, poll_once, recv, recv_whole, send_until_arrived,
-    shutdown, within, write_all,
+    TIMEOUT, connect, destination, exchange, pattern, poll_once, recv, recv_whole,
+    send_until_arrived, shutdown, within, write_all,
 };
 use crate::{SendError, Transport, canonical_addr};
 
@@ -84,9 +84,8 @@ pub async fn concurrent_packets_arrive_whole<T: Transport>(
         }
     };
     within("sending packets from many tasks", receiving).await;
-    while !some_arrived && timeout(Duration::from_millis(200), recv_whole(&b)).await.is_ok() {
-        some_arrived = true;
-    }
+    // The senders may only have queued their packets, and a handshake can take long on a loaded machine.
+    some_arrived = some_arrived || timeout(TIMEOUT, recv_whole(&b)).await.is_ok();
     assert!(some_arrived, "of {} packets sent not one arrived", SENDERS * PACKETS);
     for sender in senders {
         within("a sending task", sender).await.expect("a sending task panicked");

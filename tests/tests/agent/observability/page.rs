@@ -85,7 +85,8 @@ fn an_event_stream_starts_with_a_snapshot_and_continues_with_changes() {
     let join = events.wait("the join of b", change("join"));
     assert_eq!((&join["state"], &join["meta"]), (&"alive".into(), &HOSTILE_META.into()));
     assert!(join["since_seconds"].is_f64(), "{join}");
-    drop(b);
+    // Crash detection could declare a killed agent dead without a suspicion.
+    b.signal("STOP");
     events.wait("the suspicion of b", change("suspect"));
     let dead = events.wait("the death of b", change("dead"));
     assert!(dead["reason"].as_str().unwrap().starts_with("declared dead by"), "{dead}");

@@ -1,6 +1,7 @@
 //! Callbacks that use their own node, that block, or that are slow.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, OnceLock};
 use std::time::Duration;
 
@@ -332,14 +333,17 @@ pub(crate) async fn a_joiner_can_wait_for_the_state_of_its_seed(setup: Setup) {
 pub(crate) async fn a_slow_delegate_receives_a_snapshot(setup: Setup) {
     /// Blocks at the first join, and stores the size and the missed events of each snapshot.
     #[derive(Clone, Default)]
-    struct Slow(Blocking, Arc<Mutex<Vec<(usize, u64)>>>);
+    struct Slow(Blocking, Arc<Mutex<Vec<(usize, u64)>>>, Arc<AtomicBool>);
     impl Delegate for Slow {
         fn notify_event(&self, event: &Event) {
             match event {
                 Event::Snapshot { members, missed } => {
                     self.1.lock().unwrap().push((members.len(), *missed));
                 }
-                Event::Joined(_) => self.0.block(),
+                Event::Joined(_) => {
+                    self.2.store(true, Ordering::Relaxed);
+                    self.0.block();
+                }
                 _ => {}
             }
         }
@@ -355,6 +359,7 @@ pub(crate) async fn a_slow_delegate_receives_a_snapshot(setup: Setup) {
         let node = cluster.node(&format!("n{i}")).await;
         node.join([nodes[0].addr().to_string()]).await.unwrap();
         nodes.push(node);
+        until("the delegate blocks", || app.2.load(Ordering::Relaxed)).await;
     }
     agree(&nodes.iter().collect::<Vec<_>>()).await;
     drop(guard);
