@@ -50,15 +50,17 @@ pub async fn within<F: Future>(what: &str, future: F) -> F::Output {
     }
 }
 
-/// Pings a member until it answers, and returns the round trip. On a busy machine, a single answer can be too late.
+/// Pings a member until it is live and answers, and returns the round trip. On a busy machine, an answer can be too late.
 ///
 /// # Panics
-/// If a ping fails for another reason, or none is answered within [`MAX_WAIT`].
+/// If the node is shut down, or no ping is answered within [`MAX_WAIT`].
 pub async fn until_pinged<T: Transport>(node: &Memberlist<T>, member: &str) -> Duration {
     let pinging = async {
         loop {
             match node.ping(member).await {
-                Err(PingError::NoAnswer { .. }) => {}
+                Err(PingError::NoAnswer { .. } | PingError::NotAMember(_)) => {
+                    sleep(POLL_EVERY).await
+                }
                 result => return result.unwrap(),
             }
         }
