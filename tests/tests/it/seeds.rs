@@ -189,7 +189,9 @@ async fn unknown_names_failing_and_silent_servers_are_reported() {
     let node =
         node_using("other", &silent_server, |c| c.dns.timeout = Duration::from_millis(300)).await;
     let error = seed_error(node.join(["seed.example"]).await);
-    assert!(error.contains("seed.example") && error.contains("in time"), "{error}");
+    // The timeout of the resolver and that of the whole lookup can end in either order.
+    let is_timeout = error.contains("in time") || error.contains("no answer within 300ms");
+    assert!(error.contains("seed.example") && is_timeout, "{error}");
 }
 
 #[tokio::test]

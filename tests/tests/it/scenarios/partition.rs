@@ -118,7 +118,9 @@ pub(crate) async fn a_node_that_receives_nothing_is_declared_dead(setup: Setup) 
 /// All packets between two nodes are lost. The nodes count the probes that a stream has answered.
 pub(crate) async fn stream_probes_keep_a_member_alive(setup: Setup) {
     let cluster = Cluster::new(setup);
-    let nodes = cluster.joined(2).await;
+    // A refutation needs a packet, so no probe may fail. A stream has the rest of the interval after the ping's timeout.
+    let change = |config: &mut Config| config.protocol.probe_interval = Duration::from_secs(1);
+    let nodes = cluster.joined_with(2, change).await;
     let log = EventLog::of(&nodes[0]).await;
     let (a, b) = (nodes[0].addr(), nodes[1].addr());
     cluster.rules().block(a, b, Traffic::Packets);
