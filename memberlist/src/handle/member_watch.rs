@@ -131,6 +131,9 @@ impl<T: Transport> Memberlist<T> {
     /// takes a few round trips. Members that join later change the list again, so
     /// [follow](Self::member_changes) it afterwards.
     ///
+    /// Running joins must end first, so a silent seed can delay the result by `stream_timeout`. In a cluster of up to four
+    /// members, a member that hangs delays it until the member is declared dead.
+    ///
     /// A node without other members never settles. If no member can compare lists, as in Go's format or without
     /// `delta_sync`, the list must stay unchanged for about six gossip intervals instead. In a mixed cluster, a member can
     /// compare lists once it has exchanged a ping with this node.
