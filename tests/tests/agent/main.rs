@@ -29,7 +29,7 @@ use std::io::{Read, Write};
 use std::net::UdpSocket;
 use std::process::{Command, Stdio};
 
-use memberlist_tests::process::{events, names, wait_for_end};
+use memberlist_tests::process::{BOUND, events, names, wait_for_end};
 use memberlist_tests::program::{Agent, CUT_KEY, KEY, cluster, program, run_to_end};
 use serde_json::Value;
 
@@ -71,11 +71,16 @@ fn three_agents_join_and_exchange_messages() {
     let stats = a.ask("stats", "stats");
     assert_eq!(stats["members"], 3, "{stats}");
     assert!(stats["counts"]["packets_sent"].as_u64().unwrap() > 0, "{stats}");
-    let health = a.ask("health", "health");
-    // A busy machine can stall the agent, and can raise its score.
+    // A busy machine can stall the agent, and can raise its score for a while.
     let is_stall = |finding: &Value| finding.as_str().unwrap().contains("was stalled");
-    let has_only_stalls = health["findings"].as_array().unwrap().iter().all(is_stall);
-    assert!(has_only_stalls || health["score"].as_u64().unwrap() > 0, "{health}");
+    let began = std::time::Instant::now();
+    loop {
+        let health = a.ask("health", "health");
+        if health["score"] == 0 && health["findings"].as_array().unwrap().iter().all(is_stall) {
+            break;
+        }
+        assert!(began.elapsed() < BOUND, "{health}");
+    }
     let why = a.ask("explain b", "explain");
     assert!(why["text"][0].as_str().unwrap().contains("has been alive for"), "{why}");
 

@@ -234,7 +234,9 @@ async fn a_stream_is_closed_if_its_answer_is_not_read() {
     })
     .await;
     // The short timeout can also end an attempt of the joiner.
-    assert_ne!(victim.stats().await.unwrap().push_pulls_failed, 0);
+    let failed_joins = joiner.stats().await.unwrap().push_pulls_failed;
+    let failed = victim.stats().await.unwrap().push_pulls_failed;
+    assert!((1..=1 + failed_joins).contains(&failed), "{failed}, with {failed_joins} failed joins");
 }
 
 /// A Go node with another label, other keys or another wire format closes a stream without reading it. The error names

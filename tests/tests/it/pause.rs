@@ -10,7 +10,7 @@ use memberlist::net::NetTransport;
 use memberlist::{Memberlist, Stats};
 use memberlist_tests::{quick, within};
 
-/// Tokio's budget lets a task read only 128 packets at a time.
+/// The number of waiting packets. It exceeds the 128 that tokio's budget lets a task read at a time.
 const PACKETS: usize = 2000;
 /// The buffer space that the system counts for a small waiting packet, with a margin.
 const WAITING_PACKET_BYTES: usize = 1024;

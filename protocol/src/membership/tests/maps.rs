@@ -165,6 +165,24 @@ fn joiners_settle_only_with_all_maps_although_packets_are_lost() {
 }
 
 #[test]
+fn joiners_settle_only_with_all_maps_in_a_mesh_in_zones_and_with_wan_settings() {
+    for seed in 0..3 {
+        let clusters = [
+            Net::complete(12, Config::lan(), true, seed),
+            Net::zoned(12, 3, Config::lan(), seed),
+            Net::complete(12, Config::wan(), false, seed),
+        ];
+        for mut net in clusters {
+            (0..12).for_each(|i| fill(&mut net, i, 20));
+            converge(&mut net, secs(10));
+            net.run(secs(3));
+            net.lose(|_, to, kind| to >= 12 && kind == Kind::Packet(MessageKind::MemberState));
+            join_and_settle(&mut net, 4, secs(5));
+        }
+    }
+}
+
+#[test]
 fn a_joiner_settles_although_no_packet_of_its_seed_arrives() {
     let mut net = filled(6, Config::lan(), 1);
     net.lose(|from, to, kind| (from, to) == (0, 6) && kind != Kind::Stream);

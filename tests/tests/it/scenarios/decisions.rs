@@ -187,8 +187,10 @@ pub(crate) async fn a_node_can_be_rejected_by_one_member(setup: Setup) {
         strict.stats().await.unwrap().drops(DropReason::NotAdmitted) >= 2
     })
     .await;
-    assert_eq!(strict.member("bad"), None);
-    assert!(!log.texts().iter().any(|text| text.contains("bad")), "{:?}", log.texts());
+    // A late probe can cause a suspicion of the other member.
+    let mut events = log.texts();
+    events.retain(|event| event != "suspected open" && event != "cleared open");
+    assert_eq!((strict.member("bad"), events.len()), (None, 1), "{events:?}");
     assert_eq!(strict.member_count(), 2);
 }
 

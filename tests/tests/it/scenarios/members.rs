@@ -41,9 +41,14 @@ pub(crate) async fn meta_above_the_limit_is_rejected(setup: Setup) {
 pub(crate) async fn a_ping_measures_the_round_trip(setup: Setup) {
     let cluster = Cluster::new(setup);
     let nodes = cluster.joined(2).await;
-    let began = tokio::time::Instant::now();
-    let rtt = until_pinged(&nodes[0], "n1").await;
-    assert!(rtt <= began.elapsed(), "the round trip is longer than the call: {rtt:?}");
+    // A stall of this node makes a single round trip longer.
+    until_async("a round trip is shorter than the timeout", async || {
+        let began = tokio::time::Instant::now();
+        let rtt = until_pinged(&nodes[0], "n1").await;
+        assert!(rtt <= began.elapsed(), "the round trip is longer than the call: {rtt:?}");
+        rtt < Duration::from_millis(150)
+    })
+    .await;
     let non_member = nodes[0].ping("n2").await;
     assert_eq!(non_member, Err(PingError::NotAMember("n2".to_owned())));
     cluster.rules().block(nodes[1].addr(), nodes[0].addr(), Traffic::Packets);
