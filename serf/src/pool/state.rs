@@ -29,6 +29,7 @@ pub(crate) struct OldEvents {
     pub(crate) running_joins: usize,
     /// Whether this node continues a snapshot, and has joined no seed yet. The next seed supplies the missed events.
     pub(crate) is_catching_up: bool,
+    /// Whether this node has merged the state of any peer.
     has_merged_state: bool,
 }
 
