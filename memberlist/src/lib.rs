@@ -47,7 +47,7 @@ mod delegate;
 mod driver;
 mod error;
 mod events;
-#[cfg(any(doc, doctest, test))]
+#[cfg(any(all(doc, not(doctest)), test))]
 pub mod guide;
 mod handle;
 mod join;

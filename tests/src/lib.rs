@@ -38,3 +38,8 @@ pub use wait::{MAX_WAIT, agree, until, within};
 #[cfg(doctest)]
 #[doc = include_str!("../../README.md")]
 struct Readme;
+
+/// Tests the programs in the manual, which need all cargo features and the crate `memberlist-serf`.
+#[cfg(doctest)]
+#[path = "../../memberlist/src/guide/mod.rs"]
+mod guide;

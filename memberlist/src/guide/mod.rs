@@ -1,77 +1,44 @@
-//! The manual for users. Start with the first three pages.
-//!
-//! | page | content |
-//! |---|---|
-//! | [`first_cluster`] | three nodes that exchange messages; cargo features |
-//! | [`applications`] | member state, requests, sharding, restarts |
-//! | [`concepts`] | failure detection, gossip, and their terms |
-//! | [`transports`] | UDP and TCP, TCP alone, or QUIC; addresses and firewalls |
-//! | [`security`] | what labels, keys and certificates protect |
-//! | [`rotation`] | introducing and replacing them at run time |
-//! | [`operating`] | the agent, settings files, seeds, metrics, the log, diagnosis |
-//! | [`failures`] | crashes, partitions and outages, as an application sees them |
-//! | [`tuning`] | all settings; Kubernetes |
-//! | [`zones`] | less traffic between the zones of a cloud |
-//! | [`dissemination`] | the cost of updates and broadcasts |
-//! | [`testing`] | a cluster in one process |
-//! | [`writing_a_transport`] | packets and streams over another network |
-//! | [`go_interop`] | clusters with Go nodes, and their replacement |
-//! | [`serf`] | full members of a Serf pool |
-//! | [`from_go`], [`from_other_crates`] | porting a program; comparison with other crates |
-//!
-//! In the repository, `docs/LIMITS.md` lists all limits, and `docs/DEPARTURES_FROM_GO.md` all differences from Go
-//! memberlist.
+// The pages are plain Markdown, so that a repository browser shows them too. A page links to another one with a
+// reference, and defines it at its end as a file name. `page_links.txt` defines the same references for rustdoc, which
+// uses the first definition. The crate `memberlist-tests` runs the examples, since they need all cargo features.
+#![doc = include_str!("page_links.txt")]
+#![doc = ""]
+#![doc = include_str!("README.md")]
 
-#[doc = include_str!("concepts.md")]
-pub mod concepts {}
+macro_rules! pages {
+    ($($page:ident,)*) => {$(
+        pub mod $page {
+            #![doc = include_str!("page_links.txt")]
+            #![doc = ""]
+            #![doc = include_str!(concat!(stringify!($page), ".md"))]
 
-#[doc = include_str!("first_cluster.md")]
-pub mod first_cluster {}
+            #[allow(unused_imports, reason = "rustdoc resolves the page's links to items in this scope")]
+            use crate::*;
+        }
+    )*};
+}
 
-#[doc = include_str!("applications.md")]
-pub mod applications {}
-
-#[doc = include_str!("transports.md")]
-pub mod transports {}
-
-#[doc = include_str!("security.md")]
-pub mod security {}
-
-#[doc = include_str!("rotation.md")]
-pub mod rotation {}
-
-#[doc = include_str!("failures.md")]
-pub mod failures {}
-
-#[doc = include_str!("tuning.md")]
-pub mod tuning {}
-
-#[doc = include_str!("zones.md")]
-pub mod zones {}
-
-#[doc = include_str!("dissemination.md")]
-pub mod dissemination {}
-
-#[doc = include_str!("go_interop.md")]
-pub mod go_interop {}
-
-#[doc = include_str!("serf.md")]
-pub mod serf {}
-
-#[doc = include_str!("from_go.md")]
-pub mod from_go {}
-
-#[doc = include_str!("from_other_crates.md")]
-pub mod from_other_crates {}
-
-#[doc = include_str!("writing_a_transport.md")]
-pub mod writing_a_transport {}
-
-#[doc = include_str!("operating.md")]
-pub mod operating {}
-
-#[doc = include_str!("testing.md")]
-pub mod testing {}
+pages! {
+    agent,
+    applications,
+    concepts,
+    dissemination,
+    failures,
+    first_cluster,
+    from_go,
+    from_other_crates,
+    go_interop,
+    metrics,
+    operating,
+    rotation,
+    security,
+    serf,
+    testing,
+    transports,
+    tuning,
+    writing_a_transport,
+    zones,
+}
 
 #[cfg(test)]
 mod tests;

@@ -4,6 +4,7 @@ mod addresses;
 mod any_transport;
 mod applications;
 mod cluster;
+mod documents;
 mod explain;
 mod faulty;
 mod join_burst;

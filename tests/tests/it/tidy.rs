@@ -1,6 +1,5 @@
-//! Rules for the code and the documents.
+//! Rules for the code.
 
-use std::collections::HashSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -23,7 +22,7 @@ fn files_in(dir: &Path, extension: &str, found: &mut Vec<PathBuf>) {
     }
 }
 
-fn all_files(extension: &str) -> Vec<PathBuf> {
+pub(crate) fn all_files(extension: &str) -> Vec<PathBuf> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
     let mut found = Vec::new();
     files_in(root, extension, &mut found);
@@ -91,95 +90,4 @@ fn only_typed_values_and_tests_use_bincode() {
         let is_allowed = ["tidy.rs", "typed/mod.rs"].iter().any(|file| path.ends_with(file));
         assert!(is_allowed || !code.contains("bincode::"), "{} uses bincode", path.display());
     }
-}
-
-/// The lines of a Markdown page, without its code blocks.
-fn prose(text: &str) -> impl Iterator<Item = &str> {
-    let mut in_code = false;
-    text.lines().filter(move |line| {
-        let is_fence = line.trim_start().starts_with("```");
-        in_code ^= is_fence;
-        !in_code && !is_fence
-    })
-}
-
-/// The targets of the links `[text](target)` in a line. Code spans have none.
-fn link_targets(line: &str) -> Vec<&str> {
-    let mut targets = Vec::new();
-    let mut in_code = false;
-    for (at, character) in line.char_indices() {
-        in_code ^= character == '`';
-        if in_code {
-            continue;
-        }
-        if let Some((target, _)) =
-            line[at..].strip_prefix("](").and_then(|rest| rest.split_once(')'))
-        {
-            targets.push(target);
-        }
-    }
-    targets
-}
-
-/// The anchors of a page's headings, as GitHub makes them.
-fn anchors(page: &str) -> HashSet<String> {
-    let headings = prose(page).filter(|line| line.starts_with('#'));
-    let mut anchors = HashSet::new();
-    for heading in headings {
-        let text = heading.trim_start_matches('#').trim().to_lowercase();
-        let kept = text.chars().filter(|it| it.is_alphanumeric() || matches!(it, ' ' | '-' | '_'));
-        let anchor: String = kept.map(|it| if it == ' ' { '-' } else { it }).collect();
-        let repeats = (1..).map(|number| format!("{anchor}-{number}"));
-        let mut names = std::iter::once(anchor.clone()).chain(repeats);
-        // A repeated heading gets a number.
-        names.find(|name| anchors.insert(name.clone()));
-    }
-    anchors
-}
-
-/// Returns why a link is broken. Links to other sites are not checked.
-fn link_error(page: &Path, target: &str) -> Option<String> {
-    if target.contains("://") {
-        return None;
-    }
-    let (file, anchor) = target.split_once('#').unwrap_or((target, ""));
-    let path = match file {
-        "" => page.to_owned(),
-        _ => page.parent()?.join(file),
-    };
-    if !path.exists() {
-        return Some("there is no such file".to_owned());
-    }
-    if anchor.is_empty() || anchors(&fs::read_to_string(path).ok()?).contains(anchor) {
-        return None;
-    }
-    Some("the page has no such heading".to_owned())
-}
-
-/// Skips the pages of the manual. They link to items of the crate, which rustdoc checks.
-#[test]
-fn links_between_documents_are_valid() {
-    let mut errors = Vec::new();
-    for page in all_files("md") {
-        if page.parent().is_some_and(|dir| dir.ends_with("memberlist/src/guide")) {
-            continue;
-        }
-        let text = fs::read_to_string(&page).unwrap();
-        for target in prose(&text).flat_map(link_targets) {
-            if let Some(error) = link_error(&page, target) {
-                errors.push(format!("{}: {target}: {error}", page.display()));
-            }
-        }
-    }
-    assert!(errors.is_empty(), "{}", errors.join("\n"));
-}
-
-#[test]
-fn broken_links_are_found() {
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../README.md");
-    let is_broken = |target| link_error(&page, target).is_some();
-    assert!(is_broken("docs/MISSING.md"));
-    assert!(is_broken("docs/WIRE.md#no-such-heading"));
-    assert!(!is_broken("docs/WIRE.md#hashicorps-format"));
-    assert_eq!(link_targets("[`a`](b.md), `[c](d)` and [e](f#g)"), ["b.md", "f#g"]);
 }
