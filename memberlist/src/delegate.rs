@@ -190,7 +190,7 @@ pub trait Delegate: Send + Sync + 'static {
         let _ = member;
     }
 
-    /// Called when a member announces other meta or versions.
+    /// Called when a live member announces other meta, other versions or another address.
     fn notify_update(&self, member: &Member) {
         let _ = member;
     }

@@ -88,7 +88,7 @@ pub struct Config {
     /// at the same address within this time causes no event. With a lower value, a crash is known sooner.
     pub crash_window: Duration,
 
-    /// The factor of the minimum suspicion timeout: `suspicion_mult × log10(N) × probe_interval`.
+    /// The factor of the minimum suspicion timeout: `suspicion_mult × max(1, log10(N)) × probe_interval`.
     ///
     /// LAN 4, WAN 8, local 3. A lower value declares failures sooner, and more often wrongly. After
     /// `suspicion_mult − 2` confirmations, the timeout is at its minimum. Go: `SuspicionMult`.

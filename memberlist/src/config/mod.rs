@@ -68,8 +68,8 @@ pub struct Config {
     /// The number of inbound streams that are served at the same time. Default: 256.
     ///
     /// Up to twice as many further streams are rejected with a request to retry. The node reads at most 72 KiB of a
-    /// rejected stream, for at most 2 s or a third of `stream_timeout`, whichever is shorter. Streams above both limits
-    /// are closed at once and counted.
+    /// rejected stream, for at most 2 s or a third of `stream_timeout`, whichever is shorter. A stream above both limits
+    /// waits up to 50 ms for another one to end. If none ends, the stream is closed and counted.
     ///
     /// Streams with reliable messages have a limit of the same size for themselves, since they can wait for the application.
     pub max_inbound_streams: usize,

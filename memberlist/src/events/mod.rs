@@ -31,7 +31,7 @@ pub enum Event {
     Joined(Member),
     /// A member left or was declared dead. Its [`death`](Member::death) has the reason.
     Left(Member),
-    /// A member announced other meta or versions.
+    /// A live member announced other meta, other versions or another address.
     Updated(Member),
     /// A member does not answer. It is declared dead unless it refutes the suspicion in time.
     Suspected(Member),

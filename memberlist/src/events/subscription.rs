@@ -105,8 +105,6 @@ struct QueueState {
     abandoned: bool,
 }
 
-/// Locks a mutex, even if it is poisoned. Only a lack of memory can cause a panic while the lock is held, and the data
-/// is consistent at these places.
 impl Hub {
     pub(crate) fn new(meter: Meter) -> Self {
         Self { state: Mutex::default(), dropped: Dropped::default(), meter }

@@ -1,7 +1,18 @@
 //! The handle of a node, for applications.
 //!
-//! A method of [`Memberlist`] either reads the published view, or sends a `Command` to the driver. The methods for seeds are in
-//! `join`, those for keys in `keys`, those for member state in `state`, and those that wait for members in [`member_watch`].
+//! Most methods of [`Memberlist`] either read the published view, or send a `Command` to the driver. Other modules have
+//! further methods:
+//!
+//! | module | methods |
+//! |---|---|
+//! | `builder` | starting a node |
+//! | `join` | seeds |
+//! | [`member_watch`], [`member_changes`] | watching members, and waiting for them |
+//! | `state` | member state, and `owner_of` |
+//! | `requests` | `request` |
+//! | `keys` | `keys` |
+//! | `driver::notify` | `wait_for_remote_states` |
+//! | [`weak`] | `downgrade` |
 
 pub(crate) mod member_changes;
 pub(crate) mod member_watch;

@@ -2,8 +2,8 @@
 //!
 //! A node writes to the global recorder that the process installed **before the node was started**, or to its
 //! own recorder. The cargo feature `metrics` supports programs with version 0.24 of the crate `metrics`. The
-//! feature `metrics-0-25` supports version 0.25 as well. [The manual](crate::guide::metrics) says
-//! how to choose.
+//! feature `metrics-0-25` supports version 0.25 as well. Both features are on by default.
+//! [The manual](crate::guide::metrics) shows how to export the metrics.
 //!
 //! [`CATALOGUE`] lists every metric. The manual has the same list as a table, with the names of the Go
 //! library.

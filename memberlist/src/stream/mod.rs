@@ -1,7 +1,8 @@
-//! Streams. Each one carries one exchange with a peer.
+//! Streams, which carry the exchanges with peers.
 //!
-//! Every exchange has its own task, so that neither a large state nor a slow peer delays the node. The node
-//! that opens a stream chooses the format, and the peer answers in it; see `docs/WIRE.md`.
+//! An exchange of the protocol, such as a push/pull, has a stream and a task of its own. So neither a large state nor a
+//! slow peer delays the node. Reliable messages and requests are sent in the caller's task, and one stream can carry
+//! many of them in turn. The node that opens a stream chooses the format, and the peer answers in it; see `docs/WIRE.md`.
 //!
 //! [`channel`] sends and receives the messages of a stream, and [`exchange`] has the exchanges that this node starts.
 //! `driver::accept` serves those that peers start.

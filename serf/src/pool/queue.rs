@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-/// The maximum number of waiting messages. The oldest are dropped first.
+/// The maximum number of waiting messages. Above it, the most transmitted message is dropped.
 const MAX_WAITING: usize = 4096;
 
 #[derive(Debug)]
