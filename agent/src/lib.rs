@@ -6,15 +6,8 @@
 //! memberlist-agent keygen
 //! ```
 //!
-//! Over QUIC, every node has a certificate. The agent watches the files and reloads them when they change:
-//!
-//! ```text
-//! memberlist-agent certs --out certs --name a --name b
-//! memberlist-agent --name a --bind 127.0.0.1:7946 --transport quic --bind-name \
-//!     --tls-cert certs/a.pem --tls-key certs/a.key --tls-ca certs/ca.pem
-//! memberlist-agent --name b --bind 127.0.0.1:7947 --transport quic --bind-name \
-//!     --tls-cert certs/b.pem --tls-key certs/b.key --tls-ca certs/ca.pem --join 127.0.0.1:7946
-//! ```
+//! Over QUIC, every node has a certificate. The agent watches the files and reloads them when they change.
+//! [The manual](memberlist::guide::transports#certificates) has the commands.
 //!
 //! | flag | effect |
 //! |---|---|

@@ -144,11 +144,8 @@ pub struct Config {
     pub retransmit_mult: u32,
     /// The limit for spreading user broadcasts, in bytes per second. Other traffic does not count.
     ///
-    /// Default 1,000,000. Each node sends a broadcast to `gossip_nodes + 2` members. So a cluster carries
-    /// `user_broadcast_bytes_per_second / ((gossip_nodes + 2) × (payload + 64))` broadcasts per second, from all
-    /// senders together. With the LAN preset that is 187 broadcasts of 1,000 bytes. In Go's format the sender alone
-    /// reaches every member, so the rate of each sender is `user_broadcast_bytes_per_second / (members × (payload +
-    /// 64))`.
+    /// Default 1,000,000. In the native format, each node forwards every broadcast, so the limit applies to all senders
+    /// together. The manual's page `memberlist::guide::dissemination` has the formula for broadcasts per second.
     ///
     /// Above the limit, a sender gets [`BroadcastError::Busy`](crate::BroadcastError::Busy). Zero sends user broadcasts
     /// with gossip ticks and pings only, which carry about one broadcast of 1,000 bytes per second.

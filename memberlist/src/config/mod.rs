@@ -145,13 +145,8 @@ pub enum InboundLabel {
 
 /// The keys of a node, and the settings of encryption.
 ///
-/// To encrypt a running cluster, take three steps. Finish each step on all nodes before the next one:
-///
-/// 1. Set the keys, with both switches off.
-/// 2. Switch [`encrypt_outgoing`](Self::encrypt_outgoing) on.
-/// 3. Switch [`verify_incoming`](Self::verify_incoming) on.
-///
-/// The switches can be changed while the node runs: see `Memberlist::keys`.
+/// The switches [`encrypt_outgoing`](Self::encrypt_outgoing) and [`verify_incoming`](Self::verify_incoming) let a running
+/// cluster start to encrypt without downtime. [The manual](crate::guide::rotation#introduce-keys) has the steps.
 ///
 /// ```
 /// use memberlist::{Config, Encryption};

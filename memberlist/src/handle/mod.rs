@@ -511,11 +511,10 @@ impl<T: Transport> Memberlist<T> {
     /// have no order. Delivery is best effort, but a member rarely misses a message; see also
     /// [`send_reliable`](Self::send_reliable).
     ///
-    /// The total rate of a cluster is limited, over all senders. The LAN preset allows about 190 broadcasts of 1,000
-    /// bytes a second.
-    /// [`user_broadcast_bytes_per_second`](memberlist_protocol::Config::user_broadcast_bytes_per_second) sets the rate,
-    /// and its documentation has the formula. Above the rate, this method waits for room, which slows a fast sender
-    /// down. If the future is dropped while it waits, nothing is sent.
+    /// [`user_broadcast_bytes_per_second`](memberlist_protocol::Config::user_broadcast_bytes_per_second) limits the total
+    /// rate of all senders in a cluster, and [the manual](crate::guide::dissemination#user-broadcasts) has the formula.
+    /// Above the rate, this method waits for room, which slows a fast sender down. If the future is dropped while it
+    /// waits, nothing is sent.
     ///
     /// If there is no other member, broadcasts are queued. They are sent to each member that joins within 10 s after
     /// the first new member. Only the newest 64 KiB are kept.

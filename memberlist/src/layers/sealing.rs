@@ -1,8 +1,7 @@
 //! Encryption with the cluster's keys, according to this node's settings.
 //!
-//! Two switches allow a roll-out without downtime. First, all nodes get keys, with both switches off. Then all nodes
-//! encrypt what they send. Finally, all nodes reject data that is not encrypted. To end encryption, take these steps in
-//! reverse order.
+//! Two switches let a running cluster start to encrypt without downtime: see [the steps](crate::guide::rotation#introduce-keys).
+//! To end encryption, take these steps in reverse order.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
