@@ -7,7 +7,7 @@
 //! ```
 //!
 //! Over QUIC, every node has a certificate. The agent watches the files and reloads them when they change.
-//! [The manual](memberlist::guide::transports#certificates) has the commands.
+//! The manual's page `memberlist::guide::transports` has the commands, under "Certificates".
 //!
 //! | flag | effect |
 //! |---|---|
