@@ -25,7 +25,7 @@ pub struct UserMessage {
     ///
     /// If the transport verifies names, a reliable message has the verified name. In all other cases, this is the name
     /// that the sender claims. `None` if neither the transport nor the message has a name. Messages in Go's format have
-    /// no name, and neither have reliable messages from nodes of release 0.1.0.
+    /// no name, and neither have reliable messages from some [older releases](crate::guide::upgrading).
     pub origin: Option<NodeId>,
     /// Whether the message came over a stream.
     pub reliable: bool,

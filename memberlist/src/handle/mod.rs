@@ -610,11 +610,9 @@ impl<T: Transport> Memberlist<T> {
     /// [`UserMessage::origin`](crate::UserMessage::origin). If a stream breaks without a receipt, the message
     /// is sent again for up to [`stream_timeout`](memberlist_protocol::Config::stream_timeout) after the first break.
     ///
-    /// Two kinds of members receive the message without a name, and in one attempt only:
-    ///
-    /// - Members of Go memberlist. When this method returns, they have read the message, but their
-    ///   application may not have it yet.
-    /// - Members of release 0.1.0 of this library. They confirm the message.
+    /// Members of Go memberlist receive the message without a name, and in one attempt only. When this method returns,
+    /// they have read the message, but their application may not have it yet. Similar limits apply to members of
+    /// [older releases](crate::guide::upgrading).
     ///
     /// # Errors
     /// Fails if the member could not be reached, or did not confirm the message. It may have received the message in

@@ -36,7 +36,8 @@ impl<T: Transport> Memberlist<T> {
     /// [The manual](crate::guide::applications#requests) has an example.
     ///
     /// # Errors
-    /// [`RequestError`] lists the cases. Go nodes, and nodes before release 0.1.2, have no handler.
+    /// [`RequestError`] lists the cases. Go nodes have no handler, and neither have some
+    /// [older releases](crate::guide::upgrading).
     pub async fn request(
         &self,
         name: &str,
