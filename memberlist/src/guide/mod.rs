@@ -27,6 +27,7 @@ pages! {
     first_cluster,
     from_go,
     from_other_crates,
+    glossary,
     go_interop,
     metrics,
     operating,
@@ -36,6 +37,9 @@ pages! {
     testing,
     transports,
     tuning,
+    two_hosts,
+    upgrading,
+    watching,
     writing_a_transport,
     zones,
 }
