@@ -31,7 +31,9 @@ pub const MEMBERS: usize = 128;
 pub enum Variant {
     /// No part.
     Swim,
-    /// LHA-Probe.
+    /// LHA-Probe, with one addition to the paper: a node whose timers are late gives its running probes more time.
+    ///
+    /// One setting enables both. In the interval experiment, the addition prevents most false positives.
     LhaProbe,
     /// LHA-Suspicion.
     LhaSuspicion,

@@ -93,8 +93,7 @@ pub fn member_state(scenario: &Scenario) -> Duration {
 /// update grows by the factor `1 + f` in each tick. A generation takes a tick and the `delay` of a packet.
 ///
 /// The bound counts the generations until all members have the update. Only half need to have it, which leaves a
-/// margin for chance. This margin is a choice without a proof: `docs/SIMULATOR.md` has the share of it that runs have
-/// used.
+/// margin for chance. This margin is a choice without a proof.
 pub fn spread(config: &Config, members: usize, names: usize, delay: Duration) -> Option<Duration> {
     let fan_out = (config.gossip_nodes * members) as f64 / names.max(1) as f64;
     if config.gossip_interval.is_zero() || fan_out == 0.0 {

@@ -69,24 +69,29 @@ pub fn report(all: &[Results]) -> Report {
     report
 }
 
+/// The paper's claims about false positives: a variant has at most this percentage of those of another variant.
+///
+/// The paper also ranks LHA-Suspicion before LHA-Probe. That is no condition here, since this library's LHA-Probe is stronger than
+/// the paper's: see [`Variant::LhaProbe`]. So each of the two is compared with SWIM and with the buddy system instead.
+const MAX_FALSE_POSITIVES: [(Variant, f64, Variant); 5] = [
+    (Variant::Lifeguard, 5.0, Variant::Swim),
+    (Variant::LhaSuspicion, 10.0, Variant::Swim),
+    (Variant::LhaProbe, 75.0, Variant::Swim),
+    (Variant::LhaSuspicion, 50.0, Variant::Buddy),
+    (Variant::LhaProbe, 100.0, Variant::Buddy),
+];
+
 /// The claims of the paper, with a margin for another implementation, and its formulas at alpha 5.
 fn gates(results: &Results) -> Vec<Gate> {
-    let swim = sums(results, Variant::Swim, None).all;
-    let of_swim = |variant| percent(sums(results, variant, None).all, swim).unwrap_or(f64::NAN);
-    let [lifeguard, suspicion, probe, buddy] =
-        [Variant::Lifeguard, Variant::LhaSuspicion, Variant::LhaProbe, Variant::Buddy].map(of_swim);
     let named = |what: &str| titled(what, results.tuning);
-    let mut gates = vec![
-        Gate::within(&named("Lifeguard's FP, % of SWIM's"), lifeguard, 0.0, 5.0),
-        Gate::within(&named("LHA-Suspicion's FP, % of SWIM's"), suspicion, 0.0, 10.0),
-        Gate::within(
-            &named("LHA-Suspicion's FP, % of LHA-Probe's"),
-            100.0 * suspicion / probe,
-            0.0,
-            50.0,
-        ),
-        Gate::within(&named("LHA-Probe's FP, % of Buddy's"), 100.0 * probe / buddy, 0.0, 100.0),
-    ];
+    let false_positives = |variant| sums(results, variant, None).all;
+    let mut gates = Vec::new();
+    for (variant, most, baseline) in MAX_FALSE_POSITIVES {
+        let what = named(&format!("{}'s FP, % of {}'s", variant.name(), baseline.name()));
+        // Without false positives of the baseline, the experiment shows nothing, so the condition fails.
+        let share = percent(false_positives(variant), false_positives(baseline));
+        gates.push(Gate::within(&what, share.unwrap_or(f64::NAN), 0.0, most));
+    }
     for row in &results.detection {
         let (variant, c) = (row.variant.name(), row.concurrent);
         let what = named(&format!("{variant}, C = {c}, crashed members not detected by all"));
@@ -295,5 +300,59 @@ fn false_positives_chart(results: &Results) -> Chart {
         x: Axis::linear("members with concurrent anomalies (C)"),
         y: Axis::logarithmic("false positives"),
         series,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::experiment::lifeguard::Intervals;
+
+    /// Returns the conditions that fail with these false positives, in the order of [`Variant::ALL`].
+    fn missed(false_positives: [u64; 5]) -> Vec<String> {
+        let row = |(variant, false_positives)| Intervals {
+            variant,
+            concurrent: 8,
+            duration_ms: 32768,
+            interval_ms: 16,
+            false_positives,
+            false_positives_at_healthy: 0,
+            packets: 0,
+            bytes: 0,
+        };
+        let results = Results {
+            tuning: Tuning::PAPER,
+            grid: Grid::small(),
+            seed: 1,
+            intervals: Variant::ALL.into_iter().zip(false_positives).map(row).collect(),
+            detection: Vec::new(),
+            runs: (5, 5),
+        };
+        let failed = gates(&results).into_iter().filter(|gate| !gate.holds);
+        failed.map(|gate| gate.what.split(" (").next().unwrap().to_owned()).collect()
+    }
+
+    #[test]
+    fn the_counts_of_the_paper_pass() {
+        assert_eq!(missed([339_002, 229_574, 10_174, 318_935, 5_193]), [""; 0]);
+    }
+
+    #[test]
+    fn lha_probe_may_prevent_all_false_positives() {
+        assert_eq!(missed([1000, 0, 15, 800, 0]), [""; 0]);
+    }
+
+    #[test]
+    fn each_condition_fails_for_a_part_that_is_too_weak() {
+        assert_eq!(missed([1000, 0, 15, 800, 51]), ["Lifeguard's FP, % of SWIM's"]);
+        assert_eq!(missed([1000, 0, 101, 800, 0]), ["LHA-Suspicion's FP, % of SWIM's"]);
+        assert_eq!(missed([1000, 751, 15, 800, 0]), ["LHA-Probe's FP, % of SWIM's"]);
+        assert_eq!(missed([1000, 0, 90, 150, 0]), ["LHA-Suspicion's FP, % of Buddy System's"]);
+        assert_eq!(missed([1000, 700, 15, 600, 0]), ["LHA-Probe's FP, % of Buddy System's"]);
+    }
+
+    #[test]
+    fn an_experiment_without_false_positives_fails() {
+        assert_eq!(missed([0; 5]).len(), MAX_FALSE_POSITIVES.len());
     }
 }
