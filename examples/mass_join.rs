@@ -91,6 +91,10 @@ impl Delegate for Deaths {
 async fn main() -> ExitCode {
     let flags = Flags::parse();
     let progress = progress(&flags);
+    // All nodes share one process, so they soon need more file descriptors than the usual soft limit allows.
+    if let Err(error) = rlimit::increase_nofile_limit(u64::MAX) {
+        say(&flags, &progress, &format!("could not raise the limit of file descriptors: {error}"));
+    }
     let deaths = Arc::new(AtomicUsize::new(0));
     let (mut times, mut failed_runs) = (Vec::new(), 0);
     for number in 1..=flags.runs {

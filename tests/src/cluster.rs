@@ -1,6 +1,6 @@
 //! Clusters of test nodes.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -145,6 +145,11 @@ impl Cluster {
     }
 }
 
+/// Raises the soft limit of file descriptors, because the clusters of all tests share one process.
+pub fn allow_many_descriptors() {
+    rlimit::increase_nofile_limit(u64::MAX).unwrap();
+}
+
 /// Joins all nodes to the first one, and waits until they agree.
 pub async fn join_all(nodes: &[TestNode]) {
     for node in &nodes[1..] {
@@ -188,8 +193,9 @@ pub fn quick(name: &str) -> Config {
 /// another test could get the same port and accept these updates.
 pub fn own_loopback() -> IpAddr {
     static CLUSTERS: AtomicU32 = AtomicU32::new(0);
-    if !cfg!(target_os = "linux") {
-        // On other systems, only 127.0.0.1 works without configuration.
+    allow_many_descriptors();
+    if UdpSocket::bind("127.0.0.2:0").is_err() {
+        // On macOS, only 127.0.0.1 works without configuration.
         return Ipv4Addr::LOCALHOST.into();
     }
     let number = CLUSTERS.fetch_add(1, Ordering::Relaxed);

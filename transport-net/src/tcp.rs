@@ -7,7 +7,8 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use memberlist_transport::{
-    OpenError, RecvError, StreamTimeouts, TimedStream, canonical_addr, concerns_one_peer, lock,
+    OpenError, RecvError, StreamTimeouts, TimedStream, canonical_addr, concerns_one_peer,
+    descriptors, lock,
 };
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -52,7 +53,9 @@ impl Shared {
                     self.counters.streams_accept_errors.add_one();
                     if !concerns_one_peer(&error) {
                         acceptor.start_backoff();
-                        acceptor.warn(&error);
+                        if !descriptors::reclaim(&error) {
+                            acceptor.warn(&error);
+                        }
                     }
                 }
             }
@@ -107,7 +110,7 @@ impl Shared {
 }
 
 async fn connect(to: SocketAddr) -> io::Result<TcpStream> {
-    let tcp = TcpStream::connect(to).await?;
+    let tcp = descriptors::with_reclaim(|| TcpStream::connect(to)).await?;
     // A dial to a local port without a listener can get that very port as its source. TCP then connects the socket to
     // itself.
     if tcp.local_addr()? == tcp.peer_addr()? {

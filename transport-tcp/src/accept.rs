@@ -5,7 +5,9 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use memberlist_transport::{HandshakeSlot, Handshakes, Source, canonical_addr, concerns_one_peer};
+use memberlist_transport::{
+    HandshakeSlot, Handshakes, Source, canonical_addr, concerns_one_peer, descriptors,
+};
 use memberlist_transport_tls::alerts;
 use memberlist_transport_tls::name_of;
 use tokio::io::AsyncReadExt;
@@ -14,7 +16,6 @@ use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
 use crate::connection::PeerFacts;
-use crate::descriptors::EVICTION_TIME;
 use crate::dial::prepare;
 use crate::hello::{HELLO_BYTES, Hello, Purpose};
 use crate::shared::Shared;
@@ -28,12 +29,12 @@ pub(crate) async fn accept_connections(shared: Arc<Shared>, listener: TcpListene
     let handshakes = Arc::new(Mutex::new(Handshakes::default()));
     let config = &shared.config;
     loop {
-        let (tcp, from) = match listener.accept().await {
+        let (tcp, from) = match descriptors::with_reclaim(|| listener.accept()).await {
             Ok(accepted) => accepted,
             Err(error) => {
                 shared.counters.accept_errors.add_one();
                 if shared.free_descriptor(&error) {
-                    sleep(EVICTION_TIME).await;
+                    sleep(descriptors::CLOSE_TIME).await;
                 } else if !concerns_one_peer(&error) {
                     shared.warn(|| {
                         tracing::warn!(target: "memberlist", %error,

@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use memberlist_transport::{OpenError, canonical_addr};
+use memberlist_transport::{OpenError, canonical_addr, descriptors};
 use memberlist_transport_tls::name_of;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt};
@@ -14,7 +14,6 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsConnector;
 
 use crate::connection::PeerFacts;
-use crate::descriptors::EVICTION_TIME;
 use crate::error::DialError;
 use crate::hello::{Hello, Purpose};
 use crate::pool::Pool;
@@ -67,8 +66,8 @@ impl Shared {
         purpose: Purpose,
     ) -> Result<(Link, PeerFacts), DialError> {
         let tcp = loop {
-            match tokio::net::TcpStream::connect(to).await {
-                Err(error) if self.free_descriptor(&error) => sleep(EVICTION_TIME).await,
+            match descriptors::with_reclaim(|| tokio::net::TcpStream::connect(to)).await {
+                Err(error) if self.free_descriptor(&error) => sleep(descriptors::CLOSE_TIME).await,
                 connected => break connected?,
             }
         };

@@ -22,7 +22,6 @@
 mod accept;
 mod config;
 mod connection;
-mod descriptors;
 mod dial;
 mod error;
 #[cfg(any(test, feature = "fuzzing"))]

@@ -4,11 +4,10 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use memberlist_transport::{MAX_PACKET_BYTES, SendError, Source};
+use memberlist_transport::{MAX_PACKET_BYTES, SendError, Source, descriptors};
 use memberlist_transport_tls::alerts;
 
 use crate::connection::{Conn, End, Event, PeerFacts};
-use crate::descriptors;
 use crate::error::DialError;
 use crate::pool::{Pool, Released};
 use crate::shared::Shared;

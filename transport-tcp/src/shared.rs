@@ -6,14 +6,13 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use memberlist_transport::ip::AdvertisedAddr;
-use memberlist_transport::{PacketQueue, Source, StreamTimeouts, TimedStream, lock};
+use memberlist_transport::{PacketQueue, Source, StreamTimeouts, TimedStream, descriptors, lock};
 use memberlist_transport_tls::{Reloader, TlsConfig};
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::Instant;
 
 use crate::config::TcpConfig;
-use crate::descriptors;
 use crate::pool::{Limits, Pool};
 use crate::stats::Counters;
 use crate::stream::{Link, TcpLink, TcpStream};
@@ -68,7 +67,8 @@ impl Shared {
         let streams = config.max_inbound_streams.min(Semaphore::MAX_PERMITS);
         let (accepted, receiver) = mpsc::channel(streams);
         let limits = Limits {
-            connections: config.max_connections.min(descriptors::max_connections()),
+            // The other half of the descriptors stays free for streams, handshakes and the application.
+            connections: config.max_connections.min((descriptors::limit() / 2).max(2)),
             per_source: config.max_connections_per_source,
             waiting: config.max_packets_waiting,
         };

@@ -16,6 +16,8 @@ mod addr;
 mod certificates;
 pub mod conformance;
 mod counters;
+#[doc(hidden)]
+pub mod descriptors;
 mod error;
 mod handshakes;
 pub mod ip;

@@ -123,6 +123,10 @@ struct Summary {
 pub async fn main() -> ExitCode {
     let flags = Flags::parse();
     let display = display::Display::new(flags.json);
+    // All nodes share one process, so they soon need more file descriptors than the usual soft limit allows.
+    if let Err(error) = rlimit::increase_nofile_limit(u64::MAX) {
+        display.note(&format!("could not raise the limit of file descriptors: {error}"));
+    }
     let Flags { nodes, transport, wire, .. } = flags;
     let mut summary = Summary { nodes, transport: transport.as_str(), wire, ..Summary::default() };
     let outcome = steps::run(&flags, &display, &mut summary).await;

@@ -52,23 +52,18 @@ pub(crate) async fn rotate(
 
     let stop = Arc::new(AtomicBool::new(false));
     let nodes: Vec<Node> = cluster.running().cloned().collect();
-    let senders = start_senders(&nodes, &stop);
+    let mut senders = start_senders(&nodes, &stop);
     let received = || watch.seen().traffic.reliable.len();
     let around = nodes.len() * MESSAGES_AROUND;
     let flow = || {
         display.show(cluster);
         received() >= around
     };
-    watch.until("messages flow", step_timeout, flow).await?;
+    unless_one_fails(&mut senders, watch.until("messages flow", step_timeout, flow)).await?;
 
     let new = SecretKey::generate(KeySize::Bits256)?;
     let began = Instant::now();
-    if cluster.wire == Wire::Native {
-        let keys = cluster.node(0)?.keys().ok_or("the nodes have no keys")?;
-        keys.rotate_to(new.clone()).await?;
-    } else {
-        rotate_each(&nodes, &new).await?;
-    }
+    unless_one_fails(&mut senders, replace_key(&nodes, cluster.wire, &new)).await?;
     let took = began.elapsed();
 
     let so_far = received();
@@ -76,7 +71,8 @@ pub(crate) async fn rotate(
         display.show(cluster);
         received() >= so_far + around
     };
-    watch.until("messages flow under the new key", step_timeout, flow_on).await?;
+    let flowing = watch.until("messages flow under the new key", step_timeout, flow_on);
+    unless_one_fails(&mut senders, flowing).await?;
     stop.store(true, Ordering::Relaxed);
     let Sent { reliable, broadcasts } = sum(senders).await?;
 
@@ -117,11 +113,23 @@ pub(crate) async fn rotate(
     })
 }
 
+/// The tasks that send messages. Each one runs until it is stopped, or until its first error.
+type Senders = JoinSet<Result<Sent, String>>;
+
+/// Waits for a step. Fails at once if a sender fails, since the step would wait for its messages in vain.
+async fn unless_one_fails(
+    senders: &mut Senders,
+    step: impl Future<Output = Result<(), Box<dyn Error>>>,
+) -> Result<(), Box<dyn Error>> {
+    tokio::select! {
+        biased;
+        Some(ended) = senders.join_next() => Err(ended?.err().unwrap_or_default().into()),
+        done = step => done,
+    }
+}
+
 /// Starts a task for each node that sends to all others.
-fn start_senders<T: Transport>(
-    nodes: &[Memberlist<T>],
-    stop: &Arc<AtomicBool>,
-) -> JoinSet<Result<Sent, SendError>> {
+fn start_senders<T: Transport>(nodes: &[Memberlist<T>], stop: &Arc<AtomicBool>) -> Senders {
     let mut senders = JoinSet::new();
     for (i, node) in nodes.iter().enumerate() {
         let others = (1..nodes.len()).map(|k| nodes[(i + k) % nodes.len()].name().to_owned());
@@ -131,7 +139,7 @@ fn start_senders<T: Transport>(
 }
 
 /// Waits for all senders, and adds up what they sent.
-async fn sum(mut senders: JoinSet<Result<Sent, SendError>>) -> Result<Sent, Box<dyn Error>> {
+async fn sum(mut senders: Senders) -> Result<Sent, Box<dyn Error>> {
     let mut all = Sent { reliable: 0, broadcasts: 0 };
     while let Some(sent) = senders.join_next().await {
         let sent = sent??;
@@ -161,13 +169,18 @@ struct Sent {
     broadcasts: usize,
 }
 
-/// Replaces the key step by step on each node. Go's format has no messages to change keys.
-async fn rotate_each<T: Transport>(
+/// Replaces the key with one call, or step by step on each node, since Go's format has no messages to change keys.
+async fn replace_key<T: Transport>(
     nodes: &[Memberlist<T>],
+    wire: Wire,
     new: &SecretKey,
 ) -> Result<(), Box<dyn Error>> {
     let keys: Option<Vec<_>> = nodes.iter().map(Memberlist::keys).collect();
     let keys = keys.ok_or("the nodes have no keys")?;
+    if wire == Wire::Native {
+        keys[0].rotate_to(new.clone()).await?;
+        return Ok(());
+    }
     for keys in &keys {
         keys.install_here(new.clone()).await?;
     }
@@ -189,7 +202,8 @@ async fn send_messages<T: Transport>(
     node: Memberlist<T>,
     others: Vec<String>,
     stop: Arc<AtomicBool>,
-) -> Result<Sent, SendError> {
+) -> Result<Sent, String> {
+    let failed = |error: SendError| format!("{} could not send a message: {error}", node.name());
     let mut sent = Sent { reliable: 0, broadcasts: 0 };
     for (number, to) in others.iter().cycle().enumerate() {
         if stop.load(Ordering::Relaxed) {
@@ -197,10 +211,10 @@ async fn send_messages<T: Transport>(
         }
         let payload = format!("traffic {} {number}", node.name());
         if number % BROADCAST_EVERY == 0 {
-            node.broadcast(payload).await?;
+            node.broadcast(payload).await.map_err(failed)?;
             sent.broadcasts += 1;
         } else {
-            node.send_reliable(to, payload).await?;
+            node.send_reliable(to, payload).await.map_err(failed)?;
             sent.reliable += 1;
         }
         sleep(MESSAGE_INTERVAL).await;
@@ -215,4 +229,17 @@ async fn suspicions(cluster: &Cluster) -> Result<u64, Box<dyn Error>> {
         sum += node.stats().await?.suspicions;
     }
     Ok(sum)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_error_of_a_sender_ends_the_step() {
+        let mut senders = Senders::new();
+        senders.spawn(async { Err("too many open files".to_owned()) });
+        let error = unless_one_fails(&mut senders, std::future::pending()).await.unwrap_err();
+        assert_eq!(error.to_string(), "too many open files");
+    }
 }

@@ -12,11 +12,11 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use memberlist_protocol::Peer;
-use memberlist_transport::lock;
+use memberlist_transport::{descriptors, lock};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, timeout};
 
 use crate::stream::channel::Channel;
 
@@ -27,7 +27,7 @@ pub(super) const MAX_IDLE: Duration = Duration::from_secs(10);
 /// How long a stream is reused. This is less than the default `stream_timeout` of the transports, and limits the use of an
 /// expired certificate.
 const MAX_AGE: Duration = Duration::from_secs(60);
-/// The number of unused streams to all peers together.
+/// The number of unused streams to all peers together. The process's limit of [`descriptors`] may allow fewer.
 const MAX_KEPT: usize = 256;
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -111,6 +111,9 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> Lanes<S> {
 
     /// Keeps a stream for the next message, if there is room.
     pub(crate) fn keep(&self, peer: &Peer, mut lane: Box<Lane<S>>) {
+        if !lane.channel.reserve_descriptor() {
+            return;
+        }
         lane.used_at = Instant::now();
         let state = &mut *lock(&self.0);
         let lanes = state.peers.get_mut(peer).filter(|lanes| lanes.kept.len() < LANES);
@@ -126,15 +129,16 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> Lanes<S> {
     }
 }
 
-/// Closes expired streams, and removes unused peers until none is left.
+/// Closes expired streams, and removes unused peers until none is left. Closes all unused streams when the process runs
+/// out of file descriptors.
 async fn sweep<S>(state: Weak<Mutex<State<S>>>) {
     loop {
-        sleep(SWEEP_INTERVAL).await;
+        let is_short = timeout(SWEEP_INTERVAL, descriptors::shortage()).await.is_ok();
         let Some(state) = state.upgrade() else { return };
         let mut state = lock(&state);
         let now = Instant::now();
         state.peers.retain(|_, lanes| {
-            lanes.kept.retain(|lane| !lane.is_expired(now));
+            lanes.kept.retain(|lane| !is_short && !lane.is_expired(now));
             !lanes.kept.is_empty() || Arc::strong_count(&lanes.turns) > 1
         });
         state.kept = state.peers.values().map(|lanes| lanes.kept.len()).sum();

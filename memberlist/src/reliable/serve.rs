@@ -83,7 +83,7 @@ where
             }
             _ => {
                 let mut head = Head::decode(&body)?;
-                head.reuses &= slots.allow_reuse();
+                head.reuses = head.reuses && slots.allow_reuse() && channel.reserve_descriptor();
                 serve_one(channel, context, peer, head, application).await?
             }
         };

@@ -48,8 +48,9 @@ where
             channel.send(MessageFrames::response(WAIT, Bytes::new())).await?;
         }
     };
+    let is_kept = head.reuses && allows_reuse && channel.reserve_descriptor();
     let (status, answer) = match result {
-        Ok(Ok(answer)) if head.reuses && allows_reuse => (ANSWERED_AND_KEPT, answer),
+        Ok(Ok(answer)) if is_kept => (ANSWERED_AND_KEPT, answer),
         Ok(Ok(answer)) => (ANSWERED, answer),
         Ok(Err(RequestError::NoHandler)) => (NO_HANDLER, Bytes::new()),
         Ok(Err(_)) => (DROPPED, Bytes::new()),

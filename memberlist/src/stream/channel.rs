@@ -11,6 +11,7 @@ use memberlist_protocol::wire::stream::{
     FrameNumber, Held, MessageFrames, MessageReader, StreamError, StreamItem, preamble,
 };
 use memberlist_protocol::wire::sync::SyncBody;
+use memberlist_transport::descriptors::{self, Spare};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -63,6 +64,8 @@ pub(crate) struct Channel<S> {
     /// The right to exceed the memory limit, while the last received message uses it. Other streams may then have to
     /// wait for this peer.
     excess: Weak<Excess>,
+    /// The right to stay open between two exchanges.
+    spare: Option<Spare>,
     /// Counts the stream as open.
     _open: Open,
 }
@@ -121,6 +124,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Channel<S> {
             sent: 0,
             share: Share::default(),
             excess: Weak::new(),
+            spare: None,
             context,
             _open: open,
         }
@@ -302,7 +306,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Channel<S> {
         Ok(request)
     }
 
-    /// Reads the next request on a stream that the peer reuses. Returns `Eof` if its key has been removed.
+    /// Returns whether the process has enough file descriptors to keep this stream open after its exchange.
+    pub(crate) fn reserve_descriptor(&mut self) -> bool {
+        self.spare = self.spare.take().or_else(Spare::take);
+        self.spare.is_some()
+    }
+
+    /// Reads the next request on a stream that the peer reuses.
+    ///
+    /// Returns `Eof` if its key has been removed, or if the process runs out of file descriptors before the request begins.
     pub(crate) async fn receive_next(
         &mut self,
         within: Duration,
@@ -358,7 +370,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Channel<S> {
             let wanted = if buf.is_empty() { FIRST_READ_BYTES } else { READ_BYTES };
             buf.clear();
             buf.reserve_exact(wanted);
-            let read = self.stream.read_buf(&mut buf);
+            let awaits_reuse = self.spare.is_some() && self.dialled.is_none() && self.received == 0;
+            let read = async {
+                tokio::select! {
+                    biased;
+                    read = self.stream.read_buf(&mut buf) => read,
+                    () = descriptors::shortage(), if awaits_reuse => Ok(0),
+                }
+            };
             let read = in_time(deadline, read, &self.context.memory, &self.excess).await;
             let read = read.ok_or_else(|| self.too_late(deadline))?;
             let len = read.map_err(|error| self.unanswered(error))?;

@@ -1,0 +1,80 @@
+//! Nodes in a process with few file descriptors. The limit belongs to the process, so one test runs the cases in turn.
+#![cfg(unix)]
+
+use std::fs::File;
+
+use futures::future::try_join_all;
+use memberlist::{Builder, Config};
+use memberlist_tests::program::{Agent, program};
+use memberlist_tests::{Cluster, MAX_WAIT, Setup, TestNode, agree, until};
+use rlimit::Resource;
+use tokio::task::block_in_place;
+
+/// The default of macOS.
+const LIMIT: usize = 256;
+const BURST: usize = 28;
+
+/// Opens files until the process has no free descriptor.
+fn take_free_descriptors() -> Vec<File> {
+    std::iter::from_fn(|| File::open("/dev/null").ok()).collect()
+}
+
+/// Starts a node that opens no streams for crash detection, and answers each request.
+async fn start(cluster: &Cluster, name: &str) -> TestNode {
+    let mut config = Config::lan(name);
+    config.protocol.crash_detection = false;
+    let (builder, mut requests) = Builder::new(config).requests();
+    tokio::spawn(async move {
+        while let Some(request) = requests.next().await {
+            request.respond("answer");
+        }
+    });
+    cluster.start(builder).await
+}
+
+async fn bursts_to_many_members_leave_descriptors_free(cluster: &Cluster) {
+    let sender = start(cluster, "sender").await;
+    let mut members = Vec::new();
+    for number in 0..6 {
+        members.push(start(cluster, &format!("n{number}")).await);
+        members[number].join(sender.addr()).await.unwrap();
+    }
+    agree(&members.iter().chain([&sender]).collect::<Vec<_>>()).await;
+    for name in members.iter().map(TestNode::name) {
+        try_join_all((0..BURST).map(|_| sender.send_reliable(name, "hello"))).await.unwrap();
+        try_join_all((0..BURST).map(|_| sender.request(name, "hello", MAX_WAIT))).await.unwrap();
+        // The sockets of the nodes, the kept streams, and the streams of the last burst that are still closing.
+        let free = take_free_descriptors().len();
+        assert!(free >= LIMIT - 80 - LIMIT / 4 - 2 * BURST, "only {free} descriptors are free");
+    }
+}
+
+/// The peers are other processes, so only this node's end of a kept stream can free a descriptor.
+async fn kept_streams_are_closed_when_descriptors_run_out(cluster: &Cluster, flags: &[&str]) {
+    let node = start(cluster, "node").await;
+    let seed = node.addr().to_string();
+    let flags = [flags, &["--join", &seed]].concat();
+    let [mut a, mut b] = block_in_place(|| ["a", "b"].map(|name| Agent::start(name, &flags)));
+    until("the agents are members", || node.member_count() == 3).await;
+
+    try_join_all((0..4).map(|_| node.send_reliable("a", "is kept"))).await.unwrap();
+    let files = take_free_descriptors();
+    node.send_reliable("b", "needs a descriptor for its dial").await.unwrap();
+    drop(files);
+
+    block_in_place(|| b.event("joined"));
+    block_in_place(|| a.ask("send node is kept", "sent"));
+    let _files = take_free_descriptors();
+    block_in_place(|| b.ask("send node needs a descriptor to be accepted", "sent"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn kept_streams_respect_the_limit_of_file_descriptors() {
+    program();
+    let [net, tcp] = [Setup::Net, Setup::Tcp].map(Cluster::new);
+    let (_, hard) = Resource::NOFILE.get().unwrap();
+    Resource::NOFILE.set(LIMIT as u64, hard).unwrap();
+    kept_streams_are_closed_when_descriptors_run_out(&net, &[]).await;
+    bursts_to_many_members_leave_descriptors_free(&net).await;
+    bursts_to_many_members_leave_descriptors_free(&tcp).await;
+}
