@@ -15,7 +15,7 @@ memberlist_transport::counters! {
         packet_bytes_received,
         /// Packets not sent because they exceeded [`max_packet_bytes`](crate::NetConfig::max_packet_bytes).
         packets_dropped_too_large,
-        /// Packets not sent because the system's send buffer stayed full.
+        /// Packets not sent because the system's send buffer stayed full, or its send queue was full (`ENOBUFS`).
         packets_dropped_busy,
         /// Packets not sent because the system refused them or had no route.
         packets_send_errors,

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use memberlist_transport::ip::AdvertisedAddr;
+use memberlist_transport::ip::{AdvertisedAddr, TCP_SHOWS_CRASHES};
 use memberlist_transport::{
     Destination, IdleStream, OpenError, RecvError, SendError, Source, TimedStream, Transport,
     canonical_addr, lock,
@@ -37,6 +37,7 @@ pub type NetStream = TimedStream<TcpStream>;
 ///
 /// - **A full send buffer**: a packet waits up to 20 ms for room. Then it is dropped, counted in
 ///   [`NetStats::packets_dropped_busy`], and reported as sent, since an error would count against the peer.
+///   The same applies at once if the system reports a full send queue (`ENOBUFS`), as macOS does.
 /// - **Receiving** reads the sockets in turn. Errors that only report the loss of an earlier packet are counted and
 ///   skipped. A packet that fills the buffer to its last byte may be truncated, so it is dropped, unless the buffer
 ///   has 65,535 bytes or more.
@@ -46,7 +47,7 @@ pub type NetStream = TimedStream<TcpStream>;
 ///
 /// Call its methods within the tokio runtime in which it was bound.
 pub struct NetTransport {
-    shared: Arc<Shared>,
+    pub(crate) shared: Arc<Shared>,
 }
 
 impl NetTransport {
@@ -176,7 +177,7 @@ impl Transport for NetTransport {
     }
 
     fn shows_crashes(&self) -> bool {
-        true
+        TCP_SHOWS_CRASHES
     }
 
     async fn make_idle(

@@ -7,7 +7,9 @@ use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use memberlist_transport::{RecvError, SendError, canonical_addr, concerns_one_peer, lock};
+use memberlist_transport::{
+    RecvError, SendError, canonical_addr, concerns_one_peer, is_send_queue_full, lock,
+};
 use tokio::io::ReadBuf;
 use tokio::net::UdpSocket;
 use tokio::time::timeout;
@@ -88,6 +90,10 @@ impl Shared {
                 self.counters.packet_bytes_sent.add(len);
                 Ok(())
             }
+            Err(error) if is_send_queue_full(&error) => {
+                self.counters.packets_dropped_busy.add_one();
+                Ok(())
+            }
             Err(source) => {
                 self.counters.packets_send_errors.add_one();
                 Err(SendError::Io { to, source })
@@ -150,5 +156,23 @@ impl Shared {
                 return Poll::Ready(Ok((len, from)));
             }
         }
+    }
+}
+
+#[cfg(all(test, unix))]
+mod tests {
+    use super::*;
+    use crate::NetTransport;
+
+    #[tokio::test]
+    async fn a_full_send_queue_is_a_dropped_packet() {
+        let transport = NetTransport::bind_addr(([127, 0, 0, 1], 0).into()).unwrap();
+        let to = transport.local_addrs()[0];
+        let fail_with =
+            |code| transport.shared.account(to, Err(io::Error::from_raw_os_error(code)));
+        assert!(fail_with(libc::ENOBUFS).is_ok());
+        assert!(fail_with(libc::EHOSTUNREACH).is_err());
+        let stats = transport.stats();
+        assert_eq!((stats.packets_dropped_busy, stats.packets_send_errors), (1, 1));
     }
 }

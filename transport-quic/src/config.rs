@@ -36,7 +36,7 @@ pub struct QuicConfig {
     ///
     /// QUIC alone cannot show the exit of a process. Only nodes with this setting watch each other. No message uses the TCP
     /// port, and only peers with a valid certificate can keep a connection to it. Firewalls must let it pass; if they do
-    /// not, probes find the crashes.
+    /// not, probes find the crashes. On Windows, the setting has no effect.
     pub shows_crashes: bool,
 
     /// This node's certificate and the CAs that it trusts. [`QuicTransport::reload`](crate::QuicTransport::reload)

@@ -158,7 +158,7 @@ fn bind(
         let (socket, _) =
             ip::bind_udp(Local { addr, dual_stack }, buffers.0, buffers.1).map_err(failed)?;
         let local = Local { addr: socket.local_addr().map_err(failed)?, dual_stack };
-        if !config.shows_crashes {
+        if !config.shows_crashes || !ip::TCP_SHOWS_CRASHES {
             return Ok((socket, local, None));
         }
         match ip::listen_tcp(local, LISTEN_BACKLOG).and_then(TcpListener::from_std) {

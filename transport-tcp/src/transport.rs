@@ -202,7 +202,7 @@ impl Transport for TcpTransport {
     }
 
     fn shows_crashes(&self) -> bool {
-        true
+        memberlist_transport::ip::TCP_SHOWS_CRASHES
     }
 
     async fn make_idle(

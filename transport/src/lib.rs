@@ -42,6 +42,8 @@ pub use error::{OpenError, RecvError, SendError};
 pub use handshakes::{HandshakeSlot, Handshakes};
 pub use lock::lock;
 pub use network_error::concerns_one_peer;
+#[doc(hidden)]
+pub use network_error::is_send_queue_full;
 pub use packet_queue::{MAX_PACKET_BYTES, PacketQueue, Share};
 pub use timed_stream::{StreamTimeouts, TimedStream};
 pub use transport::{Destination, IdleStream, ReadWrite, Source, Transport};

@@ -1,4 +1,4 @@
-//! Socket errors that concern one peer only.
+//! Tells socket errors that concern one peer from those that concern this node.
 
 use std::io;
 
@@ -32,6 +32,19 @@ pub fn concerns_one_peer(error: &io::Error) -> bool {
             | Kind::Interrupted
     );
     named || error.raw_os_error().is_some_and(|code| UNNAMED.contains(&code))
+}
+
+/// Returns whether an error of `send_to` means that the queue of the network interface is full.
+///
+/// macOS and the BSDs report this, while Linux drops the packet silently. The packet is lost, but the peer has no part in
+/// the error.
+pub fn is_send_queue_full(error: &io::Error) -> bool {
+    #[cfg(unix)]
+    let code = libc::ENOBUFS;
+    // WSAENOBUFS
+    #[cfg(not(unix))]
+    let code = 10055;
+    error.raw_os_error() == Some(code)
 }
 
 #[cfg(all(test, target_os = "linux"))]

@@ -183,7 +183,8 @@ pub trait Transport: Send + Sync + 'static {
     /// Returns whether this transport shows that a peer's process has exited. Nodes use this to detect crashes at once.
     ///
     /// Then the operating system closes the [idle streams](Self::make_idle) of a process that ends, and
-    /// [`check_process`](Self::check_process) is refused. The default is `false`: probes find the crashes.
+    /// [`check_process`](Self::check_process) is refused. The default is `false`: probes find the crashes. A
+    /// transport over TCP returns [`ip::TCP_SHOWS_CRASHES`](crate::ip::TCP_SHOWS_CRASHES), which is `false` on Windows.
     fn shows_crashes(&self) -> bool {
         false
     }

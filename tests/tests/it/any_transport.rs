@@ -37,7 +37,7 @@ async fn each_choice_is_a_whole_transport() {
         let transport = AnyTransport::bind(&config).unwrap();
         assert_eq!(transport.kind(), config.kind);
         assert_eq!(transport.is_encrypted(), config.tls.is_some());
-        assert!(transport.shows_crashes());
+        assert_eq!(transport.shows_crashes(), !cfg!(windows));
         let make = async |_| AnyTransport::bind(&config).unwrap();
         conformance::sources_can_be_answered(&make).await;
         conformance::streams_close_by_halves(&make).await;

@@ -150,6 +150,8 @@ macro_rules! every_scenario {
         section!(slow_decisions, $setup, real, [$($no_real_time)?], {
             decisions: [a_slow_admission_does_not_make_the_seed_busy],
         });
+        // Windows does not show crashes.
+        #[cfg(not(windows))]
         section!(crashes, $setup, $runtime, [$($no_crashes)?], {
             crashes: [
                 a_crash_is_detected_before_a_suspicion_expires,

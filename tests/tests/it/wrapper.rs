@@ -48,11 +48,12 @@ fn a_method_that_is_not_forwarded_is_found() {
 
 #[tokio::test]
 async fn nodes_of_a_cluster_have_the_features_of_their_transport() {
+    let shows_crashes = !cfg!(windows);
     for (setup, expected) in [
-        (Setup::Net, [true, false, false, false]),
-        (Setup::NetWithKeys, [true, false, false, true]),
-        (Setup::Tcp, [true, true, false, false]),
-        (Setup::TcpWithTls, [true, true, true, false]),
+        (Setup::Net, [shows_crashes, false, false, false]),
+        (Setup::NetWithKeys, [shows_crashes, false, false, true]),
+        (Setup::Tcp, [shows_crashes, true, false, false]),
+        (Setup::TcpWithTls, [shows_crashes, true, true, false]),
         (Setup::Quic, [false, true, true, false]),
     ] {
         let node = Cluster::new(setup).node("a").await;

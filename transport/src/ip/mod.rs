@@ -13,6 +13,12 @@ use socket2::{Domain, Protocol, Socket, Type};
 pub use advertise::advertise_addr;
 pub use advertised::AdvertisedAddr;
 
+/// Whether TCP on this operating system [shows crashes](crate::Transport::shows_crashes).
+///
+/// Windows resets the connections of an exited process, and a reset is no evidence, since firewalls send resets too. It also
+/// reports a refused connection only after 2 s, when the check for a crash has ended.
+pub const TCP_SHOWS_CRASHES: bool = !cfg!(windows);
+
 /// A local address to bind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Local {

@@ -6,6 +6,7 @@ pub(crate) mod callbacks;
 pub(crate) mod certificate_files;
 pub(crate) mod certificates;
 pub(crate) mod churn;
+#[cfg(not(windows))]
 pub(crate) mod crashes;
 pub(crate) mod decisions;
 pub(crate) mod encryption;
