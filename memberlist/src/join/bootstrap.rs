@@ -10,6 +10,7 @@
 //!
 //! A second task resolves the seeds for the checks. The state machine decides which of their addresses to contact.
 
+use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -51,12 +52,14 @@ async fn check_periodically<T: Transport>(
         let resolver = Arc::clone(&inner.resolver);
         let commands = inner.commands.downgrade();
         let port = inner.config.default_port;
+        let own_addr = inner.transport.advertise_addr();
         // This drops the reference, so that a slow lookup does not keep the node alive.
         let members = Memberlist::of(inner).member_count();
         if members <= 1 || !schedule.takes_turn(members) {
             continue;
         }
-        let (peers, _) = resolve_all(&resolver, &seeds, port).await;
+        let (resolved, _) = resolve_all(&resolver, &seeds, port).await;
+        let peers = resolved.into_iter().flat_map(|seed| in_one_version(seed, own_addr)).collect();
         let Some(commands) = commands.upgrade() else { return };
         if commands.send(Command::CheckSeeds(peers).into()).await.is_err() {
             return;
@@ -64,8 +67,24 @@ async fn check_periodically<T: Transport>(
     }
 }
 
-/// Returns the addresses of all seeds, and the seeds that could not be resolved.
-async fn resolve_all(resolver: &Resolver, seeds: &[String], port: u16) -> (Vec<Peer>, Vec<String>) {
+/// Returns the addresses of a seed in the IP version of this node, or all of them if the seed has none in that version.
+///
+/// A member advertises one address. Its address in the other version would look like the member of another cluster, and
+/// cause a join at each check.
+fn in_one_version(mut seed: Vec<Peer>, own_addr: SocketAddr) -> Vec<Peer> {
+    let has_own_version = |peer: &Peer| peer.addr.is_ipv4() == own_addr.is_ipv4();
+    if seed.iter().any(has_own_version) {
+        seed.retain(has_own_version);
+    }
+    seed
+}
+
+/// Returns the addresses of each seed, and the seeds that could not be resolved.
+async fn resolve_all(
+    resolver: &Resolver,
+    seeds: &[String],
+    port: u16,
+) -> (Vec<Vec<Peer>>, Vec<String>) {
     let results =
         futures_util::future::join_all(seeds.iter().map(|seed| resolve(resolver, seed, port)))
             .await;
@@ -73,7 +92,7 @@ async fn resolve_all(resolver: &Resolver, seeds: &[String], port: u16) -> (Vec<P
     let mut unresolved = Vec::new();
     for (seed, result) in seeds.iter().zip(results) {
         match result {
-            Ok(resolved) => peers.extend(resolved),
+            Ok(resolved) => peers.push(resolved),
             Err(error) => {
                 debug!(error = %Shown(&error), "could not check a seed");
                 unresolved.push(seed.clone());
@@ -234,7 +253,9 @@ impl<T: Transport> Inner<T> {
     #[cfg(feature = "encryption")]
     pub(crate) async fn resolve_seeds(&self) -> (Vec<Peer>, Vec<String>) {
         let seeds = lock(&self.seed_tasks).current.clone();
-        resolve_all(&self.resolver, &seeds, self.config.default_port).await
+        let (resolved, unresolved) =
+            resolve_all(&self.resolver, &seeds, self.config.default_port).await;
+        (resolved.concat(), unresolved)
     }
 
     /// Starts the tasks for these seeds, and stops those for the former ones.

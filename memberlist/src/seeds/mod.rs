@@ -1,12 +1,13 @@
 //! Seeds, and their resolution to addresses. `join` contacts the addresses.
 //!
-//! [`Seeds`] has the forms in which callers pass seeds. [`resolve`] looks up host names, with the system's resolver or with `dns`.
+//! [`Seeds`] has the forms in which callers pass seeds. [`resolve`] looks up host names, with the [`system`]'s resolver or with `dns`.
 //! Blocking lookups run on [`detached`] threads.
 
 mod detached;
 #[cfg(feature = "dns")]
 pub(crate) mod dns;
 pub(crate) mod resolve;
+mod system;
 pub(crate) mod target;
 pub(crate) mod tasks;
 

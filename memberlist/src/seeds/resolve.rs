@@ -75,16 +75,7 @@ impl Resolver {
 
     #[cfg(not(feature = "dns"))]
     async fn look_up(&self, group: &[Target]) -> Result<Vec<Weighted>, String> {
-        use std::net::ToSocketAddrs;
-
-        let mut found = Vec::new();
-        for target in group {
-            let Target { host, port, weight } = target.clone();
-            let lookup = move || (host.as_str(), port).to_socket_addrs();
-            let addrs = crate::seeds::detached::run(lookup).await.and_then(|looked_up| looked_up);
-            found.extend(addrs.map_err(|error| error.to_string())?.map(|addr| (addr, weight)));
-        }
-        Ok(found)
+        crate::seeds::system::addresses(group).await
     }
 
     #[cfg(feature = "dns")]

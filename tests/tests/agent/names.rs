@@ -12,6 +12,8 @@ use hickory_proto::rr::rdata::A;
 use hickory_proto::rr::{RData, Record, RecordType};
 use memberlist_tests::program::{Agent, TempDir, program};
 
+use crate::namespaces::Namespaces;
+
 /// A loopback address that no other test uses. It is needed because the port of name servers is fixed.
 const NAME_SERVER: &str = "127.99.53.53";
 
@@ -61,4 +63,14 @@ fn changed_hosts_and_name_servers_are_used_at_once() {
     serve_names();
     fs::write(&servers, format!("nameserver {NAME_SERVER}\n")).unwrap();
     node.ask(&join("two.test"), "joined");
+}
+
+/// `inet_aton` reads `127.1` as an address. No name server knows it, so only the system's resolver can resolve it.
+#[test]
+#[ignore = "needs root, to create a network namespace"]
+fn the_resolver_of_the_system_is_the_last_resort() {
+    let hosts = Namespaces::new(1);
+    let _seed = hosts.start(0, "seed", &["--bind", "127.0.0.1:7946"]);
+    let mut node = hosts.start(0, "node", &["--bind", "127.0.0.1:7947"]);
+    node.ask("join 127.1", "joined");
 }

@@ -66,9 +66,11 @@ impl NameServer {
         let mut answer = request.into_response();
         answer.metadata.authoritative = true;
         if found.is_none() {
-            let fails = key.0.starts_with("broken");
-            answer.metadata.response_code =
-                if fails { ResponseCode::ServFail } else { ResponseCode::NXDomain };
+            answer.metadata.response_code = match key.0.split('.').next() {
+                Some("broken") => ResponseCode::ServFail,
+                Some("refused") => ResponseCode::Refused,
+                _ => ResponseCode::NXDomain,
+            };
         }
         for data in found.into_iter().flatten() {
             answer.add_answer(Record::from_rdata(query.name().clone(), 60, data));
@@ -440,4 +442,67 @@ async fn a_silent_seed_does_not_keep_a_dropped_node_running() {
         }
     };
     tokio::time::timeout(Duration::from_secs(5), free).await.expect("its port is free");
+}
+
+#[tokio::test]
+async fn a_fallback_server_gets_no_query_that_the_first_one_answers() {
+    let internal = NameServer::start().await;
+    let fallback = NameServer::start().await;
+    let seed = node_using("seed", &internal, |_| {}).await;
+    internal.set_ips("one.example", [seed.addr().ip()]);
+    let target = service("one.example", seed.addr().port());
+    internal.set("_memberlist._udp.example", RecordType::SRV, vec![target]);
+    let slower = delayed_server(&internal, Duration::from_millis(20), |_, _| false).await;
+    let node = node_using("node", &slower, |config| {
+        config.dns.servers.push(fallback.addr);
+        config.dns.timeout = Duration::from_secs(3600);
+    })
+    .await;
+    node.join(["_memberlist._udp.example"]).await.unwrap();
+    assert!(seed_error(node.join(["nobody.example"]).await).contains("does not exist"));
+    assert_eq!(fallback.queries(), (0, 0));
+}
+
+#[tokio::test]
+async fn the_next_server_is_queried_if_one_fails_refuses_or_is_silent() {
+    let failing = NameServer::start().await;
+    let working = NameServer::start().await;
+    let silent = delayed_server(&working, Duration::ZERO, |_, _| true).await;
+    let seed = node_using("seed", &working, |_| {}).await;
+    for (first, name) in [(&failing, "broken"), (&failing, "refused"), (&silent, "one")] {
+        working.set_ips(&format!("{name}.example"), [seed.addr().ip()]);
+        let node = node_using(name, first, |config| config.dns.servers.push(working.addr)).await;
+        node.join([format!("{name}.example:{}", seed.addr().port())]).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_complete_cluster_does_not_join_its_members_by_their_other_ip_version() {
+    let v4 = |host: u8| IpAddr::from([10, 0, 0, host]);
+    let v6 = |host: u8| IpAddr::from([0xfd00, 0, 0, 0, 0, 0, 0, u16::from(host)]);
+    for advertised in [v4, v6] {
+        let server = NameServer::start().await;
+        server.set_ips("cluster.example", (1..=3).flat_map(|host| [v4(host), v6(host)]));
+        let network = MemoryNetwork::new(9);
+        let mut nodes = Vec::new();
+        for host in 1..=3 {
+            let mut config = Config::wan(format!("n{host}"));
+            config.dns.servers = vec![server.addr];
+            config.seed_check_interval = Duration::from_secs(1);
+            config.protocol.push_pull_interval = Duration::ZERO;
+            let transport = network.bind(SocketAddr::new(advertised(host), 7946)).unwrap();
+            nodes.push(Memberlist::start(transport, config).await.unwrap());
+        }
+        for node in &nodes[1..] {
+            node.join(nodes[0].addr()).await.unwrap();
+        }
+        agree(&nodes.iter().collect::<Vec<_>>()).await;
+        nodes[2].set_seeds("cluster.example").unwrap();
+        nodes[2].seed_results().await.unwrap();
+        let before = nodes[2].stats().await.unwrap().push_pulls;
+        let queries = server.queries().0;
+        // Each check begins with two queries.
+        until("a check has ended", || server.queries().0 > queries + 2).await;
+        assert_eq!(nodes[2].stats().await.unwrap().push_pulls, before);
+    }
 }

@@ -5,6 +5,9 @@
 //! SRV records (RFC 2782). A truncated answer is fetched again over TCP, so a name may have hundreds of
 //! addresses.
 //!
+//! The system may know more names than its name servers, for example by mDNS or through a VPN on macOS. So its resolver
+//! is the last resort, unless the settings name the servers.
+//!
 //! Nothing is cached. A node that searches for its cluster needs the current records, so each lookup reads
 //! the system's files and the records again. Go memberlist queries over TCP first, and for addresses only.
 
@@ -13,26 +16,22 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt};
-use hickory_resolver::config::{
-    LookupIpStrategy, NameServerConfig, ResolveHosts, ResolverConfig, ResolverOpts,
-};
+use hickory_resolver::Hosts;
+use hickory_resolver::config::LookupIpStrategy;
 use hickory_resolver::lookup_ip::LookupIp;
-use hickory_resolver::net::runtime::TokioRuntimeProvider;
-use hickory_resolver::net::{DnsError, NetError};
-use hickory_resolver::proto::op::{Query, ResponseCode};
+use hickory_resolver::net::NetError;
+use hickory_resolver::proto::op::Query;
 use hickory_resolver::proto::rr::{Name, RData, RecordType};
-use hickory_resolver::system_conf::read_system_conf;
-use hickory_resolver::{Hosts, TokioResolver};
 use tokio::time::{Instant, timeout};
 
+use self::servers::{MAX_QUERIES, NO_RECORDS, Resolvers, Servers, describe, is_unknown};
 use self::settings::Dns;
-use crate::seeds::detached;
 use crate::seeds::target::{Target, Weighted};
+use crate::seeds::{detached, system};
 
+mod servers;
 pub(crate) mod settings;
 
-/// The maximum number of queries that run at the same time. A name may have a thousand SRV records.
-const MAX_QUERIES: usize = 64;
 /// The shortest time for which a lookup waits for further answers after the first address.
 ///
 /// If the first address took longer than this, the lookup waits for as long as the first address took. So a name server
@@ -55,8 +54,9 @@ impl Lookup {
     /// # Errors
     /// Returns a string with the reason if there are none.
     pub(crate) async fn services(&self, host: &str) -> Result<Vec<Vec<Target>>, String> {
-        let resolver = self.sources().await?.servers?.resolver(LookupIpStrategy::Ipv4Only)?;
-        let records = match timeout(self.settings.timeout, resolver.srv_lookup(host)).await {
+        let resolvers = self.sources().await?.servers?.resolvers(LookupIpStrategy::Ipv4Only)?;
+        let query = resolvers.query(|resolver| resolver.srv_lookup(host));
+        let records = match timeout(self.settings.timeout, query).await {
             Ok(records) => records.map_err(|error| describe(&error))?,
             Err(_) => return Err(self.no_answer()),
         };
@@ -83,6 +83,17 @@ impl Lookup {
     /// # Errors
     /// Returns a string with the reason if there are none.
     pub(crate) async fn addresses(&self, targets: &[Target]) -> Result<Vec<Weighted>, String> {
+        match self.query_addresses(targets).await {
+            Err(error) if self.settings.servers.is_empty() => {
+                let found = timeout(self.settings.timeout, system::addresses(targets)).await;
+                // The error of a name server is more exact than the system's.
+                found.ok().and_then(Result::ok).ok_or(error)
+            }
+            queried => queried,
+        }
+    }
+
+    async fn query_addresses(&self, targets: &[Target]) -> Result<Vec<Weighted>, String> {
         let Sources { hosts, servers } = self.sources().await?;
         let mut answers = Answers::default();
         let mut unknown = Vec::new();
@@ -96,8 +107,8 @@ impl Lookup {
             return Ok(answers.found);
         }
         let resolvers = servers.and_then(|servers| {
-            let v4 = servers.resolver(LookupIpStrategy::Ipv4Only)?;
-            Ok([v4, servers.resolver(LookupIpStrategy::Ipv6Only)?])
+            let v4 = servers.resolvers(LookupIpStrategy::Ipv4Only)?;
+            Ok([v4, servers.resolvers(LookupIpStrategy::Ipv6Only)?])
         });
         let in_time = match resolvers {
             Ok(resolvers) => answers.query(&resolvers, &unknown, self.settings.timeout).await,
@@ -136,51 +147,6 @@ struct Sources {
     servers: Result<Servers, String>,
 }
 
-/// Name servers and the options of queries.
-struct Servers {
-    config: ResolverConfig,
-    options: ResolverOpts,
-}
-
-impl Servers {
-    /// Uses the given servers, or those of the system if none are given.
-    fn read(given: &[SocketAddr], timeout: Duration) -> Result<Self, String> {
-        let (config, mut options) = match given {
-            [] => read_system_conf()
-                .map_err(|error| format!("could not read the system's name servers: {error}"))?,
-            given => {
-                let servers = given.iter().copied().map(name_server).collect();
-                (ResolverConfig::from_parts(None, Vec::new(), servers), ResolverOpts::default())
-            }
-        };
-        options.cache_size = 0;
-        options.max_active_requests = MAX_QUERIES;
-        options.use_hosts_file = ResolveHosts::Never;
-        options.try_tcp_on_error = true;
-        options.edns0 = true;
-        // With two attempts, the resolver sends up to three queries. They must fit into the time limit of the lookup.
-        options.timeout = (timeout / 4).max(Duration::from_millis(1));
-        options.attempts = 2;
-        Ok(Self { config, options })
-    }
-
-    fn resolver(&self, strategy: LookupIpStrategy) -> Result<TokioResolver, String> {
-        let provider = TokioRuntimeProvider::default();
-        let mut builder = TokioResolver::builder_with_config(self.config.clone(), provider);
-        *builder.options_mut() = self.options.clone();
-        builder.options_mut().ip_strategy = strategy;
-        builder.build().map_err(|error| format!("could not create the resolver: {error}"))
-    }
-}
-
-fn name_server(addr: SocketAddr) -> NameServerConfig {
-    let mut server = NameServerConfig::udp_and_tcp(addr.ip());
-    for connection in &mut server.connections {
-        connection.port = addr.port();
-    }
-    server
-}
-
 /// Returns the addresses of a name in the hosts file. If there are any, no server is queried.
 fn from_hosts(hosts: &Hosts, host: &str) -> Vec<IpAddr> {
     let Ok(name) = Name::from_str_relaxed(host) else { return Vec::new() };
@@ -208,14 +174,15 @@ impl Answers {
     /// other answer. Returns whether all queries were answered in time.
     async fn query(
         &mut self,
-        resolvers: &[TokioResolver],
+        by_version: &[Resolvers],
         targets: &[&Target],
         limit: Duration,
     ) -> bool {
         let mut queries = Vec::new();
         for &target in targets {
-            for resolver in resolvers {
-                queries.push(async move { (resolver.lookup_ip(&*target.host).await, target) });
+            for resolvers in by_version {
+                let query = resolvers.query(|resolver| resolver.lookup_ip(&*target.host));
+                queries.push(async move { (query.await, target) });
             }
         }
         let mut running = stream::iter(queries).buffer_unordered(MAX_QUERIES);
@@ -243,29 +210,5 @@ impl Answers {
         }
         let message = describe(error);
         self.error = Some(if named { format!("{}: {message}", target.host) } else { message });
-    }
-}
-
-const NO_RECORDS: &str = "the name does not exist, or has no records of this type";
-
-/// Returns the response code if a name server has answered without records.
-fn response_code(error: &NetError) -> Option<ResponseCode> {
-    match error {
-        NetError::Dns(DnsError::NoRecordsFound(answer)) => Some(answer.response_code),
-        NetError::Dns(DnsError::ResponseCode(code)) => Some(*code),
-        _ => None,
-    }
-}
-
-fn is_unknown(error: &NetError) -> bool {
-    matches!(response_code(error), Some(ResponseCode::NoError | ResponseCode::NXDomain))
-}
-
-fn describe(error: &NetError) -> String {
-    match response_code(error) {
-        Some(ResponseCode::NoError | ResponseCode::NXDomain) => NO_RECORDS.to_owned(),
-        Some(code) => format!("the name server answered with an error: {code}"),
-        None if matches!(error, NetError::Timeout) => "no name server answered in time".to_owned(),
-        None => error.to_string(),
     }
 }

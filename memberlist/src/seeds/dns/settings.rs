@@ -8,10 +8,14 @@ use std::time::Duration;
 #[non_exhaustive]
 pub struct Dns {
     /// The name servers to query, over UDP and TCP. Default: those of the system.
+    ///
+    /// A server gets a query only if the ones before it fail or are slow. With the default, the system's resolver gets
+    /// the host names for which these servers return no address.
     pub servers: Vec<SocketAddr>,
     /// The time limit of one lookup. Default: 10 s.
     ///
-    /// A service needs several lookups: one for its SRV records, then one for the targets of each priority.
+    /// A service needs several lookups: one for its SRV records, then one for the targets of each priority. A call of
+    /// the system's resolver is a further lookup.
     pub timeout: Duration,
 }
 
