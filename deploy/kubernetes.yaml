@@ -53,8 +53,8 @@ spec:
             # Pods of another cluster may get the address of a former member.
             - --label=$(NAMESPACE)/memberlist
             - --keyring=/etc/memberlist/keyring.json
-            # The brackets suit IPv4 and IPv6.
-            - --http=[$(POD_IP)]:8080
+            # All addresses of IPv4 and IPv6: probes dial the pod's address, and `kubectl port-forward` dials localhost.
+            - --http=[::]:8080
             - --socket=/run/memberlist/agent.sock
           env:
             - name: POD_NAME

@@ -1,9 +1,4 @@
-//! One long-lived node for a terminal or a script: the program `memberlist-agent`, also as an example.
-//!
-//! ```text
-//! cargo run --example agent -- --name a --bind 127.0.0.1:7946
-//! cargo run --example agent -- --name b --bind 127.0.0.1:7947 --join 127.0.0.1:7946
-//! ```
+//! The program `memberlist-agent` as an example, for the tests and for scripts that start it this way.
 
 fn main() -> std::process::ExitCode {
     agent::main()

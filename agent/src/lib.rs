@@ -137,7 +137,7 @@ async fn run(args: &Args, settings: Settings, log: LogLevel) -> Result<ExitCode,
     let mut signals = Signals::listen().map_err(|error| error.to_string())?;
     let (transport, files) = transport.bind()?;
     let http = match args.http {
-        Some(at) => Some(Http::bind(at, &config.name, &config.label, args.metric_naming()).await?),
+        Some(at) => Some(Http::bind(at, &config.name, &config.label, args.metric_naming())?),
         None => None,
     };
     if let Some(http) = &http {

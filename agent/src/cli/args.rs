@@ -83,7 +83,7 @@ pub(crate) struct Args {
     pub(crate) json: bool,
 
     /// Serve a status page at http://ADDR:PORT/, metrics for Prometheus at /metrics, and probes at /healthz and
-    /// /readyz. Port 0 chooses a free port.
+    /// /readyz. Port 0 chooses a free port, and `[::]` stands for all addresses of IPv4 and IPv6.
     /// The page is read-only and has NO AUTHENTICATION: anybody who can connect sees the names, addresses
     /// and meta of all members. Prefer 127.0.0.1
     #[arg(long, value_name = "ADDR:PORT", value_parser = address::parse_with_port)]

@@ -13,7 +13,7 @@ use tokio::net::UnixStream;
 use tokio::time::timeout;
 
 use super::remote::Remote;
-use super::socket::{Answer, file_stem, socket_dirs};
+use super::socket::{Answer, socket_dirs, socket_path};
 use crate::commands::UNKNOWN_COMMAND;
 use crate::output::sanitize::{clean, without_keys};
 
@@ -144,8 +144,8 @@ async fn agents_in(dir: &Path, wanted: Option<&str>) -> Vec<Found> {
         let file = path.file_name().unwrap_or_default().to_string_lossy();
         let Some(stem) = file.strip_suffix(".sock") else { return false };
         // Unless `--socket` has named the file, its name is `NAME.PID.sock`.
-        let named = stem.split_once('.').filter(|(_, pid)| pid.parse::<u32>().is_ok());
-        named.zip(wanted).is_none_or(|((name, _), wanted)| name == file_stem(wanted))
+        let pid = stem.split_once('.').and_then(|(_, pid)| pid.parse().ok());
+        pid.zip(wanted).is_none_or(|(pid, wanted)| *path == socket_path(dir, wanted, pid))
     };
     let paths = entries.filter_map(|entry| Some(entry.ok()?.path())).filter(may_be_wanted);
     let find = async |path: PathBuf| Some(Found { name: name_at(&path).await?, path });

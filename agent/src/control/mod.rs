@@ -1,4 +1,4 @@
-//! The ways in which commands reach a running agent: [`stdin`] and the control [`socket`].
+//! The ways in which commands reach a running agent: [`stdin`] and the control socket.
 //!
 //! [`server`] is the agent's end of the socket. [`remote`] parses a subcommand such as `memberlist-agent members`, and
 //! `client` sends it.
@@ -7,6 +7,7 @@
 mod client;
 pub(crate) mod remote;
 pub(crate) mod server;
+#[cfg(unix)]
 mod socket;
 pub(crate) mod stdin;
 
@@ -24,6 +25,9 @@ use crate::node::signals::Signals;
 use crate::output::Output;
 use crate::output::report::Report;
 use crate::serf;
+
+/// The command that reports all events. Standard input does not have it, since standard output has the events anyway.
+const EVENTS: &str = "events";
 
 /// The reason why the agent stops.
 pub(crate) enum Stop {

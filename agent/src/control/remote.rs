@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use clap::{Arg, ArgAction, ArgMatches, Command};
 
-use super::socket::EVENTS;
+use super::EVENTS;
 use crate::commands::HELP;
 use crate::commands::state::STATE;
 

@@ -26,12 +26,14 @@ pub(crate) use unix::Socket;
 #[cfg(unix)]
 mod unix {
     use std::fs::{self, DirBuilder, Permissions};
+    use std::hash::{BuildHasher, RandomState};
     use std::io;
     use std::os::unix::fs::{DirBuilderExt, FileTypeExt, MetadataExt, PermissionsExt};
     use std::os::unix::net::UnixStream as Probe;
     use std::path::PathBuf;
     use std::time::Duration;
 
+    use memberlist::transport::descriptors;
     use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Interest};
     use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
     use tokio::net::{UnixListener, UnixStream};
@@ -39,12 +41,13 @@ mod unix {
     use tokio::sync::{OwnedSemaphorePermit, Semaphore};
     use tokio::task::JoinHandle;
     use tokio::time::{sleep, timeout};
-    use tracing::{info, warn};
+    use tracing::warn;
 
     use super::*;
     use crate::commands::state::{STATE, StateCommand};
     use crate::commands::{self, Command};
-    use crate::control::socket::{Answer, EVENTS, file_stem, socket_dirs};
+    use crate::control::EVENTS;
+    use crate::control::socket::{Answer, fits_a_socket, socket_dirs, socket_path};
     use crate::control::stdin::{Line, MAX_STATE_LINE_BYTES};
     use crate::output::report::Report;
     use crate::output::{Entry, Output, QUEUE};
@@ -93,7 +96,7 @@ mod unix {
 
     impl Socket {
         /// Opens the socket. Clients wait until [`serve`](Self::serve) is called. Without a path, a socket that cannot be
-        /// opened only causes a log line.
+        /// opened only causes a warning.
         ///
         /// # Errors
         /// Fails if there is a path, and the socket cannot be opened there.
@@ -103,13 +106,17 @@ mod unix {
                     let opened = listen(path).map(|listener| (path.to_owned(), listener));
                     opened.map_err(|error| format!("--socket {}: {error}", path.display()))?
                 }
-                None => match listen_in_own_dir(name) {
-                    Ok(opened) => opened,
-                    Err(error) => {
-                        info!(%error, "could not open the control socket; set --socket");
-                        return Ok(None);
+                None => {
+                    let dir = socket_dirs().swap_remove(0);
+                    match listen_in_own_dir(&dir, name) {
+                        Ok(opened) => opened,
+                        Err(error) => {
+                            warn!(dir = %dir.display(), %error,
+                                "could not open the control socket, so commands from other processes fail; set --socket");
+                            return Ok(None);
+                        }
                     }
-                },
+                }
             };
             let (path, listener) = opened;
             Ok(Some(Self { path, listener: Some(listener), accepting: None }))
@@ -122,23 +129,24 @@ mod unix {
         }
     }
 
-    fn listen_in_own_dir(name: &str) -> io::Result<(PathBuf, UnixListener)> {
-        let dir = socket_dirs().swap_remove(0);
-        DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
-        let found = fs::symlink_metadata(&dir)?;
+    fn listen_in_own_dir(dir: &Path, name: &str) -> io::Result<(PathBuf, UnixListener)> {
+        DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+        let found = fs::symlink_metadata(dir)?;
         // Another user may have created the directory in the directory for temporary files.
         let is_own = found.is_dir() && found.uid() == nix::unistd::geteuid().as_raw();
         if !is_own || found.mode() & 0o077 != 0 {
             let text = format!("{} can be used by other users", dir.display());
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, text));
         }
-        // Agents of several clusters may have the same name.
-        let path = dir.join(format!("{}.{}.sock", file_stem(name), std::process::id()));
+        let path = socket_path(dir, name, std::process::id());
         Ok((path.clone(), listen(&path)?))
     }
 
     /// Binds the socket with mode 0600. Replaces the socket of an agent that has exited.
     fn listen(path: &Path) -> io::Result<UnixListener> {
+        if !fits_a_socket(path) {
+            return Err(io::Error::other("the path is too long for a socket"));
+        }
         match Probe::connect(path) {
             Ok(_) => return Err(io::Error::other("another agent uses this socket")),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -148,8 +156,7 @@ mod unix {
             Err(_) => {}
         }
         // The socket gets its name only when it has its mode. So nobody can connect to it before.
-        let mut unnamed = path.as_os_str().to_owned();
-        unnamed.push(format!(".{}", std::process::id()));
+        let unnamed = temporary_path(path);
         let listener = UnixListener::bind(&unnamed)?;
         let named = fs::set_permissions(&unnamed, Permissions::from_mode(0o600))
             .and_then(|()| fs::rename(&unnamed, path));
@@ -160,6 +167,15 @@ mod unix {
         named.map(|()| listener)
     }
 
+    /// Returns a random path in the same directory that also fits a socket.
+    fn temporary_path(path: &Path) -> PathBuf {
+        let mut name = format!("{:016x}", RandomState::new().hash_one(path));
+        while !fits_a_socket(&path.with_file_name(&name)) && name.len() > 1 {
+            name.pop();
+        }
+        path.with_file_name(name)
+    }
+
     async fn accept(listener: UnixListener, agent: Arc<Agent>) {
         let places = Arc::new(Semaphore::new(MAX_CLIENTS));
         let subscribers = Arc::new(Subscribers {
@@ -168,7 +184,7 @@ mod unix {
         });
         // The semaphore is never closed.
         while let Ok(place) = Arc::clone(&places).acquire_owned().await {
-            match listener.accept().await {
+            match descriptors::with_reclaim(|| listener.accept()).await {
                 Ok((client, _)) => {
                     let agent = Arc::clone(&agent);
                     let subscribers = Arc::clone(&subscribers);

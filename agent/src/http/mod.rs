@@ -98,14 +98,14 @@ type Rejection = (StatusCode, &'static str);
 const STOPPING: Rejection = (StatusCode::SERVICE_UNAVAILABLE, "this node is stopping\n");
 
 impl Http {
-    pub(crate) async fn bind(
+    pub(crate) fn bind(
         at: SocketAddr,
         name: &str,
         label: &str,
         naming: Naming,
     ) -> Result<Self, String> {
         let failed = |error: std::io::Error| format!("--http {at}: {error}");
-        let listener = TcpListener::bind(at).await.map_err(failed)?;
+        let listener = server::listen(at).map_err(failed)?;
         let addr = listener.local_addr().map_err(failed)?;
         let exporter = Exporter::new(name, label, naming)?;
         Ok(Self { listener, addr, label: label.to_owned(), exporter })

@@ -1,5 +1,7 @@
 //! Serves HTTP with a limit on connections: these use the same file descriptors as the node.
 
+use std::io;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,13 +10,16 @@ use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::graceful::GracefulShutdown;
 use hyper_util::service::TowerToHyperService;
-use memberlist::transport::concerns_one_peer;
+use memberlist::transport::ip::{self, Local};
+use memberlist::transport::{concerns_one_peer, descriptors};
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
 
 /// The backoff after an error that does not concern one connection, such as exhausted file descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_secs(1);
+/// The number of connections that the system completes before they are accepted.
+const LISTEN_BACKLOG: i32 = 128;
 
 /// The limits of a server.
 #[derive(Clone, Copy, Debug)]
@@ -23,6 +28,21 @@ pub(crate) struct Limits {
     pub(crate) connections: usize,
     /// The longest time to receive the head of a request. A connection serves one request.
     pub(crate) head_timeout: Duration,
+}
+
+/// Opens the port. `[::]` stands for all addresses of both IP versions, or for all of IPv4 on a system without IPv6.
+pub(crate) fn listen(addr: SocketAddr) -> io::Result<TcpListener> {
+    TcpListener::from_std(listen_with(addr, |local| ip::listen_tcp(local, LISTEN_BACKLOG))?)
+}
+
+fn listen_with<L>(addr: SocketAddr, listen: impl Fn(Local) -> io::Result<L>) -> io::Result<L> {
+    let dual_stack = addr.ip() == Ipv6Addr::UNSPECIFIED;
+    match listen(Local { addr, dual_stack }) {
+        Err(error) if dual_stack && error.kind() != io::ErrorKind::AddrInUse => {
+            listen(Local { addr: (Ipv4Addr::UNSPECIFIED, addr.port()).into(), dual_stack: false })
+        }
+        opened => opened,
+    }
 }
 
 /// Serves requests until `stop` is ready. Then it accepts no more connections, and waits for the open ones.
@@ -41,7 +61,7 @@ pub(crate) async fn serve(
         let accept = async {
             // This never fails, because the semaphore is never closed.
             let permit = Arc::clone(&permits).acquire_owned().await.ok();
-            (permit, listener.accept().await)
+            (permit, descriptors::with_reclaim(|| listener.accept()).await)
         };
         let (permit, accepted) = tokio::select! {
             accepted = accept => accepted,
@@ -76,6 +96,17 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
+
+    #[test]
+    fn a_system_without_ipv6_serves_the_wildcard_address_over_ipv4() {
+        let without_ipv6 = |local: Local| match local.addr {
+            SocketAddr::V4(addr) => Ok(addr.to_string()),
+            SocketAddr::V6(_) => Err(io::ErrorKind::Unsupported.into()),
+        };
+        let listen = |addr: &str| listen_with(addr.parse().unwrap(), without_ipv6).ok();
+        assert_eq!(listen("[::]:8080").unwrap(), "0.0.0.0:8080");
+        assert_eq!(listen("[::1]:8080"), None);
+    }
 
     #[tokio::test]
     async fn incomplete_requests_do_not_block_other_clients() {

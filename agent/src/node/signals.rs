@@ -51,15 +51,23 @@ impl Signals {
     }
 }
 
-/// Returns whether the process was started with SIGHUP ignored. This is known only on Linux; elsewhere the result is
-/// `false`.
+/// Returns whether the process was started with SIGHUP ignored. The system call for this question needs `unsafe` code.
 #[cfg(unix)]
 fn ignores_hangup() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    let ignored = ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
-    // Signal 1 is the lowest bit.
-    ignored.is_some_and(|mask| mask & 1 == 1)
+    match ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()) {
+        // Signal 1 is the lowest bit.
+        Some(mask) => mask & 1 == 1,
+        None => child_survives_hangup(),
+    }
+}
+
+/// Lets a shell send SIGHUP to itself. A child process inherits the ignored signals, so this works without `/proc`.
+#[cfg(unix)]
+fn child_survives_hangup() -> bool {
+    let shell = std::process::Command::new("/bin/sh").args(["-c", "kill -s HUP $$"]).output();
+    shell.is_ok_and(|shell| shell.status.success())
 }
 
 #[cfg(not(unix))]

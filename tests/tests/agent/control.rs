@@ -271,3 +271,53 @@ fn completions_and_the_manual_page_have_all_commands() {
     let version = String::from_utf8(ask(&dir, &["--version"]).stdout).unwrap();
     assert!(version.contains('(') && version.trim_end().ends_with(')'), "{version}");
 }
+
+/// Creates a directory whose path has this number of bytes.
+fn directory_of_length(dir: &TempDir, bytes: usize) -> String {
+    let path = format!("{:x<bytes$}", dir.file(""));
+    std::fs::create_dir(&path).unwrap();
+    path
+}
+
+#[test]
+fn long_names_have_a_socket_in_a_long_directory() {
+    let dir = TempDir::new("long");
+    // This leaves as much room as the directory for temporary files does on macOS.
+    let runtime = directory_of_length(&dir, 57);
+    let in_runtime = |args: &[&str]| {
+        let mut command = Command::new(program());
+        command.args(args).arg("--json").env("XDG_RUNTIME_DIR", &runtime);
+        command
+    };
+    let names = [
+        "Alices-MacBook-Pro-of-the-second-floor.one",
+        "Alices-MacBook-Pro-of-the-second-floor.two",
+    ];
+    let start = |name| Agent::spawn(name, in_runtime(&["--name", name, "--bind", "127.0.0.1:0"]));
+    let _agents = names.map(start);
+    for name in names {
+        let info = in_runtime(&["info", "--agent", name]).output().unwrap();
+        assert_eq!(json(&info)["name"], name);
+    }
+}
+
+#[test]
+fn the_longest_path_of_a_socket_works_and_a_longer_one_is_reported() {
+    let dir = TempDir::new("longest");
+    let longest = if cfg!(target_os = "linux") { 107 } else { 103 };
+    let runtime = directory_of_length(&dir, longest - "/a.sock".len());
+    let socket = format!("{runtime}/a.sock");
+    let _agent = Agent::start("a", &["--socket", &socket]);
+    assert_eq!(json(&ask(&dir, &["info", "--json", "--socket", &socket]))["name"], "a");
+
+    let too_long = format!("{runtime}/ab.sock");
+    let failed = ask(&dir, &["--name", "b", "--bind", "127.0.0.1:0", "--socket", &too_long]);
+    assert!(String::from_utf8_lossy(&failed.stderr).contains("too long"), "{failed:?}");
+
+    let mut command = Command::new(program());
+    command.args(["--name", "c", "--bind", "127.0.0.1:0", "--json"]).stderr(Stdio::piped());
+    command.env("XDG_RUNTIME_DIR", &runtime).env_remove("RUST_LOG");
+    let without_socket = Agent::spawn("c", command);
+    let warning = without_socket.log.as_ref().unwrap().recv_timeout(BOUND).unwrap();
+    assert!(warning.contains("control socket") && warning.contains("too long"), "{warning}");
+}

@@ -1,9 +1,11 @@
 //! The files in `deploy`: their flags must start an agent.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use memberlist_tests::cluster::own_loopback;
 use memberlist_tests::process::BOUND;
 use memberlist_tests::program::{Agent, TempDir, program, run_to_end};
 
@@ -88,7 +90,8 @@ impl Pod {
         command.arg("--json").args(flags.map(|flag| format!("--{flag}"))).args(more);
         assert!(!format!("{command:?}").contains("--key="));
         let (agent, ready) = Agent::spawn_with(name, command);
-        Self { agent, http: ready["http"].as_str().unwrap().to_owned() }
+        let port = ready["http"].as_str().unwrap().parse::<SocketAddr>().unwrap().port();
+        Self { agent, http: SocketAddr::new(ip.parse().unwrap(), port).to_string() }
     }
 
     /// Waits until the manifest's probe of this kind has the status, and a body that contains `reason`.
@@ -132,6 +135,20 @@ fn a_pod_that_restarts_after_a_rotation_is_a_ready_member() {
     assert_eq!(second.agent.members(), ["memberlist-0", "memberlist-1"]);
     second.agent.ask("leave", "left");
     second.probe("readiness", 503, "left");
+}
+
+/// Probes dial the address of the pod, and `kubectl port-forward` dials localhost.
+#[test]
+fn the_status_page_of_a_pod_is_reachable_at_localhost_too() {
+    let dir = TempDir::new("kubernetes-forward");
+    let keyring = dir.file("keyring.json");
+    publish(&keyring, &[&keygen(&[])]);
+    let ip =
+        if memberlist_tests::skip::has_ipv6() { "::1".into() } else { own_loopback().to_string() };
+    let pod = Pod::start("pod", &ip, NO_SEED, &keyring, &[]);
+    pod.probe("liveness", 200, "ok");
+    let (_, port) = pod.http.rsplit_once(':').unwrap();
+    assert_eq!(get(&format!("127.0.0.1:{port}"), "/").status, 200);
 }
 
 #[test]

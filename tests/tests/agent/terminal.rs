@@ -111,7 +111,6 @@ fn the_agent_leaves_when_its_terminal_closes() {
 }
 
 #[test]
-#[cfg(target_os = "linux")]
 fn with_nohup_the_agent_keeps_running_when_its_terminal_closes() {
     let Some(mut terminal) = Terminal::open() else { return };
     let dir = TempDir::new("nohup");
@@ -129,4 +128,24 @@ fn with_nohup_the_agent_keeps_running_when_its_terminal_closes() {
     let ended = Command::new("kill").arg(pid).status().unwrap();
     assert!(ended.success());
     b.event_of("leave", "a");
+}
+
+#[test]
+#[ignore = "needs root, to create a mount namespace"]
+fn without_proc_only_nohup_protects_the_agent_from_sighup() {
+    let hide_proc = r#"mount -t tmpfs none /proc && exec "$@""#;
+    for (starter, stopped_by) in [("nohup", "SIGTERM"), ("env", "SIGHUP")] {
+        let mut command = Command::new("unshare");
+        command.args(["--mount", "sh", "-c", hide_proc, "sh"]);
+        // The test itself may run with the signal ignored.
+        command.args(["env", "--default-signal=HUP", starter]).arg(program());
+        command.args(["--name", "a", "--bind", "127.0.0.1:0", "--json"]);
+        let mut agent = Agent::spawn("a", command);
+        agent.signal("HUP");
+        if starter == "nohup" {
+            assert_eq!(agent.members(), ["a"]);
+            agent.signal("TERM");
+        }
+        assert_eq!(agent.event("leaving")["signal"], stopped_by);
+    }
 }
