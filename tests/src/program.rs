@@ -128,7 +128,9 @@ pub struct TempDir(PathBuf);
 impl TempDir {
     /// Creates the directory. The name must be unique in this process.
     pub fn new(name: &str) -> Self {
-        let path = std::env::temp_dir().join(format!("agent-{name}-{}", std::process::id()));
+        // On macOS, the usual directory leaves too little room for the paths of sockets.
+        let parent = if cfg!(unix) { PathBuf::from("/tmp") } else { std::env::temp_dir() };
+        let path = parent.join(format!("agent-{name}-{}", std::process::id()));
         fs::create_dir_all(&path).unwrap();
         Self(path)
     }

@@ -77,6 +77,7 @@ fn connections() -> String {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 fn a_killed_process_is_dead_at_once_and_a_restart_joins() {
     let dir = TempDir::new("crashes");
     let settings = dir.file("slow.toml");
@@ -86,6 +87,7 @@ fn a_killed_process_is_dead_at_once_and_a_restart_joins() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 fn a_killed_process_is_dead_at_once_over_tcp() {
     let dir = TempDir::new("crashes-tcp");
     let (settings, out) = (dir.file("slow.toml"), dir.file("certs"));
@@ -99,6 +101,7 @@ fn a_killed_process_is_dead_at_once_over_tcp() {
 
 /// QUIC itself shows nothing, but the TCP port beside it does.
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 fn a_killed_process_is_dead_at_once_over_quic() {
     let dir = TempDir::new("crashes-quic");
     let (settings, out) = (dir.file("slow.toml"), dir.file("certs"));
@@ -137,6 +140,7 @@ fn dies_and_returns(flags: impl Fn(&str) -> Vec<String>, until_ready: impl Fn(&A
 
 /// Connections to a full backlog get no answer. They are not refused, so they prove nothing.
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 fn a_full_accept_backlog_does_not_look_like_a_crash() {
     let mut agents = cluster(["a", "b", "c", "d"], &["--preset", "lan"]);
     let addr = agents[3].addr.clone();

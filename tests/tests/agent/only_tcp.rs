@@ -39,7 +39,7 @@ fn a_node_behind_nat_stays_a_member() {
     let mut agents = cluster_with(["a", "b", "c"], |name| {
         let flags = ["--preset", "local", "--transport", "tcp"];
         // Nothing listens there.
-        let hidden = ["--advertise", "127.0.0.99:9"];
+        let hidden = ["--advertise", "127.0.0.1:9"];
         let hidden = if name == "c" { &hidden[..] } else { &[] };
         [&flags[..], hidden].concat().into_iter().map(str::to_owned).collect()
     });

@@ -10,6 +10,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use crate::common::{TIMEOUT, bind, exchange, has_ipv6, recv, v4, v6};
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs several loopback addresses")]
 async fn addresses_with_port_zero_share_one_port() {
     let transport = bind(|config| {
         config.bind_addrs = vec![v4(0), "127.0.0.2:0".parse().unwrap()];
@@ -58,6 +59,7 @@ async fn binding_with_an_invalid_configuration_fails() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs several loopback addresses")]
 async fn every_address_receives_and_answers() {
     let second: SocketAddr = "127.0.0.2:0".parse().unwrap();
     let many = bind(|config| config.bind_addrs.push(second));

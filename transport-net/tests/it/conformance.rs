@@ -39,6 +39,7 @@ async fn a_dual_stack_socket_passes_the_suite_over_ipv4() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs several loopback addresses")]
 async fn several_addresses_pass_the_suite_with_the_largest_packets() {
     conformance::check(async |addr: Option<SocketAddr>| {
         let first = addr.unwrap_or(v4(0));

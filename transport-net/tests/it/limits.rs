@@ -14,6 +14,7 @@ use tokio::time::timeout;
 use crate::common::{TIMEOUT, bind, exchange, recv, until, v4};
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs several loopback addresses")]
 async fn sources_that_are_not_allowed_are_dropped() {
     let closed = bind(|config| config.allowed = Some(vec!["127.0.0.2/32".parse().unwrap()]));
     let blocked = bind(|_| {});
@@ -41,6 +42,7 @@ async fn sources_that_are_not_allowed_are_dropped() {
 
 /// A process that accepts nothing still exists. Crash detection depends on this difference.
 #[tokio::test]
+#[cfg_attr(windows, ignore = "Windows refuses connections to a full backlog")]
 async fn a_full_backlog_does_not_refuse_connections() {
     let node = bind(|_| {});
     let local = Local { addr: v4(0), dual_stack: false };

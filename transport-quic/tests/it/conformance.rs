@@ -3,9 +3,9 @@
 use std::net::SocketAddr;
 
 use memberlist_transport::conformance;
-use memberlist_transport_quic::{QuicConfig, QuicTransport};
+use memberlist_transport_quic::QuicTransport;
 
-use crate::common::ca;
+use crate::common::{ca, config};
 
 /// Returns the closure that creates the transports of a check.
 fn transports(
@@ -16,7 +16,8 @@ fn transports(
     let fresh: SocketAddr = fresh.parse().unwrap();
     async move |addr| {
         let tls = ca.tls("node").unwrap();
-        let mut config = QuicConfig::new(addr.unwrap_or(fresh), tls);
+        let mut config = config(tls);
+        config.bind_addr = addr.unwrap_or(fresh);
         config.shows_crashes = shows_crashes;
         QuicTransport::bind(config).unwrap()
     }

@@ -51,6 +51,7 @@ async fn connections_without_a_valid_token_are_refused_and_counted() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs several loopback addresses")]
 async fn a_taken_tcp_port_is_an_error_and_port_zero_finds_another() {
     let tls = ca().tls("node").unwrap();
     // At 127.0.0.1, another test may use the same port number in the other protocol.

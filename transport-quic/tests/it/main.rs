@@ -5,6 +5,8 @@ mod conformance;
 mod connections;
 mod dial_limits;
 mod hostile;
+// Windows does not show crashes.
+#[cfg(not(windows))]
 mod idle_streams;
 mod mappings;
 mod metrics;

@@ -10,7 +10,8 @@ fn transports(fresh: &str, with_tls: bool) -> impl AsyncFn(Option<SocketAddr>) -
     let fresh: SocketAddr = fresh.parse().unwrap();
     let tls = with_tls.then(|| TlsConfig::cluster_ca().unwrap().tls("node").unwrap());
     async move |addr| {
-        let mut config = TcpConfig::new(addr.unwrap_or(fresh));
+        let mut config = crate::common::config();
+        config.bind_addr = addr.unwrap_or(fresh);
         config.tls.clone_from(&tls);
         TcpTransport::bind(config).unwrap()
     }

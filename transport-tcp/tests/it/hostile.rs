@@ -54,6 +54,7 @@ fn hello(claimed: SocketAddr) -> Vec<u8> {
 
 /// A connection from another host does not replace the one that works.
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs several loopback addresses")]
 async fn a_claimed_address_does_not_redirect_packets() {
     let [node, member] = [(); 2].map(|()| TcpTransport::bind(config()).unwrap());
     node.send_packet(&to(&member), b"first").await.unwrap();

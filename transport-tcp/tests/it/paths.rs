@@ -33,7 +33,7 @@ async fn a_node_behind_nat_is_reached_over_its_own_connection() {
     let open = TcpTransport::bind(config()).unwrap();
     let mut hidden = config();
     // Nothing listens there.
-    hidden.advertise_addr = Some("127.0.0.99:9".parse().unwrap());
+    hidden.advertise_addr = Some("127.0.0.1:9".parse().unwrap());
     let hidden = TcpTransport::bind(hidden).unwrap();
     hidden.send_packet(&to(&open), b"hello").await.unwrap();
     let (packet, source) = receive(&open).await;

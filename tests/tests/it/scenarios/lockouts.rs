@@ -93,11 +93,14 @@ pub(crate) async fn a_forced_rotation_locks_out_and_health_names_the_key(setup: 
     assert!(!names_key(&nodes[0].health().await.unwrap().findings));
 }
 
-/// Replaces a node's file by the swap of a symbolic link, as Kubernetes does.
+/// Replaces a node's file by the swap of a symbolic link, as Kubernetes does. On Windows, such links need privileges.
 fn publish(directory: &Path, node: &str, numbers: &[u8]) {
     let version = directory.join(format!("{node}-{numbers:?}"));
     KeyringFile::save(&version, &numbers.iter().map(|n| key(*n)).collect::<Vec<_>>()).unwrap();
+    #[cfg(unix)]
     std::os::unix::fs::symlink(version, directory.join("next")).unwrap();
+    #[cfg(not(unix))]
+    std::fs::copy(version, directory.join("next")).unwrap();
     std::fs::rename(directory.join("next"), directory.join(node)).unwrap();
 }
 

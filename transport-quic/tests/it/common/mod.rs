@@ -16,6 +16,8 @@ pub(crate) fn ca() -> ClusterCa {
 }
 
 pub(crate) fn config(tls: TlsConfig) -> QuicConfig {
+    // All tests share one process, and together they need more file descriptors than macOS allows by default.
+    rlimit::increase_nofile_limit(u64::MAX).unwrap();
     QuicConfig::new("127.0.0.1:0".parse().unwrap(), tls)
 }
 
