@@ -4,6 +4,10 @@
 //! extensions, as in HashiCorp's Go `memberlist`. Every member learns which members join, leave and fail, and
 //! receives the broadcasts of the application.
 //!
+//! One generic [`Memberlist<T>`](Memberlist) runs over UDP and TCP, over TCP alone, or over QUIC. Three layers wrap its
+//! traffic: LZ4 compression, AES-GCM encryption with keys that rotate in a running cluster, and a
+//! [label](Config::label) that keeps clusters apart.
+//!
 //! ```
 //! use memberlist::{Config, Memberlist};
 //!
@@ -21,8 +25,8 @@
 //! # Ok(()) }
 //! ```
 //!
-//! The manual is [`guide`]: concepts with pictures, a first cluster, security, tuning, and the migration from
-//! Go memberlist and other crates. The main items of the reference:
+//! The manual is [`guide`]. Its page [two hosts](guide::two_hosts) has a complete program with seeds, a key and a leave
+//! at SIGTERM. The main items of the reference:
 //!
 //! - [`Memberlist`]: the handle of a node. It joins, leaves, lists members, sends, broadcasts and subscribes.
 //! - [`Config`]: settings, with presets for LAN, WAN and one machine.
@@ -30,8 +34,12 @@
 //! - [`Event`] and [`Subscription`]: changes in the cluster.
 //! - [`MemberState`]: the keys and values that each member publishes.
 //! - [`WireFormat`]: this library's own format, or HashiCorp's for clusters with nodes of Go memberlist.
-//! - [`Transport`]: carries packets and streams. [`net`] is UDP and TCP, [`memory`] is for tests. [`AnyTransport`] is
-//!   chosen at run time.
+//! - [`Encryption`] and [`Keys`]: the keys of a node, and their rotation on all members.
+//! - [`Transport`]: carries packets and streams. [`net`] is UDP and TCP, [`tcp`] is TCP alone, [`quic`] is QUIC, and
+//!   [`memory`] is for tests. [`AnyTransport`] is chosen at run time.
+//!
+//! The [cargo features](guide::first_cluster#cargo-features) `net`, `encryption`, `compression`, `metrics` and
+//! `metrics-0-25` are on by default. `quic`, `tcp`, `dev-certs`, `dns`, `serde` and `typed` are optional.
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
@@ -118,5 +126,7 @@ pub use memberlist_transport_net as net;
 /// QUIC datagrams and streams on one port, with mutual TLS.
 #[cfg(feature = "quic")]
 pub use memberlist_transport_quic as quic;
+
+/// Packets and streams on one TCP port, plain or with mutual TLS.
 #[cfg(feature = "tcp")]
 pub use memberlist_transport_tcp as tcp;

@@ -127,7 +127,7 @@ pub struct Config {
     /// Default 10 ms. Zero leaves all updates to gossip ticks, as in Go. A value below the round trip
     /// gains nothing, and a value above `gossip_interval` makes eager rounds useless. Transmissions in eager rounds
     /// count towards the limit of `retransmit_mult`. But their packets are smaller, so under constant change they cost
-    /// up to 20 % more bytes. Suspicions wait for the tick, unless all relays have sent a nack.
+    /// up to a quarter more bytes. Suspicions wait for the tick, unless all relays have sent a nack.
     pub eager_gossip_spacing: Duration,
     /// How long a dead member still gets updates. So a member that was wrongly declared dead can receive its death, and
     /// refute.

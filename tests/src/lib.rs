@@ -6,9 +6,10 @@
 //! | `agent` | Runs the program `memberlist-agent`. The ignored tests need root or Chromium. |
 //! | `interop` | Runs Go `memberlist` through the program in `go-peer/`. Needs Go and `-- --ignored`. |
 //! | `prometheus` | Checks the names of metrics, the dashboard and the alerts. The ignored tests need `promtool`. |
-//! | `allocations`, `extremes`, `hostile`, `logging`, `metrics_*` | Each measures or changes state of the whole process. |
+//! | `allocations`, `descriptors`, `extremes`, `hostile`, `logging`, `metrics_*` | Each measures or changes state of the whole process. |
 //!
-//! `outside/check` builds a program outside this workspace with each cargo feature of `memberlist`.
+//! `outside/check` builds a program outside this workspace with each cargo feature of `memberlist`. `outside/pasted`
+//! builds the programs of the README and of the manual's first pages, as a new project would.
 //!
 //! A scenario works with any [`Setup`]. It gets its nodes from a [`Cluster`], and waits for conditions with [`until`] and
 //! [`agree`], never for time alone. `tests/it/cluster.rs` lists the scenarios and the setups.

@@ -3,6 +3,9 @@
 //! A change applies completely or not at all. [`FIXED`] lists the settings on which other nodes, open streams or stored
 //! data depend. They cannot change. Periodic work with a new interval restarts at a random offset. A running probe or
 //! suspicion keeps its old timeouts.
+//!
+//! `max_member_state_bytes` should be equal on all nodes, but it can change, so that an operator can raise it in a full
+//! cluster. Readers accept twice their own limit, which covers the time in which nodes differ.
 
 use std::time::Instant;
 
