@@ -34,3 +34,27 @@ jobs:
         with:
           init-shell: none
       - run: .ci/run ${{ matrix.stages }}
+
+  semver:
+    runs-on: ubuntu-latest
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          # The check builds the last release from its commit.
+          fetch-depth: 0
+      - run: .ci/full semver
+
+  library:
+    name: library on ${{ matrix.system }}
+    runs-on: ${{ matrix.system }}
+    timeout-minutes: 60
+    strategy:
+      fail-fast: false
+      matrix:
+        system: [macos-latest, windows-latest]
+    steps:
+      # Tests compare the documents with the code, line by line.
+      - run: git config --global core.autocrlf false
+      - uses: actions/checkout@v4
+      - run: cargo test --workspace --exclude memberlist-bench --exclude memberlist-simulator --no-fail-fast

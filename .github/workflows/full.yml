@@ -1,0 +1,31 @@
+name: Long checks
+
+on:
+  schedule:
+    - cron: "17 3 * * 1"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  stages:
+    name: ${{ matrix.stages }}
+    runs-on: ubuntu-latest
+    timeout-minutes: 300
+    # The stages install Debian's packages, and create network namespaces as root.
+    container:
+      image: rust:1-bookworm
+      options: --privileged --init --sysctl net.ipv6.conf.all.disable_ipv6=0
+    strategy:
+      fail-fast: false
+      matrix:
+        stages: [busy soak, simulate, keys examples, serf peers, fuzz]
+    steps:
+      - uses: actions/checkout@v4
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: rustup component add clippy rustfmt
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: .ci/full ${{ matrix.stages }}
