@@ -52,10 +52,9 @@ impl Shared {
                 Err(error) => {
                     self.counters.streams_accept_errors.add_one();
                     if !concerns_one_peer(&error) {
+                        descriptors::reclaim(&error);
                         acceptor.start_backoff();
-                        if !descriptors::reclaim(&error) {
-                            acceptor.warn(&error);
-                        }
+                        acceptor.warn(&error);
                     }
                 }
             }
