@@ -306,6 +306,10 @@ impl std::fmt::Debug for TlsConfig {
 
 /// Returns the cryptography for all connections. Its first cipher suite has the hash that CPUs compute fastest.
 fn provider() -> CryptoProvider {
+    #[allow(
+        deprecated,
+        reason = "ring has no post-quantum key exchange, but builds with a C compiler alone"
+    )]
     let mut provider = rustls::crypto::ring::default_provider();
     provider
         .cipher_suites

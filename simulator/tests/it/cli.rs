@@ -1,9 +1,7 @@
 //! The command line: errors take one line, runs are reproducible across processes, and an interrupted run prints its
 //! results.
 
-use std::io::Read;
-use std::process::{Command, Output, Stdio};
-use std::time::{Duration, Instant};
+use std::process::{Command, Output};
 
 fn simulator(args: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_simulator")).args(args).output().unwrap()
@@ -92,6 +90,10 @@ fn results_are_written_in_all_formats() {
 #[cfg(target_os = "linux")]
 #[test]
 fn an_interrupted_search_prints_its_results() {
+    use std::io::Read;
+    use std::process::Stdio;
+    use std::time::{Duration, Instant};
+
     let mut child = Command::new(env!("CARGO_BIN_EXE_simulator"))
         .args(["explore", "--seeds", "0..10000000"])
         .stdout(Stdio::piped())
