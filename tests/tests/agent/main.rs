@@ -7,6 +7,8 @@ mod control;
 mod crashes;
 mod deploy;
 mod files;
+#[cfg(target_os = "linux")]
+mod full_disk;
 mod habits;
 mod hosts;
 mod keys;
