@@ -49,23 +49,32 @@ async fn bursts_to_many_members_leave_descriptors_free(cluster: &Cluster) {
     }
 }
 
-/// The peers are other processes, so only this node's end of a kept stream can free a descriptor.
-async fn kept_streams_are_closed_when_descriptors_run_out(cluster: &Cluster, flags: &[&str]) {
+/// The peers are other processes, so only the node's end of a kept stream can free a descriptor.
+async fn with_two_agents(cluster: &Cluster) -> (TestNode, [Agent; 2]) {
     let node = start(cluster, "node").await;
     let seed = node.addr().to_string();
-    let flags = [flags, &["--join", &seed]].concat();
-    let [mut a, mut b] = block_in_place(|| ["a", "b"].map(|name| Agent::start(name, &flags)));
+    let agents = block_in_place(|| ["a", "b"].map(|name| Agent::start(name, &["--join", &seed])));
     until("the agents are members", || node.member_count() == 3).await;
+    (node, agents)
+}
 
+async fn a_sender_closes_kept_streams_when_descriptors_run_out(cluster: &Cluster) {
+    let (node, _agents) = with_two_agents(cluster).await;
     try_join_all((0..4).map(|_| node.send_reliable("a", "is kept"))).await.unwrap();
-    let files = take_free_descriptors();
+    let _files = take_free_descriptors();
     node.send_reliable("b", "needs a descriptor for its dial").await.unwrap();
-    drop(files);
+    node.shutdown().await;
+}
 
+async fn a_receiver_closes_kept_streams_when_descriptors_run_out(cluster: &Cluster) {
+    let (node, [mut a, mut b]) = with_two_agents(cluster).await;
     block_in_place(|| b.event("joined"));
     block_in_place(|| a.ask("send node is kept", "sent"));
+    // The sender would close its stream after 10 s, and so free a descriptor too.
+    a.signal("STOP");
     let _files = take_free_descriptors();
     block_in_place(|| b.ask("send node needs a descriptor to be accepted", "sent"));
+    node.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -74,7 +83,8 @@ async fn kept_streams_respect_the_limit_of_file_descriptors() {
     let [net, tcp] = [Setup::Net, Setup::Tcp].map(Cluster::new);
     let (_, hard) = Resource::NOFILE.get().unwrap();
     Resource::NOFILE.set(LIMIT as u64, hard).unwrap();
-    kept_streams_are_closed_when_descriptors_run_out(&net, &[]).await;
+    a_receiver_closes_kept_streams_when_descriptors_run_out(&net).await;
+    a_sender_closes_kept_streams_when_descriptors_run_out(&net).await;
     bursts_to_many_members_leave_descriptors_free(&net).await;
     bursts_to_many_members_leave_descriptors_free(&tcp).await;
 }
