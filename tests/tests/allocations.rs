@@ -21,7 +21,7 @@ static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 const MOST_ALLOCATIONS: f64 = 0.5;
 const NODES: usize = 4;
 const PACKETS: u64 = 2000;
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const SAMPLE_TIME: Duration = Duration::from_millis(100);
 
 type Node = Memberlist<NetTransport>;
 
@@ -29,7 +29,8 @@ async fn start(number: usize, encrypted: bool) -> Node {
     let mut config = Config::lan(format!("node-{number}"));
     config.protocol.probe_interval = Duration::from_millis(10);
     config.protocol.probe_timeout = Duration::from_millis(9);
-    // Exchanges of states are streams, not packets.
+    // Exchanges of states and crash detection use streams, not packets.
+    config.protocol.crash_detection = false;
     config.protocol.push_pull_interval = Duration::ZERO;
     if encrypted {
         let key = SecretKey::from_bytes(&[7; 16]).unwrap();
@@ -51,20 +52,22 @@ fn all(stats: &Stats) -> u64 {
     stats.packets_sent + stats.packets_received
 }
 
-/// Waits until the updates about the joins are not sent any more.
-async fn quiet(nodes: &[Node]) {
-    let gossip = |stats: &Stats| stats.packets_sent_of(PacketKind::Gossip).packets;
-    let mut before = None;
-    let unchanged = async {
-        loop {
-            let now = packets(nodes, gossip).await;
-            if before.replace(now) == Some(now) {
-                return;
-            }
-            tokio::time::sleep(LOOK_EVERY).await;
-        }
-    };
-    within("the end of the updates", unchanged).await;
+/// Counts work that an idle cluster does not have. On a busy machine, a late answer causes such work at any time.
+fn other_work(stats: &Stats) -> u64 {
+    stats.probes_unanswered_direct + stats.syncs + stats.packets_sent_of(PacketKind::Gossip).packets
+}
+
+/// Returns the allocations and the packets of a short time, if the cluster was idle in it.
+async fn idle_sample(nodes: &[Node]) -> Option<(usize, u64)> {
+    let work_before = packets(nodes, other_work).await;
+    let packets_before = packets(nodes, all).await;
+    // Reading the counters allocates too, so it happens outside the region.
+    let region = Region::new(ALLOCATOR);
+    tokio::time::sleep(SAMPLE_TIME).await;
+    let change = region.change();
+    let counted = packets(nodes, all).await - packets_before;
+    let was_idle = packets(nodes, other_work).await == work_before;
+    was_idle.then_some((change.allocations + change.reallocations, counted))
 }
 
 /// Returns the allocations for each packet of an idle cluster.
@@ -78,25 +81,20 @@ async fn allocations_per_packet(encrypted: bool) -> f64 {
         node.join([&seed]).await.unwrap();
     }
     agree(&nodes.iter().collect::<Vec<_>>()).await;
-    quiet(&nodes).await;
-    let before = packets(&nodes, all).await;
-    let region = Region::new(ALLOCATOR);
+    let mut allocations = 0;
+    let mut counted = 0;
     let counting = async {
-        loop {
-            // Reading the counters allocates too, so it is done rarely.
-            tokio::time::sleep(LOOK_EVERY).await;
-            let counted = packets(&nodes, all).await - before;
-            if counted >= PACKETS {
-                return counted;
-            }
+        while counted < PACKETS {
+            let sample = idle_sample(&nodes).await.unwrap_or_default();
+            allocations += sample.0;
+            counted += sample.1;
         }
     };
-    let counted = within("enough packets", counting).await;
-    let change = region.change();
+    within("enough packets of an idle cluster", counting).await;
     for node in &nodes {
         node.shutdown().await;
     }
-    (change.allocations + change.reallocations) as f64 / counted as f64
+    allocations as f64 / counted as f64
 }
 
 #[test]
