@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use memberlist::Transport;
-use memberlist::memory::MemoryTransport;
+use memberlist::memory::{MemoryProcess, MemoryTransport};
 use memberlist::net::NetTransport;
 use memberlist::quic::{QuicTransport, TlsConfig, TlsError};
 use memberlist::tcp::TcpTransport;
@@ -274,6 +274,10 @@ impl Transport for TestTransport {
 
     fn needs_connections(&self) -> bool {
         dispatch!(&self.inner, |inner| inner.needs_connections())
+    }
+
+    fn memory_process(&self) -> Option<MemoryProcess> {
+        dispatch!(&self.inner, |inner| inner.memory_process())
     }
 
     fn streams_need_connections(&self) -> bool {

@@ -288,6 +288,14 @@ pub trait Transport: Send + Sync + 'static {
         let _ = labels;
     }
 
+    /// Returns the simulated process of a transport on a [`MemoryNetwork`](crate::memory::MemoryNetwork).
+    ///
+    /// A node takes the seed of its random choices from the process, and pauses while the process is frozen. A transport
+    /// that wraps another one forwards this call. The default is `None`: the node uses the system's random numbers.
+    fn memory_process(&self) -> Option<crate::memory::MemoryProcess> {
+        None
+    }
+
     /// Closes the transport, as the [contract](Self#contract) says.
     fn close(&self) -> impl Future<Output = ()> + Send;
 }

@@ -253,6 +253,10 @@ impl Transport for AnyTransport {
         dispatch!(self, |inner| inner.needs_connections())
     }
 
+    fn memory_process(&self) -> Option<crate::memory::MemoryProcess> {
+        dispatch!(self, |inner| inner.memory_process())
+    }
+
     fn streams_need_connections(&self) -> bool {
         dispatch!(self, |inner| inner.streams_need_connections())
     }

@@ -2,18 +2,20 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
-use std::sync::{Mutex, MutexGuard};
-use std::task::{Context, Poll, Waker};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use super::alarm::Alarm;
 use super::link::{Dice, LinkConfig};
+use super::process::MemoryProcess;
 use super::stats::Counters;
 use super::stream::MemoryStream;
+use super::uplink::Uplink;
 use crate::RecvError;
 use crate::lock;
 
@@ -35,11 +37,14 @@ pub(super) enum Fate {
 #[derive(Debug)]
 pub(super) struct Endpoint {
     pub(super) addr: SocketAddr,
+    pub(super) process: MemoryProcess,
+    pub(super) uplink: Arc<Uplink>,
     inbox: Mutex<Inbox>,
     sender: Mutex<Sender>,
     /// Free places among the streams that are not accepted yet.
     pub(super) stream_room: Semaphore,
-    closed: watch::Sender<bool>,
+    /// Has no permits, and is closed with the node. A `watch` channel would wake the waiting tasks in a random order.
+    closed: Semaphore,
 }
 
 #[derive(Debug, Default)]
@@ -61,13 +66,20 @@ struct Sender {
 }
 
 impl Endpoint {
-    pub(super) fn new(addr: SocketAddr, dice: Dice) -> Self {
+    pub(super) fn new(
+        addr: SocketAddr,
+        dice: Dice,
+        process: MemoryProcess,
+        uplink: Arc<Uplink>,
+    ) -> Self {
         Self {
             addr,
+            process,
+            uplink,
             inbox: Mutex::default(),
             sender: Mutex::new(Sender { dice, streams_dialled: 0 }),
             stream_room: Semaphore::new(QUEUED_STREAMS),
-            closed: watch::Sender::new(false),
+            closed: Semaphore::new(0),
         }
     }
 
@@ -76,13 +88,13 @@ impl Endpoint {
     }
 
     pub(super) fn is_closed(&self) -> bool {
-        *self.closed.borrow()
+        self.closed.is_closed()
     }
 
     /// Waits until the node is closed.
     pub(super) async fn closed(&self) {
-        // This cannot fail, since the sender lives as long as `self`.
-        let _ = self.closed.subscribe().wait_for(|closed| *closed).await;
+        // The only possible result is the error that the semaphore is closed.
+        let _ = self.closed.acquire().await;
     }
 
     /// Draws what happens to the next packet from this node.
@@ -154,6 +166,7 @@ impl Endpoint {
         buf: &mut [u8],
         counters: &Counters,
     ) -> Poll<Result<(usize, SocketAddr), RecvError>> {
+        ready!(self.process.poll_running(cx));
         let mut inbox = self.inbox();
         loop {
             if inbox.closed {
@@ -184,6 +197,7 @@ impl Endpoint {
         &self,
         cx: &mut Context<'_>,
     ) -> Poll<Result<(MemoryStream, SocketAddr), RecvError>> {
+        ready!(self.process.poll_running(cx));
         let mut inbox = self.inbox();
         if inbox.closed {
             return Poll::Ready(Err(RecvError::Closed));
@@ -206,7 +220,8 @@ impl Endpoint {
         drop(inbox);
         drop(streams);
         self.stream_room.close();
-        self.closed.send_replace(true);
+        self.closed.close();
+        self.process.thaw();
         for waker in wakers.into_iter().flatten() {
             waker.wake();
         }

@@ -63,13 +63,15 @@ pub(super) struct Links {
     pub(super) default: LinkConfig,
     pub(super) special: HashMap<(SocketAddr, SocketAddr), LinkConfig>,
     pub(super) blocked: HashSet<(SocketAddr, SocketAddr)>,
+    /// The addresses whose host is lost. All links to them are blocked.
+    pub(super) vanished: HashSet<SocketAddr>,
 }
 
 impl Links {
     /// Returns the current settings of a link, including blocks.
     pub(super) fn get(&self, from: SocketAddr, to: SocketAddr) -> LinkConfig {
         let mut link = self.special.get(&(from, to)).copied().unwrap_or(self.default);
-        if self.blocked.contains(&(from, to)) {
+        if self.blocked.contains(&(from, to)) || self.vanished.contains(&to) {
             link.packets_ok = false;
             link.streams_ok = false;
         }
@@ -98,6 +100,10 @@ impl Dice {
 
     /// Returns a uniform number from 0 (included) to 1 (excluded).
     pub(super) fn share(&mut self) -> f64 {
+        self.0.random()
+    }
+
+    pub(super) fn number(&mut self) -> u64 {
         self.0.random()
     }
 

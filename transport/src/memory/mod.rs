@@ -28,6 +28,11 @@
 //! # Time
 //! Delays use tokio's clock, so a test with a paused clock runs without waiting.
 //!
+//! # Hosts
+//! Each address is a host with at most one process. A process can [`freeze`](MemoryNetwork::freeze) or
+//! [`crash`](MemoryNetwork::crash), and a host can [`vanish`](MemoryNetwork::vanish) or have
+//! [little bandwidth](MemoryNetwork::set_bandwidth). After a crash or a loss, any node can bind the address.
+//!
 //! # Packets
 //! - The network decides when a packet is sent whether it arrives. Later blocks and settings do not affect it.
 //! - Each sender has its own random generator, seeded with the network's seed and the sender's address. So the same
@@ -45,23 +50,29 @@
 
 mod alarm;
 mod endpoint;
+mod faults;
 mod link;
+mod process;
 mod stats;
 mod stream;
 mod transport;
+mod uplink;
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::fmt;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 pub use self::endpoint::{QUEUED_PACKETS, QUEUED_STREAMS};
 pub use self::link::LinkConfig;
+pub use self::process::MemoryProcess;
 pub use self::stats::MemoryStats;
 pub use self::stream::{MemoryStream, STREAM_BUFFER_BYTES};
 pub use self::transport::MemoryTransport;
@@ -70,6 +81,7 @@ use self::endpoint::Endpoint;
 use self::link::{Dice, Links, addr_words};
 use self::stats::Counters;
 use self::stream::Pipe;
+use self::uplink::Uplink;
 use crate::{canonical_addr, lock};
 
 /// The default limit for one packet. [`MemoryNetwork::set_max_packet_bytes`] changes it.
@@ -105,12 +117,16 @@ struct Shared {
     /// Dials that wait are notified after every change of the links.
     links_changed: Notify,
     max_packet_bytes: AtomicUsize,
+    shows_crashes: AtomicBool,
     counters: Counters,
 }
 
 struct Table {
     links: Links,
     endpoints: HashMap<SocketAddr, Arc<Endpoint>>,
+    hosts: HashMap<SocketAddr, Host>,
+    /// The time of the first packet, and the hash of all packets.
+    digest: Option<(Instant, DefaultHasher)>,
     next_port: u16,
     /// Both directions of all open streams, to inform them of changed links. Some may be closed already.
     pipes: Vec<Weak<Pipe>>,
@@ -118,12 +134,23 @@ struct Table {
     sweep_at: usize,
 }
 
+/// The state of an address that outlasts its processes.
+#[derive(Default)]
+struct Host {
+    processes: u64,
+    uplink: Arc<Uplink>,
+}
+
 impl MemoryNetwork {
-    /// Creates a network with perfect links. `seed` determines losses, duplicates and jitter.
+    /// Creates a network with perfect links.
+    ///
+    /// `seed` determines losses, duplicates and jitter, and the random choices of the nodes on this network.
     pub fn new(seed: u64) -> Self {
         let table = Table {
             links: Links::default(),
             endpoints: HashMap::new(),
+            hosts: HashMap::new(),
+            digest: None,
             next_port: FIRST_FREE_PORT,
             pipes: Vec::new(),
             sweep_at: 64,
@@ -134,6 +161,7 @@ impl MemoryNetwork {
                 table: Mutex::new(table),
                 links_changed: Notify::new(),
                 max_packet_bytes: AtomicUsize::new(DEFAULT_MAX_PACKET_BYTES),
+                shows_crashes: AtomicBool::new(false),
                 counters: Counters::default(),
             }),
         }
@@ -154,12 +182,23 @@ impl MemoryNetwork {
         if addr.port() == 0 {
             addr.set_port(table.free_port(addr).ok_or(MemoryBindError::NoFreePort(addr))?);
         }
-        let Entry::Vacant(place) = table.endpoints.entry(addr) else {
+        if table.endpoints.contains_key(&addr) {
             return Err(MemoryBindError::InUse(addr));
-        };
+        }
+        let host = table.host(addr);
+        host.processes += 1;
+        let words = addr_words(addr).into_iter().chain([host.processes]);
+        let process = MemoryProcess::new(Dice::new(self.shared.seed, words).number());
         let dice = Dice::new(self.shared.seed, addr_words(addr));
-        let endpoint = Arc::clone(place.insert(Arc::new(Endpoint::new(addr, dice))));
+        let endpoint = Arc::new(Endpoint::new(addr, dice, process, Arc::clone(&host.uplink)));
+        table.endpoints.insert(addr, Arc::clone(&endpoint));
+        let had_vanished = table.links.vanished.contains(&addr);
         drop(table);
+        if had_vanished {
+            self.change_links(|links| {
+                links.vanished.remove(&addr);
+            });
+        }
         Ok(MemoryTransport::new(self.clone(), endpoint))
     }
 
@@ -216,6 +255,13 @@ impl MemoryNetwork {
         self.shared.counters.snapshot()
     }
 
+    /// Returns a hash of the time, the sender, the receiver and the size of each packet so far.
+    ///
+    /// Two runs of one program with equal digests had the same traffic. So a test can check that it repeats exactly.
+    pub fn digest(&self) -> u64 {
+        self.table().digest.as_ref().map_or(0, |(_, hasher)| hasher.finish())
+    }
+
     fn table(&self) -> MutexGuard<'_, Table> {
         lock(&self.shared.table)
     }
@@ -225,7 +271,7 @@ impl MemoryNetwork {
         let mut table = self.table();
         change(&mut table.links);
         // The pipes outlive the lock. Dropping the last reference to a pipe drops wakers, which may take the lock.
-        let pipes: Vec<_> = table.pipes.iter().filter_map(Weak::upgrade).collect();
+        let pipes = table.open_pipes();
         for pipe in &pipes {
             let stalled = !table.links.streams_ok(pipe.from, pipe.to);
             wakers.extend(pipe.set_link(table.links.get(pipe.from, pipe.to), stalled));
@@ -247,8 +293,17 @@ impl MemoryNetwork {
         self.table().endpoints.get(&addr).cloned()
     }
 
-    fn route(&self, from: SocketAddr, to: SocketAddr) -> (LinkConfig, Option<Arc<Endpoint>>) {
-        let table = self.table();
+    /// Adds a packet to the digest, and returns its link and its receiver.
+    fn route(
+        &self,
+        from: SocketAddr,
+        to: SocketAddr,
+        len: usize,
+    ) -> (LinkConfig, Option<Arc<Endpoint>>) {
+        let mut table = self.table();
+        let now = Instant::now();
+        let (began, hasher) = table.digest.get_or_insert_with(|| (now, DefaultHasher::new()));
+        (now - *began, from, to, len).hash(hasher);
         (table.links.get(from, to), table.endpoints.get(&to).cloned())
     }
 
@@ -293,24 +348,21 @@ impl MemoryNetwork {
     }
 
     /// Creates a stream, and returns the ends of `from` and `to`.
-    fn connect(
-        &self,
-        from: SocketAddr,
-        to: SocketAddr,
-        number: u64,
-    ) -> (MemoryStream, MemoryStream) {
+    fn connect(&self, from: &Endpoint, to: &Endpoint, number: u64) -> (MemoryStream, MemoryStream) {
         let mut table = self.table();
-        let stalled = !table.links.streams_ok(from, to);
-        let mut pipe = |a: SocketAddr, b: SocketAddr| {
-            let pipe = Pipe::new(a, b, self.stream_dice(a, b, number));
-            pipe.set_link(table.links.get(a, b), stalled);
+        let stalled = !table.links.streams_ok(from.addr, to.addr);
+        let mut pipe = |writer: &Endpoint, reader: SocketAddr| {
+            let dice = self.stream_dice(writer.addr, reader, number);
+            let pipe = Pipe::new(writer.addr, reader, dice, Arc::clone(&writer.uplink));
+            pipe.set_link(table.links.get(writer.addr, reader), stalled);
             let pipe = Arc::new(pipe);
             table.register(&pipe);
             pipe
         };
-        let (there, back) = (pipe(from, to), pipe(to, from));
-        let near = MemoryStream::new(Arc::clone(&there), Arc::clone(&back));
-        (near, MemoryStream::new(back, there))
+        let there = pipe(from, to.addr);
+        let back = pipe(to, from.addr);
+        let near = MemoryStream::new(from.process.clone(), Arc::clone(&there), Arc::clone(&back));
+        (near, MemoryStream::new(to.process.clone(), back, there))
     }
 }
 
@@ -324,6 +376,14 @@ impl fmt::Debug for MemoryNetwork {
 }
 
 impl Table {
+    fn host(&mut self, addr: SocketAddr) -> &mut Host {
+        self.hosts.entry(addr).or_default()
+    }
+
+    fn open_pipes(&self) -> Vec<Arc<Pipe>> {
+        self.pipes.iter().filter_map(Weak::upgrade).collect()
+    }
+
     /// Assigns ports in turn, so that a port that was just freed is not reused at once.
     fn free_port(&mut self, mut addr: SocketAddr) -> Option<u16> {
         for _ in FIRST_FREE_PORT..=u16::MAX {

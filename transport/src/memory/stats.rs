@@ -12,12 +12,14 @@ crate::counters! {
         packets_lost,
         /// Packets duplicated by [`LinkConfig::duplicate`](super::LinkConfig::duplicate).
         packets_duplicated,
-        /// Packets stopped by a block, a partition or `packets_ok: false`.
+        /// Packets stopped by a block, a partition, `packets_ok: false` or the loss of the receiver's host.
         packets_blocked,
         /// Packets to an address without a node.
         packets_unreachable,
         /// Packets dropped because the receiver's queue was full.
         packets_overflowed,
+        /// Packets dropped because the sender's [bandwidth](super::MemoryNetwork::set_bandwidth) was used up.
+        packets_congested,
         /// Packets dropped because they exceeded the receiver's buffer.
         packets_unfit,
         /// Packets of zero bytes, which are never delivered.

@@ -6,7 +6,8 @@ use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
+use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -14,6 +15,8 @@ use tokio::time::Instant;
 
 use super::alarm::Alarm;
 use super::link::{Dice, LinkConfig};
+use super::process::MemoryProcess;
+use super::uplink::Uplink;
 use crate::lock;
 
 /// The maximum number of bytes that one direction of a stream buffers, both on their way and unread. A writer that is
@@ -25,14 +28,24 @@ pub const STREAM_BUFFER_BYTES: usize = 64 * 1024;
 /// Dropping it shuts down its writing direction, after the bytes that are already written. From then on, writes at
 /// the other end fail with [`io::ErrorKind::BrokenPipe`].
 pub struct MemoryStream {
+    owner: MemoryProcess,
     outgoing: Arc<Pipe>,
     incoming: Arc<Pipe>,
 }
 
 impl MemoryStream {
     /// Creates the end that writes to `outgoing` and reads from `incoming`.
-    pub(super) fn new(outgoing: Arc<Pipe>, incoming: Arc<Pipe>) -> Self {
-        Self { outgoing, incoming }
+    pub(super) fn new(owner: MemoryProcess, outgoing: Arc<Pipe>, incoming: Arc<Pipe>) -> Self {
+        Self { owner, outgoing, incoming }
+    }
+
+    /// Waits until the owner runs. Fails if a new host at the peer's address has reset the stream.
+    fn poll_usable(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.owner.poll_running(cx));
+        match self.outgoing.is_reset() {
+            true => Poll::Ready(Err(io::ErrorKind::ConnectionReset.into())),
+            false => Poll::Ready(Ok(())),
+        }
     }
 }
 
@@ -51,6 +64,7 @@ impl AsyncRead for MemoryStream {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        ready!(self.poll_usable(cx))?;
         self.incoming.poll_read(cx, buf).map(Ok)
     }
 }
@@ -61,14 +75,21 @@ impl AsyncWrite for MemoryStream {
         cx: &mut Context<'_>,
         data: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.outgoing.poll_write(cx, data)
+        ready!(self.poll_usable(cx))?;
+        let written = self.outgoing.poll_write(cx, data);
+        if self.outgoing.is_reset() {
+            let reader = self.incoming.state().read_waker.take();
+            wake(reader);
+        }
+        written
     }
 
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
     }
 
-    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.owner.poll_running(cx));
         self.outgoing.finish();
         Poll::Ready(Ok(()))
     }
@@ -86,6 +107,7 @@ impl Drop for MemoryStream {
 pub(super) struct Pipe {
     pub(super) from: SocketAddr,
     pub(super) to: SocketAddr,
+    uplink: Arc<Uplink>,
     state: Mutex<PipeState>,
 }
 
@@ -100,6 +122,10 @@ struct PipeState {
     reader_gone: bool,
     link: LinkConfig,
     stalled: bool,
+    /// Whether a host of the stream has vanished. Nothing arrives from then on.
+    is_lost: bool,
+    /// Whether the writer has bytes that it would retransmit to a lost host.
+    has_lost_bytes: bool,
     dice: Dice,
     alarm: Alarm,
     read_waker: Option<Waker>,
@@ -108,7 +134,7 @@ struct PipeState {
 
 impl Pipe {
     /// Creates a pipe over a perfect link. [`set_link`](Self::set_link) changes the link.
-    pub(super) fn new(from: SocketAddr, to: SocketAddr, dice: Dice) -> Self {
+    pub(super) fn new(from: SocketAddr, to: SocketAddr, dice: Dice, uplink: Arc<Uplink>) -> Self {
         let state = PipeState {
             chunks: VecDeque::new(),
             buffered_bytes: 0,
@@ -117,12 +143,14 @@ impl Pipe {
             reader_gone: false,
             link: LinkConfig::default(),
             stalled: false,
+            is_lost: false,
+            has_lost_bytes: false,
             dice,
             alarm: Alarm::default(),
             read_waker: None,
             write_waker: None,
         };
-        Self { from, to, state: Mutex::new(state) }
+        Self { from, to, uplink, state: Mutex::new(state) }
     }
 
     /// Applies a change of the link. The caller wakes the returned wakers after it has released its locks.
@@ -136,14 +164,27 @@ impl Pipe {
         [state.read_waker.take(), state.write_waker.take()]
     }
 
+    /// Records that a host of the stream has vanished.
+    pub(super) fn lose(&self) {
+        let mut state = self.state();
+        state.is_lost = true;
+        state.has_lost_bytes |= !state.chunks.is_empty();
+    }
+
+    /// Returns whether bytes for a lost host have reached a new host at its address, which answers with a reset.
+    fn is_reset(&self) -> bool {
+        let state = self.state();
+        state.has_lost_bytes && !state.stalled
+    }
+
     fn state(&self) -> MutexGuard<'_, PipeState> {
         lock(&self.state)
     }
 
     fn poll_write(&self, cx: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
         let mut state = self.state();
-        // While the link is stalled, the writer cannot see that its reader is gone.
-        if state.end_due.is_some() || (state.reader_gone && !state.stalled) {
+        // While nothing arrives, the writer cannot see that its reader is gone.
+        if state.end_due.is_some() || (state.reader_gone && !state.is_silent()) {
             return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
         }
         if data.is_empty() {
@@ -154,7 +195,9 @@ impl Pipe {
             state.write_waker = Some(cx.waker().clone());
             return Poll::Pending;
         }
-        let due = state.next_due();
+        let (len, queued) = self.uplink.send_segment(len);
+        let due = state.next_due(queued);
+        state.has_lost_bytes |= state.is_lost;
         state.chunks.push_back((due, Bytes::copy_from_slice(&data[..len])));
         state.buffered_bytes += len;
         let reader = state.read_waker.take();
@@ -180,10 +223,10 @@ impl Pipe {
     }
 
     /// Ends the writing side.
-    fn finish(&self) {
+    pub(super) fn finish(&self) {
         let mut state = self.state();
         if state.end_due.is_none() {
-            state.end_due = Some(state.next_due());
+            state.end_due = Some(state.next_due(Duration::ZERO));
         }
         let reader = state.read_waker.take();
         drop(state);
@@ -191,7 +234,7 @@ impl Pipe {
     }
 
     /// Ends the reading side.
-    fn abandon(&self) {
+    pub(super) fn abandon(&self) {
         let mut state = self.state();
         state.reader_gone = true;
         state.chunks.clear();
@@ -203,8 +246,13 @@ impl Pipe {
 }
 
 impl PipeState {
-    fn next_due(&mut self) -> Instant {
-        let due = Instant::now() + self.link.draw_delay(&mut self.dice);
+    fn is_silent(&self) -> bool {
+        self.stalled || self.is_lost
+    }
+
+    /// Returns the time at which bytes arrive that leave the writer's host after `queued`.
+    fn next_due(&mut self, queued: Duration) -> Instant {
+        let due = Instant::now() + queued + self.link.draw_delay(&mut self.dice);
         self.last_due = self.last_due.max(due);
         self.last_due
     }
@@ -212,7 +260,7 @@ impl PipeState {
     /// Moves the bytes that have arrived to `buf`. Returns `Ready` at the end of the stream, or when `buf` is full.
     /// Otherwise returns `Pending`, even if bytes were moved.
     fn poll_fill(&mut self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<()> {
-        if self.stalled {
+        if self.is_silent() {
             return Poll::Pending;
         }
         while buf.remaining() > 0 {

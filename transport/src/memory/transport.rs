@@ -4,6 +4,7 @@ use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use bytes::Bytes;
 use tokio::time::{sleep, timeout};
 
 use super::endpoint::{Endpoint, Fate};
-use super::{MemoryNetwork, MemoryStream};
+use super::{MemoryNetwork, MemoryProcess, MemoryStream};
 use crate::{Destination, OpenError, RecvError, SendError, Source, Transport, canonical_addr};
 
 /// A node's transport on a [`MemoryNetwork`], created by [`MemoryNetwork::bind`]. Dropping it closes it.
@@ -45,9 +46,13 @@ impl MemoryTransport {
             return Ok(());
         }
         counters.packets_sent.add_one();
-        let (link, target) = self.network.route(self.endpoint.addr, to);
+        let (link, target) = self.network.route(self.endpoint.addr, to, packet.len());
         // The fate is drawn even if the packet is dropped, so that a block does not change later draws.
         let fate = self.endpoint.draw_fate(&link);
+        let Some(queued) = self.endpoint.uplink.send_packet(packet.len()) else {
+            counters.packets_congested.add_one();
+            return Ok(());
+        };
         if !link.packets_ok {
             counters.packets_blocked.add_one();
             return Ok(());
@@ -56,8 +61,8 @@ impl MemoryTransport {
             counters.packets_unreachable.add_one();
             return Ok(());
         };
-        let push = |packet: Bytes, after| {
-            target.push_packet(self.endpoint.addr, packet, after, counters);
+        let push = |packet: Bytes, after: Duration| {
+            target.push_packet(self.endpoint.addr, packet, queued + after, counters);
         };
         match fate {
             Fate::Lost => counters.packets_lost.add_one(),
@@ -73,6 +78,7 @@ impl MemoryTransport {
     }
 
     async fn dial(&self, to: SocketAddr) -> Result<MemoryStream, OpenError> {
+        self.endpoint.process.running().await;
         let from = self.endpoint.addr;
         let number = self.endpoint.next_stream_number();
         loop {
@@ -93,7 +99,7 @@ impl MemoryTransport {
         let target = self.network.endpoint(to).ok_or_else(refused)?;
         let room = target.stream_room.acquire().await.map_err(|_| refused())?;
         // Nothing below this line awaits, so a cancelled dial leaves no stream open.
-        let (near, far) = self.network.connect(from, to, number);
+        let (near, far) = self.network.connect(&self.endpoint, &target, number);
         target.push_stream(from, far).map_err(|_| refused())?;
         room.forget();
         self.network.counters().streams_opened.add_one();
@@ -109,6 +115,7 @@ impl Transport for MemoryTransport {
     }
 
     async fn send_packet(&self, to: &Destination, packet: &[u8]) -> Result<(), SendError> {
+        self.endpoint.process.running().await;
         self.send_now(canonical_addr(to.addr), packet)
     }
 
@@ -140,6 +147,14 @@ impl Transport for MemoryTransport {
     async fn accept_stream(&self) -> Result<(MemoryStream, Source), RecvError> {
         let (stream, from) = poll_fn(|cx| self.endpoint.poll_stream(cx)).await?;
         Ok((stream, from.into()))
+    }
+
+    fn shows_crashes(&self) -> bool {
+        self.network.shared.shows_crashes.load(Ordering::Relaxed)
+    }
+
+    fn memory_process(&self) -> Option<MemoryProcess> {
+        Some(self.endpoint.process.clone())
     }
 
     fn max_packet_bytes(&self, _: &Destination) -> usize {

@@ -23,6 +23,13 @@ async fn perfect_links_pass_the_suite_with_threads() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_network_that_shows_crashes_passes_the_suite() {
+    let network = MemoryNetwork::new(4);
+    network.set_shows_crashes(true);
+    conformance::check(async |addr| bind(&network, addr)).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn delayed_lossy_links_pass_the_suite() {
     let network = MemoryNetwork::new(3);
     network.set_default_link(LinkConfig {

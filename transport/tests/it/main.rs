@@ -3,3 +3,4 @@
 mod conformance;
 mod conformance_catches;
 mod memory;
+mod memory_faults;

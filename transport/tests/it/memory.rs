@@ -14,28 +14,28 @@ use memberlist_transport::{OpenError, RecvError, SendError, Transport};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, timeout};
 
-const SECOND: Duration = Duration::from_secs(1);
+pub(crate) const SECOND: Duration = Duration::from_secs(1);
 
-fn addr(last: u8) -> SocketAddr {
+pub(crate) fn addr(last: u8) -> SocketAddr {
     SocketAddr::from(([10, 0, 0, last], 7946))
 }
 
-fn pair(network: &MemoryNetwork) -> (MemoryTransport, MemoryTransport) {
+pub(crate) fn pair(network: &MemoryNetwork) -> (MemoryTransport, MemoryTransport) {
     (network.bind(addr(1)).unwrap(), network.bind(addr(2)).unwrap())
 }
 
-async fn send(from: &MemoryTransport, to: SocketAddr, packet: &[u8]) {
+pub(crate) async fn send(from: &MemoryTransport, to: SocketAddr, packet: &[u8]) {
     from.send_packet(&to.into(), packet).await.unwrap();
 }
 
-async fn recv(on: &MemoryTransport) -> Vec<u8> {
+pub(crate) async fn recv(on: &MemoryTransport) -> Vec<u8> {
     let mut buf = [0; 2048];
     let (len, _) = poll_fn(|cx| on.poll_recv_packet(cx, &mut buf)).await.unwrap();
     buf[..len].to_vec()
 }
 
 /// Returns all packets that have arrived.
-async fn recv_all(on: &MemoryTransport) -> Vec<Vec<u8>> {
+pub(crate) async fn recv_all(on: &MemoryTransport) -> Vec<Vec<u8>> {
     let mut packets = Vec::new();
     while let Some(packet) = now_or_never(recv(on)).await {
         packets.push(packet);
@@ -43,7 +43,7 @@ async fn recv_all(on: &MemoryTransport) -> Vec<Vec<u8>> {
     packets
 }
 
-async fn now_or_never<F: Future>(future: F) -> Option<F::Output> {
+pub(crate) async fn now_or_never<F: Future>(future: F) -> Option<F::Output> {
     let mut future = pin!(future);
     poll_fn(|cx| match future.as_mut().poll(cx) {
         Poll::Ready(outcome) => Poll::Ready(Some(outcome)),

@@ -1,0 +1,55 @@
+//! The simulated process behind a transport: the seed of its random choices, and whether it runs.
+
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll, Waker};
+
+use crate::lock;
+
+/// The simulated process of a node on a [`MemoryNetwork`](super::MemoryNetwork).
+///
+/// [`Transport::memory_process`](crate::Transport::memory_process) returns it. Only a `MemoryNetwork` can create one, so
+/// no setting makes a node on a real network predictable.
+#[derive(Clone, Debug)]
+pub struct MemoryProcess(Arc<State>);
+
+#[derive(Debug)]
+struct State {
+    seed: u64,
+    /// The tasks that wait for the end of a freeze. `None` while the process runs.
+    frozen: Mutex<Option<Vec<Waker>>>,
+}
+
+impl MemoryProcess {
+    pub(super) fn new(seed: u64) -> Self {
+        Self(Arc::new(State { seed, frozen: Mutex::default() }))
+    }
+
+    /// Returns the seed for the node's random choices. Keys and nonces must not come from it.
+    ///
+    /// The seed depends on the network's seed, the address, and the number of earlier processes at that address.
+    pub fn seed(&self) -> u64 {
+        self.0.seed
+    }
+
+    /// Returns `Pending` while the process is [frozen](super::MemoryNetwork::freeze).
+    pub fn poll_running(&self, cx: &mut Context<'_>) -> Poll<()> {
+        let Some(waiting) = &mut *lock(&self.0.frozen) else { return Poll::Ready(()) };
+        if !waiting.iter().any(|waker| waker.will_wake(cx.waker())) {
+            waiting.push(cx.waker().clone());
+        }
+        Poll::Pending
+    }
+
+    pub(super) async fn running(&self) {
+        std::future::poll_fn(|cx| self.poll_running(cx)).await;
+    }
+
+    pub(super) fn freeze(&self) {
+        lock(&self.0.frozen).get_or_insert_default();
+    }
+
+    pub(super) fn thaw(&self) {
+        let waiting = lock(&self.0.frozen).take();
+        waiting.into_iter().flatten().for_each(Waker::wake);
+    }
+}
