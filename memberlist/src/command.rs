@@ -14,7 +14,7 @@ use memberlist_protocol::{
     OperationId, Peer, Priority, ReconfigureError, Relation, StateBatch, StateError, Stats,
     StreamEnd, StreamResponse, Tombstone,
 };
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{mpsc, oneshot};
 
 #[cfg(feature = "encryption")]
 use crate::layers::KnownMember;
@@ -219,13 +219,9 @@ pub(crate) enum Command {
 }
 
 /// Waits until a join ends. `None` stands for an exchange that is no join: this function then waits for ever.
-pub(crate) async fn join_cancelled(watched: Option<watch::Receiver<()>>) {
-    match watched {
-        Some(watched) => wait_for_drop(watched).await,
+pub(crate) async fn join_cancelled(running: Option<mpsc::Sender<()>>) {
+    match running {
+        Some(running) => running.closed().await,
         None => std::future::pending().await,
     }
-}
-
-pub(crate) async fn wait_for_drop(mut watched: watch::Receiver<()>) {
-    while watched.changed().await.is_ok() {}
 }

@@ -47,6 +47,7 @@ pub mod address;
 #[cfg(any(feature = "net", feature = "tcp", feature = "quic"))]
 pub mod any_transport;
 mod backoff;
+mod blocking;
 mod builder;
 mod clock;
 mod command;

@@ -188,7 +188,12 @@ impl<T: Transport> Serf<T> {
         };
         let mut settings = config.memberlist.clone();
         settings.meta = tags::encode(&config.tags);
-        let (name, seed) = (settings.name.clone(), SysRng.try_next_u64()?);
+        let name = settings.name.clone();
+        let seed = match transport.memory_process() {
+            // The inversion keeps the pool's choices apart from those of its node.
+            Some(process) => !process.seed(),
+            None => SysRng.try_next_u64()?,
+        };
         let mut pool = Pool::new(name, transport.advertise_addr(), config.tags.clone(), seed);
         if snapshot != Snapshot::default() {
             pool.restore_clocks(snapshot.clocks);

@@ -5,20 +5,24 @@
 
 pub(crate) mod check;
 
+use std::future::poll_fn;
 #[cfg(feature = "net")]
 use std::net::ToSocketAddrs;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::task::ready;
 use std::time::Duration;
 
 use bytes::Bytes;
 use memberlist_protocol::wire::stream::RemoteRecord;
 use memberlist_protocol::{Application, Membership, Node, NodeId, Peer, Refusal};
 use memberlist_transport::Transport;
+use memberlist_transport::memory::MemoryProcess;
 #[cfg(feature = "net")]
 use memberlist_transport_net::NetTransport;
-use rand::TryRng;
-use tokio::sync::{Semaphore, mpsc, watch};
+use rand::rngs::{StdRng, SysRng};
+use rand::{RngExt, SeedableRng};
+use tokio::sync::{Notify, Semaphore, mpsc};
 use tracing::{Instrument, Span, error_span};
 
 use self::check::{Checked, check};
@@ -134,13 +138,14 @@ impl Builder {
     pub async fn start<T: Transport>(self, transport: T) -> Result<Memberlist<T>, StartError> {
         let Self { config, delegate, observed, messages, handler } = self;
         let Checked { id, assured_packet_bytes, layers } = check(&config, &transport)?;
+        let mut rng = rng_for(&transport)?;
         let meta = delegate.node_meta(config.protocol.max_meta_bytes);
         let mut machine = Membership::new(
             config.protocol.clone(),
             id.clone(),
             transport.advertise_addr(),
             meta.unwrap_or_else(|| config.meta.clone()),
-            random_number()?,
+            rng.random(),
             crate::clock::now(),
             Box::new(Decisions::new(Arc::clone(&delegate), &transport, &layers)),
         )?;
@@ -150,12 +155,11 @@ impl Builder {
         // The span has the level `error`, so that no filter removes the node's name from its log lines.
         let span = error_span!("memberlist", own = %id);
         transport.set_metrics_labels(&transport_labels(&config));
-        let meter = Meter::of(&config);
-        let shared = Arc::new(Shared::new(id.clone(), meter.clone()));
-        let hub = Arc::clone(&shared.hub);
+        let shared = Arc::new(Shared::new(id.clone(), Meter::of(&config)));
         let transport = Arc::new(transport);
         let (commands, receiver) = mpsc::channel(COMMAND_CAPACITY);
-        let mut context = stream_context(&config, id, &*transport, &delegate, layers, &hub, meter)?;
+        let mut context =
+            stream_context(&config, id, &*transport, &delegate, layers, &shared, rng.random());
         context.handler = Arc::new(handler);
         let messages = messages.unwrap_or_else(|| {
             let (sender, receiver) = mpsc::channel(queue_capacity(&config));
@@ -163,7 +167,7 @@ impl Builder {
             sender
         });
         if observed {
-            notify_delegate(&config, &hub, delegate, &context, &span);
+            notify_delegate(&config, &shared.hub, delegate, &context, &span);
         }
 
         let accept = accept_streams(
@@ -191,7 +195,8 @@ impl Builder {
         );
         driver.update_wrapping();
         span.in_scope(|| driver.publish_events());
-        tokio::spawn(Box::new(driver).run().instrument(span));
+        let running = Box::new(driver).run().instrument(span);
+        tokio::spawn(unless_frozen(transport.memory_process(), running));
         let join_permits = Semaphore::new(config.join_concurrency.min(Semaphore::MAX_PERMITS));
         let resolver = resolver(&config);
         let inner = Arc::new(Inner {
@@ -204,8 +209,8 @@ impl Builder {
             join_permits,
             broadcast_turn: Default::default(),
             resolver,
-            seed_results: watch::Sender::new(None),
-            seed_tasks: crate::seeds::tasks::SeedTasks::new(random_number()?).into(),
+            seed_results_changed: Notify::new(),
+            seed_tasks: crate::seeds::tasks::SeedTasks::new(rng.random()).into(),
         });
         inner.use_seeds(inner.config.seeds.clone());
         Ok(Memberlist::of(inner))
@@ -330,11 +335,11 @@ fn stream_context<T: Transport>(
     transport: &T,
     delegate: &Arc<dyn Delegate>,
     layers: Arc<Layers>,
-    hub: &Arc<Hub>,
-    meter: Meter,
-) -> Result<StreamContext, StartError> {
+    shared: &Shared,
+    id_secret: [u8; 16],
+) -> StreamContext {
     let timeout = config.protocol.stream_timeout.max(Duration::from_millis(1));
-    Ok(StreamContext {
+    StreamContext {
         own,
         port: transport.advertise_addr().port(),
         format: config.protocol.wire_format,
@@ -347,23 +352,36 @@ fn stream_context<T: Transport>(
         memory: Arc::new(StreamMemory::new(config.max_buffered_stream_bytes, timeout)),
         delegate: Arc::clone(delegate),
         layers,
-        user_states: Arc::new(UserStates::new(Arc::clone(hub))),
-        reliable: Arc::new(Reliable::new(random_key()?)),
+        user_states: Arc::new(UserStates::new(Arc::clone(&shared.hub))),
+        reliable: Arc::new(Reliable::new(id_secret)),
         handler: Arc::default(),
         large_packets: Arc::new(LargePackets::new(transport.safe_packet_bytes())),
-        meter,
+        meter: shared.hub.meter.clone(),
         panics: Arc::default(),
+    }
+}
+
+/// Runs the driver, and pauses it while its simulated process is frozen.
+fn unless_frozen(
+    process: Option<MemoryProcess>,
+    driver: impl Future<Output = ()>,
+) -> impl Future<Output = ()> {
+    let mut driver = Box::pin(driver);
+    poll_fn(move |cx| {
+        if let Some(process) = &process {
+            ready!(process.poll_running(cx));
+        }
+        driver.as_mut().poll(cx)
     })
 }
 
-fn random_key() -> Result<[u8; 16], StartError> {
-    let mut key = [0; 16];
-    let filled = rand::rngs::SysRng.try_fill_bytes(&mut key);
-    filled.map_err(|error| StartError::Randomness(error.to_string())).map(|()| key)
-}
-
-fn random_number() -> Result<u64, StartError> {
-    rand::rngs::SysRng.try_next_u64().map_err(|error| StartError::Randomness(error.to_string()))
+/// Returns the source of the node's random choices. Keys and nonces never come from it.
+fn rng_for(transport: &impl Transport) -> Result<StdRng, StartError> {
+    match transport.memory_process() {
+        Some(process) => Ok(StdRng::seed_from_u64(process.seed())),
+        None => StdRng::try_from_rng(&mut SysRng)
+            .map_err(|error| StartError::Randomness(error.to_string())),
+    }
 }
 
 /// Asks the delegate for the decisions that the state machine needs.

@@ -123,6 +123,7 @@ pub(crate) async fn accept_streams<T: Transport>(
         if accepted.is_ok() && !has_room(&serving) && answering_busy.len() >= max_busy {
             let any_end = async {
                 tokio::select! {
+                    biased;
                     Some(_) = serving.join_next() => {}
                     Some(_) = answering_busy.join_next() => {}
                 }

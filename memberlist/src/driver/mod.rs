@@ -16,6 +16,7 @@
 pub(crate) mod accept;
 mod diagnosis;
 mod events;
+mod input;
 #[cfg(feature = "encryption")]
 mod keys;
 pub(crate) mod notify;
@@ -26,8 +27,7 @@ mod push_pull_queue;
 mod timers;
 
 use std::cell::Cell;
-use std::collections::HashMap;
-use std::future::poll_fn;
+use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -41,15 +41,16 @@ use memberlist_protocol::{
     StateBatch, StateError, StreamResponse, Tombstone,
 };
 use memberlist_transport::{RecvError, SendError, Transport};
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot};
 use tokio::task::{JoinHandle, JoinSet};
 use tracing::Instrument;
 
-use self::packets::{receive, send_within, take_packet};
+use self::input::Input;
+use self::packets::{send_within, take_packet};
 use self::push_pull_queue::PushPullQueue;
 use crate::backoff::Backoff;
 use crate::clock::now;
-use crate::command::{Answered, Broadcasted, Cancelled, Command, wait_for_drop};
+use crate::command::{Answered, Broadcasted, Cancelled, Command};
 use crate::large_packets;
 use crate::large_packets::paths::Route;
 use crate::layers::Wrapping;
@@ -75,15 +76,16 @@ thread_local! {
     static SEND_BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
 
-/// Callers that wait for the end of an operation.
+/// Callers that wait for the end of an operation. The maps are ordered, so that a shutdown wakes the callers in a fixed order.
 #[derive(Default)]
 struct Waiting {
-    joins: HashMap<OperationId, oneshot::Sender<Result<Answered, ExchangeError>>>,
-    /// The sender is dropped when the join ends for any reason. The tasks of the join wait for that.
-    running_joins: HashMap<OperationId, watch::Sender<()>>,
-    pings: HashMap<OperationId, oneshot::Sender<Option<Duration>>>,
+    joins: BTreeMap<OperationId, oneshot::Sender<Result<Answered, ExchangeError>>>,
+    /// The receiver is dropped when the join ends for any reason. The tasks of the join wait for that with clones of the
+    /// sender.
+    running_joins: BTreeMap<OperationId, (mpsc::Sender<()>, mpsc::Receiver<()>)>,
+    pings: BTreeMap<OperationId, oneshot::Sender<Option<Duration>>>,
     /// Several callers may wait for one leave message.
-    broadcasts: HashMap<OperationId, Vec<oneshot::Sender<()>>>,
+    broadcasts: BTreeMap<OperationId, Vec<oneshot::Sender<()>>>,
 }
 
 pub(crate) struct Driver<T: Transport> {
@@ -110,6 +112,8 @@ pub(crate) struct Driver<T: Transport> {
     /// After a receive error, the time until which no packets are received.
     receive_paused_until: Option<tokio::time::Instant>,
     receive_backoff: Backoff,
+    /// The source of [`input`] that is checked first in this turn.
+    first_source: u8,
     log: RateLimitedLog,
     metered_at: Option<Instant>,
     /// Limits the number of keys that are sent at the same time.
@@ -151,6 +155,7 @@ impl<T: Transport> Driver<T> {
             wrapping: None,
             receive_paused_until: None,
             receive_backoff: Backoff::default(),
+            first_source: 0,
             log: RateLimitedLog::default(),
             metered_at: None,
             #[cfg(feature = "encryption")]
@@ -187,31 +192,12 @@ impl<T: Transport> Driver<T> {
     /// Waits for the next input and handles it.
     async fn turn(&mut self) -> Flow {
         let due = self.machine.poll_timeout();
-        let sleep = async {
-            match due {
-                Some(at) => tokio::time::sleep_until(at.into()).await,
-                None => std::future::pending().await,
-            }
-        };
-        let receive_paused_until = self.receive_paused_until;
-        let (machine, log) = (&mut self.machine, &mut self.log);
-        let transport = &*self.transport;
-        let layers = (&*self.context.layers, &*self.context.large_packets);
-        let receiving = async {
-            if let Some(at) = receive_paused_until {
-                tokio::time::sleep_until(at).await;
-            }
-            poll_fn(|cx| receive(cx, transport, layers, machine, log)).await
-        };
-        let mut is_woken_by_timer = false;
-        let flow = tokio::select! {
-            received = receiving => self.handle_receive_result(received),
-            command = self.commands.recv() => self.take_commands(command),
-            () = sleep => {
-                is_woken_by_timer = true;
-                Flow::Continue
-            }
-            Some(_) = self.streams.join_next() => Flow::Continue,
+        let input = self.next_input(due).await;
+        let is_woken_by_timer = matches!(input, Input::Timer);
+        let flow = match input {
+            Input::Packets(received) => self.handle_receive_result(received),
+            Input::Command(command) => self.take_commands(command),
+            Input::Timer | Input::TaskEnded => Flow::Continue,
         };
         self.handle_timers(due, is_woken_by_timer).await;
         self.push_pulls.serve(&mut self.machine, now());
@@ -460,13 +446,14 @@ impl<T: Transport> Driver<T> {
     /// while it waits for its next attempt.
     fn watch_join(&mut self, id: OperationId, cancelled: Cancelled) {
         let sender = self.sender.clone();
-        let (running, ended) = watch::channel(());
-        self.waiting.running_joins.insert(id, running);
+        let (running, receiver) = mpsc::channel(1);
+        self.waiting.running_joins.insert(id, (running.clone(), receiver));
         self.streams.spawn(async move {
             tokio::select! {
+                biased;
+                () = running.closed() => return,
                 // Nothing is ever sent on this channel. It ends when the caller drops the other end.
                 _ = cancelled => {}
-                () = wait_for_drop(ended) => return,
             }
             if let Some(sender) = sender.upgrade() {
                 // An error means that the node is shut down, which ends its joins.

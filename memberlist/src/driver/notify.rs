@@ -1,6 +1,6 @@
 //! Calls the notifications of the delegate.
 //!
-//! Notifications may block, so they run on tokio's threads for blocking work. A blocked worker thread can delay the
+//! Notifications may block, so they run on [other threads](crate::blocking). A blocked worker thread can delay the
 //! sockets and timers of the whole runtime, even if other workers are idle. The other members would then suspect this
 //! node. The calls are made one at a time, in order. They use a thread only while there are notifications.
 
@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use memberlist_transport::Transport;
 use tokio::sync::mpsc;
-use tokio::task::spawn_blocking;
 
+use crate::blocking::ApplicationCalls;
 use crate::delegate::Delegate;
 use crate::error::Closed;
 use crate::events::subscription::NoticeStream;
@@ -48,9 +48,10 @@ pub(crate) async fn notify_messages(
     delegate: Arc<dyn Delegate>,
 ) {
     let panics = Arc::<SharedLimit>::default();
+    let mut calls = ApplicationCalls::default();
     while let Some(first) = messages.recv().await {
         let (delegate, panics) = (Arc::clone(&delegate), Arc::clone(&panics));
-        let notifying = spawn_blocking(move || {
+        let notifying = calls.run(move || {
             let mut next = Some(first);
             while let Some(delivery) = next {
                 catch_panic(&panics, || delegate.notify_message(delivery.message));
@@ -58,8 +59,8 @@ pub(crate) async fn notify_messages(
             }
             messages
         });
-        // An error means that the runtime is shutting down.
-        let Ok(back) = notifying.await else { return };
+        // `None` means that the runtime is shutting down.
+        let Some(back) = notifying.await else { return };
         messages = back;
     }
 }
@@ -76,10 +77,11 @@ pub(crate) async fn notify_rest(
     user_states: Arc<UserStates>,
 ) {
     let panics = Arc::<SharedLimit>::default();
+    let mut calls = ApplicationCalls::default();
     while let Some(first) = notices.next().await {
         let (delegate, user_states) = (Arc::clone(&delegate), Arc::clone(&user_states));
         let panics = Arc::clone(&panics);
-        let notifying = spawn_blocking(move || {
+        let notifying = calls.run(move || {
             let mut next = Some(first);
             while let Some(notice) = next {
                 let whose = match &notice {
@@ -95,7 +97,7 @@ pub(crate) async fn notify_rest(
             }
             notices
         });
-        let Ok(back) = notifying.await else { return };
+        let Some(back) = notifying.await else { return };
         notices = back;
     }
 }

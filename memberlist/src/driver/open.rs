@@ -6,7 +6,7 @@ use memberlist_protocol::{
     ExchangeError, OperationId, Peer, StreamRequest, StreamRequestKind, StreamResponse,
 };
 use memberlist_transport::Transport;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 use tracing::{Instrument, debug_span};
 
 use super::Driver;
@@ -40,7 +40,8 @@ impl<T: Transport> Driver<T> {
         // The reference is weak, so that an exchange with a silent peer does not keep the node alive after its last
         // handle was dropped.
         let sender = self.sender.clone();
-        let cancelled = self.waiting.running_joins.get(&request.id).map(watch::Sender::subscribe);
+        let cancelled =
+            self.waiting.running_joins.get(&request.id).map(|(running, _)| running.clone());
         let transport = Arc::clone(&self.transport);
         let context = self.context.clone();
         let (id, peer, dialect) = (request.id, request.to.clone(), request.dialect);
@@ -77,6 +78,7 @@ impl<T: Transport> Driver<T> {
             };
             let exchange = catch_panic(exchange, |error| error.into_exchange_error(peer.clone()));
             let result = tokio::select! {
+                biased;
                 result = exchange => result,
                 () = join_cancelled(cancelled) => Err(ExchangeError::Cancelled),
             };

@@ -57,7 +57,7 @@ pub(crate) struct OtherLimits {
 pub(crate) struct Hub {
     state: Mutex<HubState>,
     pub(crate) dropped: Dropped,
-    meter: Meter,
+    pub(crate) meter: Meter,
 }
 
 /// Notifications that were dropped because the delegate was slow.

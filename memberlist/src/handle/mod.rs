@@ -31,7 +31,7 @@ use memberlist_protocol::{
     Tombstone,
 };
 use memberlist_transport::Transport;
-use tokio::sync::{Mutex, Semaphore, mpsc, oneshot, watch};
+use tokio::sync::{Mutex, Notify, Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, sleep};
 
 use crate::command::{Broadcasted, Command};
@@ -104,8 +104,8 @@ pub(crate) struct Inner<T: Transport> {
     /// room.
     pub(crate) broadcast_turn: Mutex<()>,
     pub(crate) resolver: Arc<Resolver>,
-    /// The results of the latest attempt at [`Config::seeds`].
-    pub(crate) seed_results: watch::Sender<Option<Vec<SeedResult>>>,
+    /// Wakes the callers of `seed_results`.
+    pub(crate) seed_results_changed: Notify,
     pub(crate) seed_tasks: std::sync::Mutex<crate::seeds::tasks::SeedTasks>,
 }
 
@@ -557,6 +557,7 @@ impl<T: Transport> Memberlist<T> {
                 }
             };
             tokio::select! {
+                biased;
                 () = self.inner.commands.closed() => return Err(Closed.into()),
                 () = sleep(delay) => {}
             }

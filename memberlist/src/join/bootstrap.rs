@@ -141,6 +141,7 @@ async fn join_while_alone<T: Transport>(
         is_first = false;
         match tries {
             true => tokio::select! {
+                biased;
                 () = attempt(&node, &seeds, backoff >= longest) => {}
                 () = abandoned(&inner) => return,
             },
@@ -196,7 +197,8 @@ async fn attempt<T: Transport>(node: &Memberlist<T>, seeds: &[String], long: boo
             results.clone()
         }
     };
-    node.inner.seed_results.send_replace(Some(results));
+    lock(&node.inner.seed_tasks).results = Some(results);
+    node.inner.seed_results_changed.notify_waiters();
 }
 
 impl<T: Transport> Memberlist<T> {
@@ -237,13 +239,16 @@ impl<T: Transport> Memberlist<T> {
     /// Fails after shutdown.
     pub async fn seed_results(&self) -> Result<Vec<SeedResult>, Closed> {
         self.check_open()?;
-        let mut results = self.inner.seed_results.subscribe();
-        tokio::select! {
-            latest = results.wait_for(Option::is_some) => match latest {
-                Ok(latest) => Ok(latest.clone().unwrap_or_default()),
-                Err(_) => Err(Closed),
-            },
-            () = self.inner.commands.closed() => Err(Closed),
+        loop {
+            let changed = self.inner.seed_results_changed.notified();
+            if let Some(results) = &lock(&self.inner.seed_tasks).results {
+                return Ok(results.clone());
+            }
+            tokio::select! {
+                biased;
+                () = changed => {}
+                () = self.inner.commands.closed() => return Err(Closed),
+            }
         }
     }
 }
@@ -261,10 +266,11 @@ impl<T: Transport> Inner<T> {
     /// Starts the tasks for these seeds, and stops those for the former ones.
     pub(crate) fn use_seeds(self: &Arc<Self>, seeds: Vec<String>) {
         let mut running = lock(&self.seed_tasks);
-        let SeedTasks { current, tasks, rng, runtime } = &mut *running;
+        let SeedTasks { current, results, tasks, rng, runtime } = &mut *running;
         current.clone_from(&seeds);
         *tasks = JoinSet::new();
-        self.seed_results.send_replace(seeds.is_empty().then(Vec::new));
+        *results = seeds.is_empty().then(Vec::new);
+        self.seed_results_changed.notify_waiters();
         if seeds.is_empty() {
             return;
         }

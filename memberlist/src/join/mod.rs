@@ -67,6 +67,7 @@ impl<T: Transport> Memberlist<T> {
         loop {
             // A name lookup may still run when the node is shut down.
             let next = tokio::select! {
+                biased;
                 next = running.next() => next,
                 () = self.inner.commands.closed() => return Err(Closed.into()),
             };

@@ -266,7 +266,7 @@ async fn save(keys: &Keys) -> Result<(), KeyFailure> {
         let _turn = turn;
         write_files(&path, &ring, &changes)
     };
-    let saved: Result<Result<(), KeyringFileError>, _> = tokio::task::spawn_blocking(saving).await;
+    let saved: Result<Result<(), KeyringFileError>, _> = crate::blocking::file_call(saving).await;
     let error = match saved {
         Ok(Ok(())) => return Ok(()),
         Ok(Err(error)) => error.to_string(),

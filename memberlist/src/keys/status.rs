@@ -70,7 +70,7 @@ pub(super) async fn failed_members(keys: &Keys, roster: &Roster) -> BTreeSet<Nod
     }
     let failed = expected.absent();
     if let Some(path) = keys.file.clone().filter(|_| *expected != before) {
-        let saved = tokio::task::spawn_blocking(move || expected.save(&path)).await;
+        let saved = crate::blocking::file_call(move || expected.save(&path)).await;
         match saved.unwrap_or_else(|error| Err(error.into())) {
             Ok(()) => {}
             // The keys come from a secret store, so no rotation depends on the file.

@@ -80,7 +80,7 @@ impl<T: Transport> Watcher<'_, T> {
     ) -> Result<Option<(Vec<SecretKey>, u64)>, String> {
         let _no_writer = self.keys.saving.lock().await;
         let copy = path.to_owned();
-        let loaded = tokio::task::spawn_blocking(|| KeyringFile::load(copy)).await;
+        let loaded = crate::blocking::file_call(|| KeyringFile::load(copy)).await;
         let changes = lock(&self.keys.changes);
         let keys = match loaded.map_err(|error| error.to_string())? {
             Ok(file) if file.keys.len() > MAX_KEYS => {

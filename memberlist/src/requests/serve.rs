@@ -40,6 +40,7 @@ where
         let mut asking = pin!(timeout(head.timeout, asking));
         loop {
             tokio::select! {
+                biased;
                 result = &mut asking => break result,
                 // A sender that has given up must not keep a place among the inbound streams.
                 () = channel.wait_for_close() => return Ok(Outcome::Ended(None)),

@@ -5,9 +5,13 @@ use rand::rngs::StdRng;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
+use crate::error::SeedResult;
+
 /// The tasks for the current seeds.
 pub(crate) struct SeedTasks {
     pub(crate) current: Vec<String>,
+    /// The results of the latest attempt to join. `None` until the first attempt has ended.
+    pub(crate) results: Option<Vec<SeedResult>>,
     pub(crate) tasks: JoinSet<()>,
     /// Varies the delays, so that nodes that start together do not retry together.
     pub(crate) rng: StdRng,
@@ -18,6 +22,7 @@ impl SeedTasks {
     pub(crate) fn new(random: u64) -> Self {
         Self {
             current: Vec::new(),
+            results: None,
             tasks: JoinSet::new(),
             rng: StdRng::seed_from_u64(random),
             runtime: Handle::current(),

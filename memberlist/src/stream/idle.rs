@@ -3,7 +3,7 @@
 //! A stream begins with a request and its response. After that, it carries single bytes: keepalives, and a
 //! goodbye before it is closed on purpose. Each stream has a task of its own, which needs little memory.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -36,7 +36,7 @@ const GOODBYE_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_WATCHERS: usize = 64;
 
 /// The idle streams that this node has opened. Dropping a sender closes its stream with a goodbye.
-pub(crate) type Watches = HashMap<OperationId, oneshot::Sender<()>>;
+pub(crate) type Watches = BTreeMap<OperationId, oneshot::Sender<()>>;
 
 /// The idle streams that other members have opened.
 #[derive(Default)]
@@ -139,6 +139,16 @@ async fn keep_open(
     loop {
         let quiet_time = if side == Side::Opener { KEEPALIVE_INTERVAL } else { MAX_SILENCE };
         tokio::select! {
+            biased;
+            () = &mut stop => {
+                // The peer may be gone already.
+                let _ = timeout(GOODBYE_TIMEOUT, async {
+                    stream.write_all(&[GOODBYE]).await?;
+                    stream.shutdown().await
+                })
+                .await;
+                return StreamEnd::Goodbye;
+            }
             read = stream.read(&mut buf) => match read {
                 Ok(0) => return StreamEnd::Closed,
                 Ok(len) if buf[..len].contains(&GOODBYE) => return StreamEnd::Goodbye,
@@ -149,15 +159,6 @@ async fn keep_open(
                 if side == Side::Acceptor || stream.write_all(&[KEEPALIVE]).await.is_err() {
                     return StreamEnd::Failed;
                 }
-            }
-            () = &mut stop => {
-                // The peer may be gone already.
-                let _ = timeout(GOODBYE_TIMEOUT, async {
-                    stream.write_all(&[GOODBYE]).await?;
-                    stream.shutdown().await
-                })
-                .await;
-                return StreamEnd::Goodbye;
             }
         }
     }

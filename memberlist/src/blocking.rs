@@ -1,0 +1,108 @@
+//! Runs blocking calls so that they delay no task, and so that tests with a paused clock repeat exactly.
+//!
+//! Normally, a call runs on one of tokio's threads for blocking work. Its end then races with the other tasks. A paused clock
+//! stands still during such a call anyway, so there the runtime waits for the call, and nothing races.
+
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
+
+use tokio::runtime::{Handle, RuntimeFlavor};
+use tokio::task::spawn_blocking;
+
+/// The real time after which a runtime with a paused clock stops waiting for a call of the application.
+const MAX_WAIT: Duration = Duration::from_secs(2);
+
+/// Returns whether the runtime's clock stands still while the real one advances. tokio has no function for this question.
+fn is_clock_paused() -> bool {
+    if Handle::current().runtime_flavor() != RuntimeFlavor::CurrentThread {
+        return false;
+    }
+    let before = tokio::time::Instant::now();
+    let real = std::time::Instant::now();
+    while std::time::Instant::now() == real {
+        std::hint::spin_loop();
+    }
+    tokio::time::Instant::now() == before
+}
+
+/// Runs a call that reads or writes files.
+///
+/// # Errors
+/// Fails if the call panics on another thread, or the runtime shuts down.
+#[cfg(feature = "encryption")]
+pub(crate) async fn file_call<R: Send + 'static>(
+    call: impl FnOnce() -> R + Send + 'static,
+) -> Result<R, tokio::task::JoinError> {
+    if is_clock_paused() { Ok(call()) } else { spawn_blocking(call).await }
+}
+
+/// Runs calls of the application, one after the other.
+///
+/// Such a call may wait for a task, so it always needs a thread of its own, and the runtime cannot wait without a limit.
+#[derive(Default)]
+pub(crate) struct ApplicationCalls {
+    /// Whether a call has exceeded [`MAX_WAIT`]. The runtime waits for no further ones.
+    has_blocked: bool,
+}
+
+impl ApplicationCalls {
+    /// Returns the result of the call, or `None` if it panics or the runtime shuts down.
+    pub(crate) async fn run<R: Send + 'static>(
+        &mut self,
+        call: impl FnOnce() -> R + Send + 'static,
+    ) -> Option<R> {
+        if self.has_blocked || !is_clock_paused() {
+            return spawn_blocking(call).await.ok();
+        }
+        let runtime = Handle::current();
+        let (sender, result) = mpsc::channel();
+        // A thread of tokio would wake the runtime at its end, and so shift the order of later tasks.
+        std::thread::spawn(move || {
+            let _entered = runtime.enter();
+            // An error means that the runtime has shut down.
+            let _ = sender.send(call());
+        });
+        match result.recv_timeout(MAX_WAIT) {
+            Err(RecvTimeoutError::Timeout) => {
+                self.has_blocked = true;
+                // This keeps the clock still for the rest of the call.
+                spawn_blocking(move || result.recv().ok()).await.ok()?
+            }
+            ended => ended.ok(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::sync::oneshot;
+    use tokio::time::Instant;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn only_a_paused_clock_counts_as_paused() {
+        assert!((0..10_000).all(|_| !is_clock_paused()));
+        tokio::time::pause();
+        assert!(is_clock_paused());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn no_task_runs_during_a_call_under_a_paused_clock() {
+        let other = tokio::spawn(async {});
+        let call = move || {
+            std::thread::sleep(Duration::from_millis(20));
+            other.is_finished()
+        };
+        assert_eq!(ApplicationCalls::default().run(call).await, Some(false));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_call_can_wait_for_a_task_under_a_paused_clock() {
+        let began = Instant::now();
+        let (sender, received) = oneshot::channel();
+        tokio::spawn(async move { sender.send(7) });
+        let result = ApplicationCalls::default().run(|| received.blocking_recv()).await;
+        assert_eq!((result, began.elapsed()), (Some(Ok(7)), Duration::ZERO));
+    }
+}

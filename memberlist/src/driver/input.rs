@@ -1,0 +1,68 @@
+//! Waits for the next input of the driver.
+//!
+//! The sources take turns in being checked first, so a busy one starves no other. `select!` would draw the order at random,
+//! and a run on the in-memory network would then not repeat.
+
+use std::future::poll_fn;
+use std::pin::pin;
+use std::task::{Poll, ready};
+use std::time::Instant;
+
+use futures_util::FutureExt;
+use memberlist_transport::{RecvError, Transport};
+use tokio::task::coop::poll_proceed;
+use tokio::time::sleep_until;
+
+use super::Driver;
+use super::packets::receive;
+use crate::command::Command;
+
+/// The number of variants of [`Input`].
+const SOURCES: u8 = 4;
+
+/// What has woken the driver.
+pub(super) enum Input {
+    /// The state machine has handled packets, or receiving has failed.
+    Packets(Result<(), RecvError>),
+    /// `None` means that the last handle was dropped.
+    Command(Option<Box<Command>>),
+    Timer,
+    TaskEnded,
+}
+
+impl<T: Transport> Driver<T> {
+    /// Waits for an input. `due` is the time of the state machine's next timer.
+    pub(super) async fn next_input(&mut self, due: Option<Instant>) -> Input {
+        let Self { machine, log, transport, context, commands, streams, first_source, .. } = self;
+        *first_source = (*first_source + 1) % SOURCES;
+        let receive_paused_until = self.receive_paused_until;
+        let layers = (&*context.layers, &*context.large_packets);
+        let mut receiving = pin!(async {
+            if let Some(at) = receive_paused_until {
+                sleep_until(at).await;
+            }
+            poll_fn(|cx| receive(cx, &**transport, layers, machine, log)).await
+        });
+        let mut timer = pin!(async {
+            match due {
+                Some(at) => sleep_until(at.into()).await,
+                None => std::future::pending().await,
+            }
+        });
+        poll_fn(|cx| {
+            // Without a budget, only sources that ignore the budget could be ready, and they would starve the others.
+            drop(ready!(poll_proceed(cx)));
+            let mut inputs = (0..SOURCES).map(|step| match (*first_source + step) % SOURCES {
+                0 => receiving.poll_unpin(cx).map(Input::Packets),
+                1 => commands.poll_recv(cx).map(Input::Command),
+                2 => timer.poll_unpin(cx).map(|()| Input::Timer),
+                _ => match streams.poll_join_next(cx) {
+                    Poll::Ready(Some(_)) => Poll::Ready(Input::TaskEnded),
+                    _ => Poll::Pending,
+                },
+            });
+            inputs.find(Poll::is_ready).unwrap_or(Poll::Pending)
+        })
+        .await
+    }
+}
