@@ -104,14 +104,18 @@ pub use keys::{HeldKey, KeyAnswer, KeyFailure, KeyReport, KeyUse, Keys, KeysErro
 pub use layers::LayerError;
 #[cfg(feature = "encryption")]
 pub use layers::status::KeyringStatus;
+#[doc(inline)]
 pub use memberlist_protocol as protocol;
 pub use memberlist_protocol::{
     BroadcastError, Death, EcoString, ExchangeError, Explanation, Finding, Health, Member,
     MemberState, Node, NodeId, NodeState, Peer, Priority, Refusal, Rejection, Relation, RunId,
     StateBatch, StateError, Stats, Tombstone, WireFormat, wire::stream::RemoteRecord,
 };
+#[doc(inline)]
 pub use memberlist_security as security;
-pub use memberlist_transport::{self as transport, Transport, memory};
+#[doc(inline)]
+pub use memberlist_transport as transport;
+pub use memberlist_transport::{Transport, memory};
 pub use messages::Messages;
 pub use reliable::MessageId;
 pub use requests::{IncomingRequest, IncomingRequests, RequestError};
@@ -121,13 +125,19 @@ pub use seeds::dns::settings::Dns;
 pub use state::{StateChange, StateWatch};
 
 /// UDP and TCP on one port.
+///
 #[cfg(feature = "net")]
+#[doc(inline)]
 pub use memberlist_transport_net as net;
 
 /// QUIC datagrams and streams on one port, with mutual TLS.
+///
 #[cfg(feature = "quic")]
+#[doc(inline)]
 pub use memberlist_transport_quic as quic;
 
 /// Packets and streams on one TCP port, plain or with mutual TLS.
+///
 #[cfg(feature = "tcp")]
+#[doc(inline)]
 pub use memberlist_transport_tcp as tcp;
