@@ -4,7 +4,8 @@
 use std::fs::File;
 
 use futures::future::try_join_all;
-use memberlist::{Builder, Config};
+use memberlist::transport::descriptors;
+use memberlist::{Builder, Config, RequestError};
 use memberlist_tests::program::{Agent, program};
 use memberlist_tests::{Cluster, MAX_WAIT, Setup, TestNode, agree, until};
 use rlimit::Resource;
@@ -77,12 +78,29 @@ async fn a_receiver_closes_kept_streams_when_descriptors_run_out(cluster: &Clust
     node.shutdown().await;
 }
 
+/// On one thread, the second request leaves before the receiver's task closes the stream.
+async fn a_request_that_meets_a_closing_stream_is_not_delivered(cluster: &Cluster) {
+    let [a, b] = [start(cluster, "a").await, start(cluster, "b").await];
+    b.join(a.addr()).await.unwrap();
+    b.request("a", "is kept", MAX_WAIT).await.unwrap();
+    let files = take_free_descriptors();
+    assert!(descriptors::reclaim(&File::open("/dev/null").unwrap_err()));
+    drop(files);
+    let answer = b.request("a", "meets the end", MAX_WAIT).await;
+    // The receiver answers if the runtime happens to check its sockets first.
+    assert!(matches!(answer, Ok(_) | Err(RequestError::NotDelivered(_))), "{answer:?}");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn kept_streams_respect_the_limit_of_file_descriptors() {
     program();
     let [net, tcp] = [Setup::Net, Setup::Tcp].map(Cluster::new);
     let (_, hard) = Resource::NOFILE.get().unwrap();
     Resource::NOFILE.set(LIMIT as u64, hard).unwrap();
+    block_in_place(|| {
+        let one_thread = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        one_thread.unwrap().block_on(a_request_that_meets_a_closing_stream_is_not_delivered(&net));
+    });
     a_receiver_closes_kept_streams_when_descriptors_run_out(&net).await;
     a_sender_closes_kept_streams_when_descriptors_run_out(&net).await;
     bursts_to_many_members_leave_descriptors_free(&net).await;

@@ -25,6 +25,7 @@ use crate::stream::error::ChannelError;
 pub(crate) type Application = mpsc::Sender<Box<Delivery>>;
 
 /// How long the receiver waits for the next message. The sender gives up the stream earlier, so the two do not race.
+/// Only a shortage of file descriptors ends the wait sooner.
 const MAX_WAIT: Duration = MAX_IDLE.saturating_mul(2);
 
 /// Limits the streams with messages. They can wait for a slow application, so they do not use the protocol's streams.

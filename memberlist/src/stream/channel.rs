@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use memberlist_protocol::wire::Dialect;
 use memberlist_protocol::wire::stream::{
-    FrameNumber, Held, MessageFrames, MessageReader, StreamError, StreamItem, preamble,
+    Busy, FrameNumber, Held, MessageFrames, MessageReader, StreamError, StreamItem, preamble,
 };
 use memberlist_protocol::wire::sync::SyncBody;
 use memberlist_transport::descriptors::{self, Spare};
@@ -36,6 +36,9 @@ pub(crate) const FREE_BYTES: usize = 64 * 1024;
 
 /// The most bytes that are read from a rejected peer before the stream is closed.
 const MAX_DRAINED_BYTES: usize = 1 << 20;
+
+/// The retry delay for a message that meets a stream which is closed for its file descriptor.
+const RETRY_AFTER_SHORTAGE: Duration = Duration::from_millis(10);
 
 /// The memory that a decoded member needs in addition to its bytes on the wire.
 pub(crate) const NODE_BYTES: usize = 200;
@@ -66,6 +69,8 @@ pub(crate) struct Channel<S> {
     excess: Weak<Excess>,
     /// The right to stay open between two exchanges.
     spare: Option<Spare>,
+    /// Whether the process needs the descriptor of this unused stream.
+    is_reclaimed: bool,
     /// Counts the stream as open.
     _open: Open,
 }
@@ -125,6 +130,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Channel<S> {
             share: Share::default(),
             excess: Weak::new(),
             spare: None,
+            is_reclaimed: false,
             context,
             _open: open,
         }
@@ -320,7 +326,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Channel<S> {
         within: Duration,
     ) -> Result<StreamItem, ChannelError> {
         self.received = 0;
-        let request = self.receive_any(within).await?;
+        let request = self.receive_any(within).await;
+        if self.is_reclaimed {
+            // A request may be on its way. This answer shows its sender that the request was not delivered.
+            let busy = Busy { retry_after: RETRY_AFTER_SHORTAGE, others: Vec::new() };
+            self.send(MessageFrames::busy(&busy)).await?;
+        }
+        let request = request?;
         match self.inbound.opened_with() {
             Some(key) if !self.context.layers.sealing.has_key(key) => Err(ChannelError::Eof),
             _ => Ok(request),
@@ -375,7 +387,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Channel<S> {
                 tokio::select! {
                     biased;
                     read = self.stream.read_buf(&mut buf) => read,
-                    () = descriptors::shortage(), if awaits_reuse => Ok(0),
+                    () = descriptors::shortage(), if awaits_reuse => {
+                        self.is_reclaimed = true;
+                        Ok(0)
+                    }
                 }
             };
             let read = in_time(deadline, read, &self.context.memory, &self.excess).await;
