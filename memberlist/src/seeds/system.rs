@@ -2,25 +2,23 @@
 
 use std::net::ToSocketAddrs;
 
-use futures_util::future::join_all;
-
 use crate::seeds::detached;
 use crate::seeds::target::{Target, Weighted};
 
-/// Returns the addresses of all targets that the system resolves.
+/// Returns the addresses of the first target that the system resolves.
+///
+/// A lookup cannot be cancelled, and all nodes of the process share few threads. So the targets are tried in turn.
 ///
 /// # Errors
-/// Returns a string with the reason if it resolves none.
+/// Returns a string with the last reason if the system resolves none.
 pub(crate) async fn addresses(targets: &[Target]) -> Result<Vec<Weighted>, String> {
-    let results = join_all(targets.iter().cloned().map(look_up)).await;
-    let found: Vec<Weighted> = results.iter().flatten().flatten().copied().collect();
-    match results.into_iter().find_map(Result::err) {
-        Some(error) if found.is_empty() => Err(error.to_string()),
-        _ => Ok(found),
+    let mut result = Ok(Vec::new());
+    for Target { host, port, weight } in targets.iter().cloned() {
+        let lookup = move || (host.as_str(), port).to_socket_addrs();
+        match detached::run(lookup).await.and_then(|looked_up| looked_up) {
+            Ok(addrs) => return Ok(addrs.map(|addr| (addr, weight)).collect()),
+            Err(error) => result = Err(error.to_string()),
+        }
     }
-}
-
-async fn look_up(Target { host, port, weight }: Target) -> std::io::Result<Vec<Weighted>> {
-    let addrs = detached::run(move || (host.as_str(), port).to_socket_addrs()).await??;
-    Ok(addrs.map(|addr| (addr, weight)).collect())
+    result
 }

@@ -25,6 +25,8 @@ pub(super) const NO_RECORDS: &str = "the name does not exist, or has no records 
 pub(super) struct Servers {
     config: ResolverConfig,
     options: ResolverOpts,
+    /// The time limit of a lookup.
+    timeout: Duration,
 }
 
 impl Servers {
@@ -46,7 +48,7 @@ impl Servers {
         // With two attempts, the resolver sends up to three queries. They must fit into the time limit of the lookup.
         options.timeout = (timeout / 4).max(Duration::from_millis(1));
         options.attempts = 2;
-        Ok(Self { config, options })
+        Ok(Self { config, options, timeout })
     }
 
     pub(super) fn resolvers(&self, strategy: LookupIpStrategy) -> Result<Resolvers, String> {
@@ -62,8 +64,8 @@ impl Servers {
         };
         let each: Vec<_> =
             self.config.name_servers().iter().map(build).collect::<Result<_, _>>()?;
-        // The last server gets its query in the first half of the lookup's time limit.
-        let max_silence = self.options.timeout * 2 / u32::try_from(each.len().max(2)).unwrap_or(2);
+        // A dead server delays each lookup by this time: 1 s with two servers and the default time limit.
+        let max_silence = self.timeout / 5 / u32::try_from(each.len().max(2)).unwrap_or(2);
         Ok(Resolvers { each, max_silence })
     }
 }

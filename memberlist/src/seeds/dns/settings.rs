@@ -9,8 +9,8 @@ use std::time::Duration;
 pub struct Dns {
     /// The name servers to query, over UDP and TCP. Default: those of the system.
     ///
-    /// A server gets a query only if the ones before it fail or are slow. With the default, the system's resolver gets
-    /// the host names for which these servers return no address.
+    /// A server gets a query only if the ones before it fail or are slow. With the default, the system's resolver is
+    /// asked if these servers return no address for a seed.
     pub servers: Vec<SocketAddr>,
     /// The time limit of one lookup. Default: 10 s.
     ///
