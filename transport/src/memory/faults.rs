@@ -61,10 +61,12 @@ impl MemoryNetwork {
     /// to it.
     pub fn vanish(&self, addr: SocketAddr) {
         let addr = canonical_addr(addr);
-        self.pipes_of(addr).iter().for_each(|pipe| pipe.lose());
         self.change_links(|links| {
             links.vanished.insert(addr);
         });
+        // The streams are stalled by now, so no peer can take their loss for a reset.
+        self.pipes_of(addr).iter().for_each(|pipe| pipe.lose());
+        self.table().host(addr).uplink.clear();
         self.close(addr);
     }
 

@@ -47,6 +47,12 @@ impl Uplink {
         *lock(&self.0) = bytes_per_second.map(queue);
     }
 
+    /// Discards the queued bytes, and keeps the rate.
+    pub(super) fn clear(&self) {
+        let rate = lock(&self.0).as_ref().map(|queue| queue.bytes_per_second);
+        self.set_rate(rate);
+    }
+
     /// Queues a packet. Returns the time until it has left, or `None` if the queue is full.
     pub(super) fn send_packet(&self, bytes: usize) -> Option<Duration> {
         let Some(queue) = &mut *lock(&self.0) else { return Some(Duration::ZERO) };

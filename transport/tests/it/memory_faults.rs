@@ -114,3 +114,17 @@ async fn a_vanished_host_is_silent_until_its_successor_resets_old_streams() {
     assert_eq!(waiting.await.unwrap().unwrap_err().kind(), ErrorKind::ConnectionReset);
     connect(&a, &successor).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_new_host_has_the_bandwidth_but_not_the_queue_of_a_vanished_one() {
+    let network = MemoryNetwork::new(0);
+    let (a, b) = pair(&network);
+    network.set_bandwidth(addr(1), Some(1000));
+    connect(&a, &b).await.0.write_all(&[0; 60_000]).await.unwrap();
+    network.vanish(addr(1));
+    let began = Instant::now();
+    let (mut near, mut far) = connect(&network.bind(addr(1)).unwrap(), &b).await;
+    near.write_all(&[0; 1000]).await.unwrap();
+    far.read_exact(&mut [0; 1000]).await.unwrap();
+    assert_eq!(began.elapsed(), SECOND);
+}
