@@ -3,7 +3,10 @@
 //! Normally, a call runs on one of tokio's threads for blocking work. Its end then races with the other tasks. A paused clock
 //! stands still during such a call anyway, so there the runtime waits for the call, and nothing races.
 
+use std::cell::RefCell;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tokio::runtime::{Handle, RuntimeFlavor};
@@ -39,19 +42,28 @@ pub(crate) async fn file_call<R: Send + 'static>(
 /// Runs calls of the application, one after the other.
 ///
 /// Such a call may wait for a task, so it always needs a thread of its own, and the runtime cannot wait without a limit.
-#[derive(Default)]
 pub(crate) struct ApplicationCalls {
-    /// Whether a call has exceeded [`MAX_WAIT`]. The runtime waits for no further ones.
-    has_blocked: bool,
+    /// Whether a call has exceeded [`MAX_WAIT`]. The runtime then waits for no further call of any of its nodes.
+    has_blocked: Arc<AtomicBool>,
 }
 
 impl ApplicationCalls {
+    pub(crate) fn new() -> Self {
+        thread_local! {
+            /// A runtime with a paused clock has one thread. The flag ends with the last node of that runtime.
+            static HAS_BLOCKED: RefCell<Weak<AtomicBool>> = const { RefCell::new(Weak::new()) };
+        }
+        let has_blocked = HAS_BLOCKED.with_borrow(Weak::upgrade).unwrap_or_default();
+        HAS_BLOCKED.set(Arc::downgrade(&has_blocked));
+        Self { has_blocked }
+    }
+
     /// Returns the result of the call, or `None` if it panics or the runtime shuts down.
     pub(crate) async fn run<R: Send + 'static>(
-        &mut self,
+        &self,
         call: impl FnOnce() -> R + Send + 'static,
     ) -> Option<R> {
-        if self.has_blocked || !is_clock_paused() {
+        if self.has_blocked.load(Ordering::Relaxed) || !is_clock_paused() {
             return spawn_blocking(call).await.ok();
         }
         let runtime = Handle::current();
@@ -64,7 +76,7 @@ impl ApplicationCalls {
         });
         match result.recv_timeout(MAX_WAIT) {
             Err(RecvTimeoutError::Timeout) => {
-                self.has_blocked = true;
+                self.has_blocked.store(true, Ordering::Relaxed);
                 // This keeps the clock still for the rest of the call.
                 spawn_blocking(move || result.recv().ok()).await.ok()?
             }
@@ -94,7 +106,7 @@ mod tests {
             std::thread::sleep(Duration::from_millis(20));
             other.is_finished()
         };
-        assert_eq!(ApplicationCalls::default().run(call).await, Some(false));
+        assert_eq!(ApplicationCalls::new().run(call).await, Some(false));
     }
 
     #[tokio::test(start_paused = true)]
@@ -102,7 +114,11 @@ mod tests {
         let began = Instant::now();
         let (sender, received) = oneshot::channel();
         tokio::spawn(async move { sender.send(7) });
-        let result = ApplicationCalls::default().run(|| received.blocking_recv()).await;
+        let other_node = ApplicationCalls::new();
+        let result = ApplicationCalls::new().run(|| received.blocking_recv()).await;
         assert_eq!((result, began.elapsed()), (Some(Ok(7)), Duration::ZERO));
+        assert!(other_node.has_blocked.load(Ordering::Relaxed));
+        drop(other_node);
+        assert!(!ApplicationCalls::new().has_blocked.load(Ordering::Relaxed));
     }
 }

@@ -48,7 +48,7 @@ pub(crate) async fn notify_messages(
     delegate: Arc<dyn Delegate>,
 ) {
     let panics = Arc::<SharedLimit>::default();
-    let mut calls = ApplicationCalls::default();
+    let calls = ApplicationCalls::new();
     while let Some(first) = messages.recv().await {
         let (delegate, panics) = (Arc::clone(&delegate), Arc::clone(&panics));
         let notifying = calls.run(move || {
@@ -77,7 +77,7 @@ pub(crate) async fn notify_rest(
     user_states: Arc<UserStates>,
 ) {
     let panics = Arc::<SharedLimit>::default();
-    let mut calls = ApplicationCalls::default();
+    let calls = ApplicationCalls::new();
     while let Some(first) = notices.next().await {
         let (delegate, user_states) = (Arc::clone(&delegate), Arc::clone(&user_states));
         let panics = Arc::clone(&panics);
