@@ -3,16 +3,15 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use memberlist_protocol::wire::Dialect;
-use memberlist_protocol::wire::stream::{Busy, RemoteState, SnapshotRecord};
-use memberlist_protocol::wire::sync::SyncBody;
+use memberlist_protocol::wire::stream::RemoteState;
 use memberlist_protocol::{
-    BroadcastError, Config, DropReason, ExchangeError, Explanation, Health, MetaError, NodeId,
-    OperationId, Peer, Priority, ReconfigureError, Relation, StateBatch, StateError, Stats,
-    StreamEnd, StreamResponse, Tombstone,
+    BroadcastError, Config, DropReason, ExchangeError, Explanation, Health, Membership, MetaError,
+    NodeId, OperationId, Peer, Priority, ReconfigureError, Relation, StateBatch, StateError, Stats,
+    StreamAnswer, StreamEnd, StreamQuestion, StreamResponse, Tombstone,
 };
 use tokio::sync::{mpsc, oneshot};
 
@@ -37,16 +36,29 @@ pub(crate) struct Answered {
     pub(crate) records: usize,
 }
 
-/// This node's state, and the state that the peer has sent.
-pub(crate) type Served = (Vec<SnapshotRecord>, RemoteState);
+/// A request on a stream that the state machine answers.
+pub(crate) struct Question {
+    pub(crate) peer: Peer,
+    pub(crate) dialect: Dialect,
+    pub(crate) question: StreamQuestion,
+    pub(crate) reply: oneshot::Sender<StreamAnswer>,
+}
+
+impl Question {
+    pub(crate) fn answer(self, machine: &mut Membership, now: Instant) {
+        let answer = machine.answer_stream(&self.peer, self.dialect, self.question, now);
+        // An accepted push/pull must be finished, even if its task has stopped waiting.
+        if let Err(StreamAnswer::SendState { .. }) = self.reply.send(answer) {
+            machine.finish_push_pull(self.peer, None, now);
+        }
+    }
+}
 
 /// A peer that has sent its state and requests this node's.
 pub(crate) struct QueuedPushPull {
-    pub(crate) peer: Peer,
-    pub(crate) state: RemoteState,
+    pub(crate) question: Question,
     /// Signals the end of the wait in the queue. The other end is closed when the stream's task stops waiting.
     pub(crate) started: oneshot::Sender<()>,
-    pub(crate) reply: oneshot::Sender<Result<Served, ExchangeError>>,
 }
 
 /// A peer that used another key than this node's primary key in an exchange of states.
@@ -164,36 +176,10 @@ pub(crate) enum Command {
         id: OperationId,
         response: StreamResponse,
     },
-    /// A ping arrived over a stream. The reply says whether to send an ack.
-    StreamPing {
-        peer: Peer,
-        node: Option<NodeId>,
-        source: Option<NodeId>,
-        reply: oneshot::Sender<bool>,
-    },
-    /// A peer has sent its state and requests this node's state.
-    ///
-    /// The reply contains this node's state, and returns the peer's state. If too many push/pulls are in progress, this
-    /// one is queued. It leaves the queue when the other end of `reply` is dropped.
+    /// Requests the answer to a peer's request on a stream.
+    Answer(Question),
+    /// Requests the answer to a push/pull, which may first wait in the queue.
     ServePushPull(QueuedPushPull),
-    /// Requests the busy answer for a peer whose push/pull cannot be served. Only the native format has this answer.
-    BusyAnswer {
-        asker: Option<NodeId>,
-        join: bool,
-        reply: oneshot::Sender<Busy>,
-    },
-    /// Requests the answer to one step of a delta sync, in which a peer compares its members with this node's.
-    ServeSync {
-        peer: Peer,
-        body: SyncBody,
-        reply: oneshot::Sender<Result<Bytes, ExchangeError>>,
-    },
-    /// Requests the answer to a pull of member state.
-    ServeMemberState {
-        peer: Peer,
-        body: Bytes,
-        reply: oneshot::Sender<Result<Bytes, ExchangeError>>,
-    },
     /// Requests that the primary key is sent to a peer that used another key.
     #[cfg(feature = "encryption")]
     SendPrimaryKey(Newcomer),

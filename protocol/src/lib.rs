@@ -72,8 +72,9 @@ pub use membership::{
     Finding, Gauges, Health, HealthCause, HealthChange, Invalidates, MAX_INCARNATION,
     MAX_INCARNATION_JUMP, MEMBER_STATE_TOPIC, Member, Membership, OperationId, Pending, Priority,
     ProbeOutcome, ProbeRecord, QueueGauge, Relation, RelayOutcome, SYNC_TOPIC, SeedSchedule, Shown,
-    Stall, StreamEnd, StreamOutcome, StreamRecord, StreamRequest, StreamRequestKind,
-    StreamResponse, SuspicionStatus, SuspicionSummary, Tombstone, Transmit, WATCH_TOPIC,
+    Stall, StreamAnswer, StreamEnd, StreamOutcome, StreamQuestion, StreamRecord, StreamRequest,
+    StreamRequestKind, StreamResponse, SuspicionStatus, SuspicionSummary, Tombstone, Transmit,
+    WATCH_TOPIC,
 };
 pub use message::MessageKind;
 pub use node::{

@@ -3,15 +3,15 @@
 use std::time::Instant;
 
 use bytes::Bytes;
-use memberlist_protocol::message::{Ack, Ping, PingSource};
+use memberlist_protocol::message::{Ping, PingSource};
 use memberlist_protocol::wire::stream::{
     FrameNumber, MessageFrames, MessageReader, PushPullStart, RemoteState, SnapshotRecord,
     StreamItem, StreamLimits, preamble,
 };
 use memberlist_protocol::wire::sync::{self, Partitioning, SyncBody};
 use memberlist_protocol::{
-    Config, Dialect, DropReason, ExchangeError, MEMBER_STATE_TOPIC, Membership, NodeId, Peer,
-    SYNC_TOPIC, StreamRequestKind, StreamResponse, user_state,
+    Config, Dialect, ExchangeError, MEMBER_STATE_TOPIC, Membership, NodeId, Peer, SYNC_TOPIC,
+    StreamAnswer, StreamQuestion, StreamRequestKind, StreamResponse, user_state,
 };
 
 use crate::process::PendingRequest;
@@ -54,12 +54,6 @@ pub(crate) struct Answer {
     pub(crate) served: Option<RemoteState>,
 }
 
-impl From<Vec<u8>> for Answer {
-    fn from(bytes: Vec<u8>) -> Self {
-        Self { bytes, served: None }
-    }
-}
-
 /// Answers a request as a node does, with its state before the merge. `user_state` is the state of the application.
 ///
 /// There is no queue. If the node already serves the maximum number of push/pulls, a join gets a busy answer at once.
@@ -70,58 +64,17 @@ pub(crate) fn serve(
     user_state: Bytes,
     now: Instant,
 ) -> Option<Answer> {
-    match request {
-        StreamItem::Ping { sequence, node, source } => {
-            let source = source.map(|(name, _)| name);
-            let acked = machine.handle_stream_ping(peer, node.as_ref(), source.as_ref());
-            let native = machine.config().wire_format.announces_native();
-            let ack = Ack { sequence, payload: &[], native };
-            acked.then(|| write(dialect, MessageFrames::ack(dialect, &ack)).into())
+    let question = StreamQuestion::read(request, &machine.config().sync_limits()).ok()?;
+    match machine.answer_stream(peer, dialect, question, now) {
+        StreamAnswer::Send(message) => {
+            Some(Answer { bytes: write(dialect, message), served: None })
         }
-        StreamItem::PushPull(state_of_peer) => {
-            let wrong = state_of_peer.to.as_ref().filter(|to| *to != machine.id());
-            if let Some(other) = wrong {
-                let text = format!("this is {}, not {other}", machine.id());
-                return Some(write(dialect, MessageFrames::error(dialect, &text)).into());
-            }
-            match machine.serve_push_pull(peer, &state_of_peer) {
-                Ok(records) => {
-                    let (to, join) = (state_of_peer.from.clone(), state_of_peer.join);
-                    let bytes =
-                        write(dialect, state(machine, dialect, to, join, records, user_state));
-                    Some(Answer { bytes, served: Some(state_of_peer) })
-                }
-                Err(ExchangeError::Busy { .. }) if dialect == Dialect::Native => {
-                    let (asker, join) = (state_of_peer.from.as_ref(), state_of_peer.join);
-                    let busy = machine.tell_busy(asker, join, now);
-                    Some(write(dialect, MessageFrames::busy(&busy)).into())
-                }
-                Err(refusal) => {
-                    if matches!(refusal, ExchangeError::Busy { .. }) {
-                        machine.count_drop(DropReason::TooManyPushPulls);
-                    }
-                    let text = refusal.text_for_peer();
-                    Some(write(dialect, MessageFrames::error(dialect, &text)).into())
-                }
-            }
+        StreamAnswer::SendState { records, merge } => {
+            let own = state(machine, dialect, merge.from.clone(), merge.join, records, user_state);
+            Some(Answer { bytes: write(dialect, own), served: Some(merge) })
         }
-        StreamItem::Request { topic: SYNC_TOPIC, body } => {
-            let body = SyncBody::read(&body, &machine.config().sync_limits());
-            Some(respond(dialect, machine.serve_sync(peer, body, now)))
-        }
-        StreamItem::Request { topic: MEMBER_STATE_TOPIC, body } => {
-            Some(respond(dialect, machine.serve_member_state(peer, &body, now)))
-        }
-        _ => None,
+        StreamAnswer::Close => None,
     }
-}
-
-fn respond(dialect: Dialect, answer: Result<Bytes, ExchangeError>) -> Answer {
-    let message = match answer {
-        Ok(answer) => MessageFrames::response(0, answer),
-        Err(refusal) => MessageFrames::error(dialect, &refusal.to_string()),
-    };
-    write(dialect, message).into()
 }
 
 /// Decodes an answer.

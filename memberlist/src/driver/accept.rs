@@ -24,13 +24,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use memberlist_protocol::membership::BUSY_TEXT;
 use memberlist_protocol::wire::Dialect;
 use memberlist_protocol::wire::stream::{
     Busy, MessageFrames, RemoteState, SnapshotRecord, StreamItem,
 };
-use memberlist_protocol::{
-    DropReason, ExchangeError, MEMBER_STATE_TOPIC, NodeId, Peer, SYNC_TOPIC, WATCH_TOPIC,
-};
+use memberlist_protocol::{DropReason, NodeId, Peer, StreamAnswer, StreamQuestion, WATCH_TOPIC};
 use memberlist_transport::{RecvError, Source, Transport};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{mpsc, oneshot};
@@ -41,7 +40,7 @@ use tracing::{Instrument, debug_span};
 use crate::backoff::Backoff;
 #[cfg(feature = "encryption")]
 use crate::command::Newcomer;
-use crate::command::{Command, QueuedPushPull, Served};
+use crate::command::{Command, Question, QueuedPushPull};
 #[cfg(feature = "encryption")]
 use crate::keys::roster::Roster;
 use crate::large_packets;
@@ -57,7 +56,7 @@ use crate::shared::{Shared, peer_of};
 use crate::stream::channel::Channel;
 use crate::stream::context::StreamContext;
 use crate::stream::error::ChannelError;
-use crate::stream::exchange::{ack, catch_panic, own_state};
+use crate::stream::exchange::{catch_panic, own_state};
 use crate::user_state;
 
 /// The number of streams above the limit that get a busy answer at the same time, for each stream that may be served.
@@ -72,8 +71,6 @@ const MAX_BUSY_REQUEST_TIME: Duration = Duration::from_secs(2);
 const MAX_QUEUE_TIME: Duration = Duration::from_millis(50);
 /// The retry delay in busy answers to requests other than push/pulls.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
-/// The busy answer to peers that can read only a string.
-const BUSY_TEXT: &str = "too many exchanges are in progress; retry later";
 
 /// The state that every stream task needs.
 struct Server {
@@ -286,17 +283,11 @@ impl Server {
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        let format = self.context.format;
+        let item = match StreamQuestion::read(item, &self.context.sync_limits) {
+            Ok(question) => return self.answer_question(channel, peer, question).await,
+            Err(item) => *item,
+        };
         match item {
-            StreamItem::Ping { sequence, node, source } => {
-                let (peer, source) = (peer.clone(), source.map(|(name, _)| name));
-                let command = |reply| Command::StreamPing { peer, node, source, reply };
-                match self.ask(command).await {
-                    Some(true) => channel.send(ack(channel.dialect(), format, sequence)).await,
-                    _ => Ok(()),
-                }
-            }
-            StreamItem::PushPull(state) => self.push_pull(channel, peer, state).await,
             StreamItem::User(payload) => {
                 let (context, application) = (&self.context, &self.messages);
                 reliable::deliver_without_head(channel, context, peer, payload, application).await
@@ -320,15 +311,6 @@ impl Server {
                 let served =
                     crate::keys::status::serve(channel, &self.context, roster, peer, &body).await;
                 self.count_rejection(channel, served.map(|()| None)).await
-            }
-            StreamItem::Request { topic: SYNC_TOPIC, body } => {
-                let body = channel.read_sync(&body).await?;
-                let command = |reply| Command::ServeSync { peer: peer.clone(), body, reply };
-                respond(channel, self.ask(command).await).await
-            }
-            StreamItem::Request { topic: MEMBER_STATE_TOPIC, body } => {
-                let command = |reply| Command::ServeMemberState { peer: peer.clone(), body, reply };
-                respond(channel, self.ask(command).await).await
             }
             StreamItem::Request { topic: user_state::TOPIC, body } => {
                 let served = user_state::serve(channel, &self.context, peer, &body).await;
@@ -414,10 +396,9 @@ impl Server {
         match item {
             // An ack costs no more than a busy answer. Without an ack, the peer may suspect this node.
             Some(item @ StreamItem::Ping { .. }) => self.answer(channel, peer, item).await,
-            Some(StreamItem::PushPull(state)) => match self.wrong_receiver(&state) {
-                Some(text) => channel.send_error(&text).await,
-                None => self.send_busy(channel, state.from.clone(), state.join).await,
-            },
+            Some(StreamItem::PushPull(state)) => {
+                self.answer_question(channel, peer, StreamQuestion::excess(&state)).await
+            }
             _ => {
                 self.count_limited_stream();
                 // This node has not checked for which node the request is meant. The peer may belong to another
@@ -430,33 +411,6 @@ impl Server {
                 }
             }
         }
-    }
-
-    /// Sends the busy answer to a push/pull, which asks the peer to retry later. In Go's format, it is only an error
-    /// text.
-    async fn send_busy<S>(
-        &self,
-        channel: &mut Channel<S>,
-        asker: Option<NodeId>,
-        join: bool,
-    ) -> Result<(), ChannelError>
-    where
-        S: AsyncRead + AsyncWrite + Unpin,
-    {
-        if channel.dialect() == Dialect::Hashicorp {
-            self.count_drop(DropReason::TooManyPushPulls).await;
-            return channel.send_error(BUSY_TEXT).await;
-        }
-        match self.ask(|reply| Command::BusyAnswer { asker, join, reply }).await {
-            Some(busy) => channel.send(MessageFrames::busy(&busy)).await,
-            None => Ok(()),
-        }
-    }
-
-    /// Returns an error text if the peer meant its state for another node.
-    fn wrong_receiver(&self, state: &RemoteState) -> Option<String> {
-        let other = state.to.as_ref().filter(|to| **to != self.context.own)?;
-        Some(format!("this is {}, not {other}", self.context.own))
     }
 
     /// Explains to a peer why its label or encryption was rejected, without revealing the right label or key.
@@ -493,37 +447,45 @@ impl Server {
         }
     }
 
-    /// Answers a push/pull with this node's state from before the merge, then merges the peer's state.
-    async fn push_pull<S>(
+    /// Sends the state machine's answer to a request.
+    async fn answer_question<S>(
         &self,
         channel: &mut Channel<S>,
         peer: &Peer,
+        mut question: StreamQuestion,
+    ) -> Result<(), ChannelError>
+    where
+        S: AsyncRead + AsyncWrite + Unpin,
+    {
+        if let StreamQuestion::Sync(body) = &mut question {
+            channel.hold_sync(body).await?;
+        }
+        let answer = match question {
+            StreamQuestion::PushPull(state) => {
+                self.ask_in_turn(peer, channel.dialect(), state).await
+            }
+            question => self.ask(peer, channel.dialect(), question).await,
+        };
+        match answer {
+            Some(StreamAnswer::Send(message)) => channel.send(message).await,
+            Some(StreamAnswer::SendState { records, merge }) => {
+                self.send_state(channel, peer, records, merge).await
+            }
+            Some(StreamAnswer::Close) | None => Ok(()),
+        }
+    }
+
+    /// Answers a push/pull with this node's state from before the merge, then merges the peer's state.
+    async fn send_state<S>(
+        &self,
+        channel: &mut Channel<S>,
+        peer: &Peer,
+        records: Vec<SnapshotRecord>,
         state: RemoteState,
     ) -> Result<(), ChannelError>
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        if let Some(text) = self.wrong_receiver(&state) {
-            return channel.send_error(&text).await;
-        }
-        let (asker, join) = (state.from.clone(), state.join);
-        let max_wait = match channel.dialect() {
-            // A native peer can be asked to retry, so it waits only for a short time. In Go's format, the answer is
-            // only an error text, and the join of the peer fails.
-            Dialect::Native => self.context.timeout / 30,
-            Dialect::Hashicorp => self.context.timeout / 3,
-        };
-        let (records, state) = match self.wait_to_serve(peer.clone(), state, max_wait).await {
-            Some(Ok(served)) => served,
-            Some(Err(ExchangeError::Busy { .. })) => {
-                return self.send_busy(channel, asker, join).await;
-            }
-            Some(Err(error)) => {
-                let text = rejection_text(&error);
-                return channel.send_error(&text).await;
-            }
-            None => return Ok(()),
-        };
         let began = Instant::now();
         let answer = answer_with_own_state(channel, &self.context, &state, records);
         let sent = catch_panic(answer, |error| error).await;
@@ -563,51 +525,50 @@ impl Server {
         }
     }
 
-    /// Waits until the state machine has served the push/pull. Returns `None` after shutdown.
+    /// Returns the state machine's answer to a push/pull, which may wait in the queue. Returns `None` after shutdown.
     ///
-    /// `max_wait` limits only the time in the queue. A delegate that needs longer to decide would otherwise make each
-    /// attempt end as "busy".
-    async fn wait_to_serve(
+    /// Only the time in the queue has a limit. A delegate that needs longer to decide would otherwise make each attempt
+    /// end as "busy".
+    async fn ask_in_turn(
         &self,
-        peer: Peer,
+        peer: &Peer,
+        dialect: Dialect,
         state: RemoteState,
-        max_wait: Duration,
-    ) -> Option<Result<Served, ExchangeError>> {
+    ) -> Option<StreamAnswer> {
+        let max_wait = match dialect {
+            // A native peer can be asked to retry, so it waits only for a short time. In Go's format, the answer is
+            // only an error text, and the join of the peer fails.
+            Dialect::Native => self.context.timeout / 30,
+            Dialect::Hashicorp => self.context.timeout / 3,
+        };
+        let excess = StreamQuestion::excess(&state);
         let (reply, answer) = oneshot::channel();
         let (started, mut start) = oneshot::channel();
-        let busy = ExchangeError::Busy { peer: peer.clone(), attempts: 1, retry_after: max_wait };
-        let command = Command::ServePushPull(QueuedPushPull { peer, state, started, reply });
+        let question = StreamQuestion::PushPull(state);
+        let question = Question { peer: peer.clone(), dialect, question, reply };
+        let command = Command::ServePushPull(QueuedPushPull { question, started });
         self.commands.upgrade()?.send(command.into()).await.ok()?;
         if tokio::time::timeout(max_wait, &mut start).await.is_err() {
             // The start may have come just after the timeout.
             start.close();
             if start.try_recv().is_err() {
-                return Some(Err(busy));
+                return self.ask(peer, dialect, excess).await;
             }
         }
         answer.await.ok()
     }
 
-    /// Sends a command to the node's task, and returns the reply. Returns `None` after shutdown.
-    async fn ask<R>(&self, command: impl FnOnce(oneshot::Sender<R>) -> Command) -> Option<R> {
+    /// Returns the state machine's answer to a request. Returns `None` after shutdown.
+    async fn ask(
+        &self,
+        peer: &Peer,
+        dialect: Dialect,
+        question: StreamQuestion,
+    ) -> Option<StreamAnswer> {
         let (reply, answer) = oneshot::channel();
-        self.commands.upgrade()?.send(Box::new(command(reply))).await.ok()?;
+        let question = Question { peer: peer.clone(), dialect, question, reply };
+        self.commands.upgrade()?.send(Command::Answer(question).into()).await.ok()?;
         answer.await.ok()
-    }
-}
-
-/// Sends the state machine's answer to a request. `None` means that the node is shut down.
-async fn respond<S>(
-    channel: &mut Channel<S>,
-    answer: Option<Result<Bytes, ExchangeError>>,
-) -> Result<(), ChannelError>
-where
-    S: AsyncRead + AsyncWrite + Unpin,
-{
-    match answer {
-        Some(Ok(answer)) => channel.send(MessageFrames::response(0, answer)).await,
-        Some(Err(error)) => channel.send_error(&rejection_text(&error)).await,
-        None => Ok(()),
     }
 }
 
@@ -627,16 +588,5 @@ where
             let sent = channel.send_error(&error.to_string()).await;
             sent.and(Err(error))
         }
-    }
-}
-
-/// Returns the text of a rejection without the peer's address, which the peer knows.
-fn rejection_text(error: &ExchangeError) -> String {
-    match error {
-        ExchangeError::Refused { message, .. }
-        | ExchangeError::MergeRefused { message, .. }
-        | ExchangeError::Incompatible { message, .. }
-        | ExchangeError::BadAnswer { message, .. } => message.clone(),
-        other => other.to_string(),
     }
 }

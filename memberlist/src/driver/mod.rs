@@ -346,20 +346,8 @@ impl<T: Transport> Driver<T> {
             Command::CountDrop { reason } => self.machine.count_drop(reason),
             Command::CancelJoin { id } => self.cancel_join(id),
             Command::StreamDone { id, response } => self.finish_stream(id, response, now),
-            Command::StreamPing { peer, node, source, reply } => {
-                let (node, source) = (node.as_ref(), source.as_ref());
-                let _ = reply.send(self.machine.handle_stream_ping(&peer, node, source));
-            }
+            Command::Answer(question) => question.answer(&mut self.machine, now),
             Command::ServePushPull(queued) => self.push_pulls.push(queued, &mut self.machine, now),
-            Command::BusyAnswer { asker, join, reply } => {
-                drop(reply.send(self.machine.tell_busy(asker.as_ref(), join, now)));
-            }
-            Command::ServeSync { peer, body, reply } => {
-                let _ = reply.send(self.machine.serve_sync(&peer, body, now));
-            }
-            Command::ServeMemberState { peer, body, reply } => {
-                let _ = reply.send(self.machine.serve_member_state(&peer, &body, now));
-            }
             Command::FinishPushPull { peer, state } => {
                 self.machine.finish_push_pull(peer, state, now);
             }

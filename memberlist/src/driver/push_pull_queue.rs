@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 use std::time::Instant;
 
-use memberlist_protocol::{ExchangeError, Membership};
+use memberlist_protocol::Membership;
 
 use crate::command::QueuedPushPull;
 
@@ -16,20 +16,15 @@ use crate::command::QueuedPushPull;
 pub(crate) struct PushPullQueue(VecDeque<QueuedPushPull>);
 
 impl PushPullQueue {
-    /// Serves a push/pull, queues it, or rejects it if the queue is full.
+    /// Serves a push/pull, or queues it. If the queue is full, the state machine answers that it is busy.
     pub(crate) fn push(&mut self, asking: QueuedPushPull, machine: &mut Membership, now: Instant) {
         // Abandoned requests must not use memory or a place in the queue.
         self.0.retain(|asking| !asking.started.is_closed());
-        let limit = machine.config().max_push_pulls;
-        if machine.has_push_pull_place() && self.0.is_empty() {
+        self.serve(machine, now);
+        if machine.has_push_pull_place() || self.0.len() >= machine.config().max_push_pulls {
             serve(asking, machine, now);
-        } else if self.0.len() < limit {
-            self.0.push_back(asking);
         } else {
-            let (peer, retry_after) = (asking.peer, machine.config().stream_timeout);
-            let busy = ExchangeError::Busy { peer, attempts: 1, retry_after };
-            // The stream's task may have ended.
-            let _ = asking.reply.send(Err(busy));
+            self.0.push_back(asking);
         }
     }
 
@@ -42,17 +37,8 @@ impl PushPullQueue {
     }
 }
 
-fn serve(
-    QueuedPushPull { peer, state, started, reply }: QueuedPushPull,
-    machine: &mut Membership,
-    now: Instant,
-) {
-    if started.send(()).is_err() {
-        return;
-    }
-    let served = machine.serve_push_pull(&peer, &state);
-    // An accepted push/pull must be finished, even if its task has stopped waiting. A rejected one need not be.
-    if let Err(Ok(_)) = reply.send(served.map(|records| (records, state))) {
-        machine.finish_push_pull(peer, None, now);
+fn serve(asking: QueuedPushPull, machine: &mut Membership, now: Instant) {
+    if asking.started.send(()).is_ok() {
+        asking.question.answer(machine, now);
     }
 }

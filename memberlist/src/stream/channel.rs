@@ -462,13 +462,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Channel<S> {
         self.outbound.set_keys_at_start(keys.clone());
     }
 
-    /// Reads a step of a delta sync, and reserves its memory until it is merged.
-    pub(crate) async fn read_sync(&mut self, body: &[u8]) -> Result<SyncBody, ChannelError> {
-        let mut body = SyncBody::read(body, &self.context.sync_limits);
+    /// Reserves the memory of a step of a delta sync until it is merged.
+    pub(crate) async fn hold_sync(&mut self, body: &mut SyncBody) -> Result<(), ChannelError> {
         self.charge(body.records()).await?;
         self.settle();
         body.held = Held::new(self.take_share());
-        Ok(body)
+        Ok(())
     }
 
     /// Reserves memory for the received and decoded data. Waits if there is none.

@@ -10,9 +10,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use memberlist_protocol::message::{Ack, Ping, PingSource};
+use memberlist_protocol::message::{Ping, PingSource};
+use memberlist_protocol::wire::Dialect;
 use memberlist_protocol::wire::stream::{MessageFrames, PushPullStart, SnapshotRecord, StreamItem};
-use memberlist_protocol::wire::{Dialect, WireFormat};
+use memberlist_protocol::wire::sync::SyncBody;
 use memberlist_protocol::{ExchangeError, NodeId, Peer, SYNC_TOPIC, StreamResponse};
 use memberlist_transport::{Destination, OpenError, Transport};
 use tokio::time::{Instant, timeout};
@@ -100,8 +101,9 @@ pub(crate) async fn sync<T: Transport>(
 ) -> Result<StreamResponse, ExchangeError> {
     let (mut channel, body) =
         ask_once(transport, context, peer, dialect, (SYNC_TOPIC, body)).await?;
-    let read = channel.read_sync(&body).await;
-    read.map(StreamResponse::Sync).map_err(|error| error.into_exchange_error(peer.clone()))
+    let mut body = SyncBody::read(&body, &context.sync_limits);
+    channel.hold_sync(&mut body).await.map_err(|error| error.into_exchange_error(peer.clone()))?;
+    Ok(StreamResponse::Sync(body))
 }
 
 /// Sends one request on a new stream. Returns the stream, and the body of the successful response.
@@ -201,12 +203,6 @@ pub(crate) async fn check_process<T: Transport>(
 ) -> Result<StreamResponse, ExchangeError> {
     let checked = transport.check_process(&destination(peer), within).await;
     checked.map(|()| StreamResponse::Connected).map_err(|error| open_failed(peer, &error))
-}
-
-/// Creates the answer to a ping.
-pub(crate) fn ack(dialect: Dialect, format: WireFormat, sequence: u32) -> MessageFrames {
-    let ack = Ack { sequence, payload: &[], native: format.announces_native() };
-    MessageFrames::ack(dialect, &ack)
 }
 
 pub(crate) fn unexpected(peer: &Peer, item: &StreamItem) -> ExchangeError {

@@ -65,6 +65,7 @@ pub use io::exchange::{
     WATCH_TOPIC,
 };
 pub use io::outgoing::Transmit;
+pub use io::serve::{BUSY_TEXT, StreamAnswer, StreamQuestion};
 pub use join::seeds::SeedSchedule;
 pub use table::tombstones::Tombstone;
 pub use user::queue::Priority;
@@ -109,9 +110,7 @@ pub const MAX_INCARNATION_JUMP: u32 = 1 << 20;
 ///
 /// - **inputs**: [`handle_packet`](Self::handle_packet), [`handle_timeout`](Self::handle_timeout),
 ///   [`handle_send_error`](Self::handle_send_error), and for streams
-///   [`handle_stream_ping`](Self::handle_stream_ping),
-///   [`serve_push_pull`](Self::serve_push_pull) with
-///   [`finish_push_pull`](Self::finish_push_pull) or [`tell_busy`](Self::tell_busy),
+///   [`answer_stream`](Self::answer_stream), [`finish_push_pull`](Self::finish_push_pull) and
 ///   [`handle_stream_response`](Self::handle_stream_response);
 /// - **commands**: [`join`](Self::join), [`cancel_join`](Self::cancel_join), [`leave`](Self::leave),
 ///   [`update_meta`](Self::update_meta), [`ping`](Self::ping), [`broadcast`](Self::broadcast),

@@ -11,6 +11,7 @@
 //! | `dialect` | the wire format for each peer |
 //! | `sessions` | replay protection for packets |
 //! | `exchange` | streams that this node requests, and their results |
+//! | `serve` | the answers on streams that peers open |
 //! | `events` | the queue of events |
 
 pub(crate) mod answers;
@@ -20,6 +21,7 @@ pub(crate) mod exchange;
 mod incoming;
 pub(crate) mod outgoing;
 mod packet_size;
+pub(crate) mod serve;
 mod sessions;
 
 use std::collections::{BTreeMap, VecDeque};

@@ -4,8 +4,13 @@ use std::collections::BTreeMap;
 
 use super::*;
 use crate::error::ExchangeError;
-use crate::membership::{OperationId, StreamRequest, StreamRequestKind, StreamResponse};
-use crate::wire::sync::{SyncBody, SyncStep};
+use crate::membership::{
+    OperationId, StreamAnswer, StreamQuestion, StreamRequest, StreamRequestKind, StreamResponse,
+};
+use crate::wire::stream::{
+    FrameNumber, MessageFrames, MessageReader, StreamItem, StreamLimits, preamble,
+};
+use crate::wire::sync::{SyncBody, SyncLimits, SyncStep};
 
 /// The kinds of traffic for which a rule can have different losses.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -413,40 +418,55 @@ fn serve(
     now: Instant,
 ) -> StreamResponse {
     let from = peer(from_index);
-    match &request.kind {
-        StreamRequestKind::Sync { body } => {
-            let limits = machine.config.sync_limits();
-            let read = |body: &[u8]| SyncBody::read(body, &limits);
-            match machine.serve_sync(&from, read(body), now) {
-                Ok(answer) => StreamResponse::Sync(read(&answer)),
-                Err(error) => StreamResponse::Failed(error),
-            }
+    let limits = machine.config.sync_limits();
+    let question = match request.kind.clone() {
+        StreamRequestKind::UserState => return StreamResponse::UserState,
+        StreamRequestKind::Dial | StreamRequestKind::Watch => return StreamResponse::Connected,
+        StreamRequestKind::Sync { body } => StreamQuestion::Sync(SyncBody::read(&body, &limits)),
+        StreamRequestKind::MemberState { body } => StreamQuestion::MemberState(body),
+        StreamRequestKind::PushPull { .. } => {
+            StreamQuestion::PushPull(RemoteState { to: request.to.name.clone(), ..state })
         }
-        &StreamRequestKind::PushPull { join } => match machine.serve_push_pull(&from, &state) {
-            Ok(snapshot) => {
-                let own = to_remote(machine.id().clone(), join, &snapshot);
-                machine.finish_push_pull(from, Some(state), now);
-                StreamResponse::PushPull(own)
-            }
-            Err(ExchangeError::Busy { .. }) => {
-                StreamResponse::Busy(machine.tell_busy(state.from.as_ref(), join, now))
-            }
-            Err(error) => StreamResponse::Failed(error),
-        },
-        StreamRequestKind::MemberState { body } => machine
-            .serve_member_state(&from, body, now)
-            .map_or_else(StreamResponse::Failed, StreamResponse::MemberState),
-        StreamRequestKind::UserState => StreamResponse::UserState,
-        StreamRequestKind::Dial | StreamRequestKind::Watch => StreamResponse::Connected,
-        &StreamRequestKind::Ping { sequence, .. } => {
-            let source = NodeId::new(&name(from_index)).ok();
-            match machine.handle_stream_ping(&from, request.to.name.as_ref(), source.as_ref()) {
-                true => StreamResponse::Ack { sequence },
-                false => {
-                    let (peer, message) = (request.to.clone(), "closed".to_owned());
-                    StreamResponse::Failed(ExchangeError::Io { peer, message, refused: false })
-                }
-            }
+        StreamRequestKind::Ping { sequence, .. } => {
+            StreamQuestion::Ping { sequence, node: request.to.name.clone(), source: state.from }
         }
+    };
+    match machine.answer_stream(&from, Dialect::Native, question, now) {
+        StreamAnswer::Send(message) => read_answer(request, message, &limits),
+        StreamAnswer::SendState { records, merge } => {
+            let own = to_remote(machine.id().clone(), merge.join, &records);
+            machine.finish_push_pull(from, Some(merge), now);
+            StreamResponse::PushPull(own)
+        }
+        StreamAnswer::Close => {
+            let (peer, message) = (request.to.clone(), "closed".to_owned());
+            StreamResponse::Failed(ExchangeError::Io { peer, message, refused: false })
+        }
+    }
+}
+
+/// Reads an answer as the opening side of a stream.
+fn read_answer(
+    request: &StreamRequest,
+    mut message: MessageFrames,
+    limits: &SyncLimits,
+) -> StreamResponse {
+    let mut bytes = Vec::new();
+    let mut number = FrameNumber::default();
+    preamble(Dialect::Native, &mut bytes);
+    while message.next_record(&mut number, &mut bytes) {}
+    let mut reader = MessageReader::new(crate::WireFormat::Native, StreamLimits::default(), 0);
+    reader.push(&bytes);
+    match (reader.next_item().unwrap().unwrap(), &request.kind) {
+        (StreamItem::Ack { sequence, .. }, _) => StreamResponse::Ack { sequence },
+        (StreamItem::Busy(busy), _) => StreamResponse::Busy(busy),
+        (StreamItem::Response { body, .. }, StreamRequestKind::Sync { .. }) => {
+            StreamResponse::Sync(SyncBody::read(&body, limits))
+        }
+        (StreamItem::Response { body, .. }, _) => StreamResponse::MemberState(body),
+        (StreamItem::Error(message), _) => {
+            StreamResponse::Failed(ExchangeError::Refused { peer: request.to.clone(), message })
+        }
+        (other, _) => panic!("{other:?} is no answer"),
     }
 }

@@ -1,0 +1,161 @@
+//! The answers to requests on streams that peers open. Nodes, the simulator and the tests all use them.
+
+use std::time::Instant;
+
+use bytes::Bytes;
+
+use super::exchange::{MEMBER_STATE_TOPIC, SYNC_TOPIC};
+use crate::error::ExchangeError;
+use crate::membership::Membership;
+use crate::message::Ack;
+use crate::node::{NodeId, Peer};
+use crate::stats::DropReason;
+use crate::wire::Dialect;
+use crate::wire::stream::{MessageFrames, RemoteState, SnapshotRecord, StreamItem};
+use crate::wire::sync::{SyncBody, SyncLimits};
+
+/// The busy answer to peers that can read only a string.
+#[doc(hidden)]
+pub const BUSY_TEXT: &str = "too many exchanges are in progress; retry later";
+
+/// A request on a stream that [`Membership::answer_stream`] answers.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum StreamQuestion {
+    /// A ping.
+    Ping {
+        /// A number that the ack repeats.
+        sequence: u32,
+        /// The name of the pinged node. `None` accepts any node.
+        node: Option<NodeId>,
+        /// The name that the sender gives.
+        source: Option<NodeId>,
+    },
+    /// The state of a peer that requests this node's state.
+    PushPull(RemoteState),
+    /// A push/pull for which the caller has no room. It gets a busy answer, so its records are not needed.
+    ExcessPushPull {
+        /// The name that the sender gives.
+        from: Option<NodeId>,
+        /// The name of the intended receiver.
+        to: Option<NodeId>,
+        /// Whether the sender joins.
+        join: bool,
+    },
+    /// One step of a delta sync.
+    Sync(SyncBody),
+    /// A pull of member state.
+    MemberState(Bytes),
+}
+
+impl StreamQuestion {
+    /// Decodes the first message of a stream. This needs no state machine, so the task of the stream can do it.
+    ///
+    /// # Errors
+    /// Returns the message if it is not for the state machine.
+    pub fn read(item: StreamItem, limits: &SyncLimits) -> Result<Self, Box<StreamItem>> {
+        match item {
+            StreamItem::Ping { sequence, node, source } => {
+                Ok(Self::Ping { sequence, node, source: source.map(|(name, _)| name) })
+            }
+            StreamItem::PushPull(state) => Ok(Self::PushPull(state)),
+            StreamItem::Request { topic: SYNC_TOPIC, body } => {
+                Ok(Self::Sync(SyncBody::read(&body, limits)))
+            }
+            StreamItem::Request { topic: MEMBER_STATE_TOPIC, body } => Ok(Self::MemberState(body)),
+            other => Err(Box::new(other)),
+        }
+    }
+
+    /// Returns the question to ask instead of this push/pull, if the caller has no room for it.
+    pub fn excess(state: &RemoteState) -> Self {
+        Self::ExcessPushPull { from: state.from.clone(), to: state.to.clone(), join: state.join }
+    }
+}
+
+/// What the caller of [`Membership::answer_stream`] must do with the stream.
+#[derive(Debug)]
+pub enum StreamAnswer {
+    /// Send this message.
+    Send(MessageFrames),
+    /// Send these records with the application's state. Then call [`Membership::finish_push_pull`], even if sending
+    /// has failed.
+    SendState {
+        /// This node's state from before the merge.
+        records: Vec<SnapshotRecord>,
+        /// The peer's state.
+        merge: RemoteState,
+    },
+    /// Close the stream without an answer.
+    Close,
+}
+
+impl Membership {
+    /// Answers a request that a peer has sent on a stream. `dialect` is the format of the request.
+    ///
+    /// A push/pull gets a busy answer unless [`has_push_pull_place`](Self::has_push_pull_place) is true. The caller may
+    /// let it wait for a place first.
+    pub fn answer_stream(
+        &mut self,
+        peer: &Peer,
+        dialect: Dialect,
+        question: StreamQuestion,
+        now: Instant,
+    ) -> StreamAnswer {
+        let respond = |body| StreamAnswer::Send(MessageFrames::response(0, body));
+        let answer = match question {
+            StreamQuestion::Ping { sequence, node, source } => {
+                if !self.handle_stream_ping(peer, node.as_ref(), source.as_ref()) {
+                    return StreamAnswer::Close;
+                }
+                let native = self.config.wire_format.announces_native();
+                let ack = Ack { sequence, payload: &[], native };
+                Ok(StreamAnswer::Send(MessageFrames::ack(dialect, &ack)))
+            }
+            StreamQuestion::PushPull(state) if !self.has_push_pull_place() => {
+                return self.answer_stream(peer, dialect, StreamQuestion::excess(&state), now);
+            }
+            StreamQuestion::PushPull(merge) => self
+                .check_receiver(peer, merge.to.as_ref())
+                .and_then(|()| self.serve_push_pull(peer, &merge))
+                .map(|records| StreamAnswer::SendState { records, merge }),
+            StreamQuestion::ExcessPushPull { from, to, join } => self
+                .check_receiver(peer, to.as_ref())
+                .map(|()| StreamAnswer::Send(self.busy_message(dialect, from.as_ref(), join, now))),
+            StreamQuestion::Sync(body) => self.serve_sync(peer, body, now).map(respond),
+            StreamQuestion::MemberState(body) => {
+                self.serve_member_state(peer, &body, now).map(respond)
+            }
+        };
+        answer.unwrap_or_else(|error| {
+            StreamAnswer::Send(MessageFrames::error(dialect, &error.text_for_peer()))
+        })
+    }
+
+    /// Rejects a state that is meant for another node. Its sender may belong to another cluster.
+    fn check_receiver(&self, peer: &Peer, to: Option<&NodeId>) -> Result<(), ExchangeError> {
+        match to.filter(|to| *to != self.local.id()) {
+            None => Ok(()),
+            Some(other) => {
+                let message = format!("this is {}, not {other}", self.local.id());
+                Err(ExchangeError::Refused { peer: peer.clone(), message })
+            }
+        }
+    }
+
+    fn busy_message(
+        &mut self,
+        dialect: Dialect,
+        asker: Option<&NodeId>,
+        join: bool,
+        now: Instant,
+    ) -> MessageFrames {
+        match dialect {
+            Dialect::Native => MessageFrames::busy(&self.tell_busy(asker, join, now)),
+            Dialect::Hashicorp => {
+                self.count_drop(DropReason::TooManyPushPulls);
+                MessageFrames::error(dialect, BUSY_TEXT)
+            }
+        }
+    }
+}
