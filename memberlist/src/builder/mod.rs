@@ -349,6 +349,7 @@ fn stream_context<T: Transport>(
         max_question_bytes: usize::MAX,
         max_user_states: config.protocol.max_push_pulls,
         timeout,
+        uses_descriptors: transport.memory_process().is_none(),
         memory: Arc::new(StreamMemory::new(config.max_buffered_stream_bytes, timeout)),
         delegate: Arc::clone(delegate),
         layers,

@@ -314,6 +314,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Channel<S> {
 
     /// Returns whether the process has enough file descriptors to keep this stream open after its exchange.
     pub(crate) fn reserve_descriptor(&mut self) -> bool {
+        if !self.context.uses_descriptors {
+            return true;
+        }
         self.spare = self.spare.take().or_else(Spare::take);
         self.spare.is_some()
     }

@@ -35,6 +35,9 @@ pub(crate) struct StreamContext {
     pub(crate) max_user_states: usize,
     /// The time limit for dialling, for a small exchange, and for each part of a large one.
     pub(crate) timeout: Duration,
+    /// Whether streams count towards the process's file descriptors. On the in-memory network they do not, since a run
+    /// would otherwise depend on the process's limit and on its other nodes.
+    pub(crate) uses_descriptors: bool,
     pub(crate) memory: Arc<StreamMemory>,
     pub(crate) delegate: Arc<dyn Delegate>,
     pub(crate) layers: Arc<Layers>,
@@ -71,6 +74,7 @@ pub(crate) mod testing {
                 max_question_bytes: usize::MAX,
                 max_user_states: 8,
                 timeout: TIMEOUT,
+                uses_descriptors: true,
                 memory: Arc::new(StreamMemory::new(MEMORY_BYTES, TIMEOUT)),
                 delegate: Arc::new(()),
                 layers: Arc::new(layers),
