@@ -18,6 +18,9 @@ use crate::wire::native::{self, PushPullHeader, kind};
 /// The normal length of a payload in bytes. Only a payload with a single, very large node is longer.
 const PAYLOAD_BYTES: usize = 64 * 1024;
 const MAX_BODY_BYTES: usize = PAYLOAD_BYTES - FRAME_HEADER_BYTES;
+/// The size up to which LZW may make a message longer. It adds over a third to random bytes, so a large message could
+/// exceed the receiver's limit. Small messages keep the bytes that Go writes.
+const MAX_GROWN_BYTES: usize = 1 << 20;
 
 /// Appends the bytes that start each direction of a stream.
 pub fn preamble(dialect: Dialect, out: &mut Vec<u8>) {
@@ -199,7 +202,7 @@ impl MessageFrames {
     /// Sets whether the message is compressed.
     ///
     /// In the native format, only bodies that become shorter are compressed. In Go's format, the whole message is
-    /// always compressed, as in Go.
+    /// compressed, as in Go, unless it would grow to more than 1 MiB.
     #[must_use]
     pub fn compressed(self, wanted: bool) -> Self {
         Self { compressed: wanted, ..self }
@@ -211,10 +214,18 @@ impl MessageFrames {
             Rest::Nothing => false,
             Rest::Hashicorp { head, body } => {
                 let at = out.len();
-                out.extend_from_slice(&head);
-                out.extend_from_slice(&body);
+                let write_plain = |out: &mut Vec<u8>| {
+                    out.truncate(at);
+                    out.extend_from_slice(&head);
+                    out.extend_from_slice(&body);
+                };
+                write_plain(out);
                 if self.compressed {
+                    let max_end = out.len().max(at + MAX_GROWN_BYTES);
                     Lzw::default().replace(out, at);
+                    if out.len() > max_end {
+                        write_plain(out);
+                    }
                 }
                 true
             }

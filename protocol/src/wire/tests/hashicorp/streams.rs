@@ -250,6 +250,17 @@ fn a_message_has_a_limit_in_any_pieces() {
 }
 
 #[test]
+fn compression_makes_no_large_message_longer() {
+    use rand::{Rng, SeedableRng};
+    let mut noise = vec![0; 2 << 20];
+    rand::rngs::StdRng::seed_from_u64(1).fill_bytes(&mut noise);
+    let random = Sending::User(noise.into());
+    assert!(write(&random, true) == write(&random, false));
+    let regular = Sending::User(vec![7; 2 << 20].into());
+    assert!(write(&regular, true) == compressed(&write(&regular, false)));
+}
+
+#[test]
 fn a_stream_is_compressed_whole_and_once() {
     let message = Sending::User(Bytes::from_static(b"hello"));
     let plain = write(&message, false);
