@@ -1,11 +1,11 @@
-//! The agent when its standard output is closed, and at its end.
+//! The agent when its standard output is closed.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::process::{Child, ChildStderr, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use memberlist_tests::process::wait_for_end;
-use memberlist_tests::program::{Agent, program};
+use memberlist_tests::program::program;
 
 pub(crate) fn log_of(child: &mut Child) -> BufReader<ChildStderr> {
     BufReader::new(child.stderr.take().unwrap())
@@ -35,19 +35,4 @@ fn a_closed_output_stops_the_agent_with_a_reason() {
     log_of(&mut child).read_to_string(&mut reported).unwrap();
     assert!(reported.contains("standard output is closed"), "{reported}");
     assert_eq!(reported.lines().count(), 1, "{reported}");
-}
-
-#[test]
-fn the_process_ends_right_after_its_last_line() {
-    // On a busy machine, a single measurement may be too high.
-    let took = (0..3).map(|_| {
-        let mut a = Agent::start("a", &["--preset", "local"]);
-        a.say("quit");
-        a.event("stopped");
-        let stopped = Instant::now();
-        assert_eq!(a.end().0.code(), Some(0));
-        stopped.elapsed()
-    });
-    let took = took.min().unwrap();
-    assert!(took < Duration::from_millis(500), "{took:?}");
 }

@@ -9,6 +9,7 @@
 /// | `real` | 2 | real time |
 /// | `single` | 1 | real time |
 /// | `virtual` | 1 | Virtual time, which jumps to the next timer when all tasks wait. Only for the in-memory network. |
+/// | `paced` | 1 | Virtual time for sockets. It follows real time, but omits stalls of the thread. |
 macro_rules! section {
     ($name:ident, $setup:ident, $runtime:ident, [$reason:literal], $scenarios:tt) => {};
     ($name:ident, $setup:ident, $runtime:ident, [], { $($file:ident: [$($scenario:ident),* $(,)?],)* }) => {
@@ -25,6 +26,13 @@ macro_rules! section {
     (@single $test:item) => {
         #[tokio::test]
         $test
+    };
+    (@paced async fn $scenario:ident() $body:block) => {
+        #[tokio::test(start_paused = true)]
+        async fn $scenario() {
+            memberlist::transport::conformance::pace_paused_clock();
+            $body
+        }
     };
     (@virtual $test:item) => {
         #[tokio::test(start_paused = true)]
@@ -125,6 +133,9 @@ macro_rules! every_scenario {
                 a_large_cluster_follows_updates_failures_and_returns,
             ],
         });
+        section!(exact_health, $setup, paced, [], {
+            members: [members_without_a_fault_have_no_findings],
+        });
         section!(native_format, $setup, $runtime, [$($no_native_format)?], {
             messages: [broadcasts_are_delivered_once, a_fast_sender_is_slowed_down],
             member_state: [
@@ -201,9 +212,11 @@ macro_rules! every_scenario {
                 an_early_certificate_takes_effect_at_its_time,
                 a_revoked_member_is_disconnected,
                 a_revocation_ends_open_streams,
-                an_expiry_shows_in_the_status_and_the_health,
                 metrics_show_expiries_and_a_failed_reload,
             ],
+        });
+        section!(certificate_health, $setup, paced, [$($no_certificates)?], {
+            certificate_files: [an_expiry_shows_in_the_status_and_the_health],
         });
     };
     (@blocking $name:ident, $setup:ident, $runtime:ident, $reason:tt) => {

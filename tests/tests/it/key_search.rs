@@ -1,7 +1,7 @@
 //! A fault search over whole nodes in virtual time: key steps, partitions and restarts in random order.
 //!
-//! Without `force`, the cluster must become whole again, and a rotation must then finish. A seed fixes the steps, but not
-//! the random choices of the nodes. So repeat a failed seed a hundred times to see it fail again.
+//! Without `force`, the cluster must become whole again, and a rotation must then finish. Unlike the search in
+//! `search/`, this one also uses generated keys, which differ in each run. So a failed seed may need several runs to fail again.
 
 use std::net::SocketAddr;
 use std::time::Duration;

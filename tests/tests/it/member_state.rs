@@ -136,3 +136,24 @@ async fn a_quick_restart_is_no_event_for_existing_subscriptions() {
     assert_eq!(nodes[0].member("n2").unwrap().run_id(), restarted.local_member().unwrap().run_id());
     assert_eq!(restarted.health_score(), 0);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_partition_holds_changes_back_until_it_heals() {
+    let network = MemoryNetwork::new(1);
+    let nodes = cluster(&network, 3).await;
+    nodes[0].set_state("small", "1").await.unwrap();
+    sleep(SECOND).await;
+    network.partition(&[addr(0)], &[addr(1), addr(2)]);
+    nodes[0].delete_state("small").await.unwrap();
+    nodes[1].set_state("large", [7; 60_000]).await.unwrap();
+    let have = |owner, key| -> Vec<bool> {
+        nodes.iter().map(|node| node.member_state(owner).contains_key(key)).collect()
+    };
+    sleep(2 * SECOND).await;
+    assert_eq!(have("n0", "small"), [false, true, true]);
+    assert_eq!(have("n1", "large"), [false, true, true]);
+    network.heal();
+    sleep(5 * SECOND).await;
+    assert_eq!(have("n0", "small"), [false; 3]);
+    assert_eq!(have("n1", "large"), [true; 3]);
+}

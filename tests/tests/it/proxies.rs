@@ -3,7 +3,7 @@
 use std::net::{Ipv4Addr, SocketAddr};
 
 use memberlist::tcp::TcpTransport;
-use memberlist::transport::conformance::Middlebox;
+use memberlist::transport::conformance::{Middlebox, pace_paused_clock};
 use memberlist::{Builder, Config, NodeState};
 use memberlist_tests::cluster::{join_all, state, until_state};
 use memberlist_tests::keys::encrypted;
@@ -45,21 +45,24 @@ async fn behind_sidecars(setup: Setup) -> (Vec<TestNode>, Vec<Middlebox>) {
     (nodes, proxies)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 #[cfg_attr(windows, ignore = "Windows does not show crashes")]
 async fn connections_behind_sidecars_stay_open() {
+    pace_paused_clock();
     for setup in [Setup::Tcp, Setup::TcpWithTls] {
         let (nodes, _proxies) = behind_sidecars(setup).await;
         for _ in 0..20 {
             for node in &nodes {
                 for other in nodes.iter().filter(|other| other.name() != node.name()) {
-                    until_pinged(node, other.name()).await;
+                    node.ping(other.name()).await.unwrap();
                 }
             }
         }
-        // A busy machine can delay an answer, which causes a dial.
         for stats in nodes.iter().map(|node| tcp(node).stats()) {
-            assert!(stats.connections_dialled <= 4 + stats.connections_unanswered, "{stats:?}");
+            assert!(
+                stats.connections_dialled <= 4 && stats.connections_unanswered == 0,
+                "{stats:?}"
+            );
         }
     }
 }

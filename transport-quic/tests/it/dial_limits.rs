@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use memberlist_transport::conformance::pace_paused_clock;
 use memberlist_transport::{Destination, Transport};
 use memberlist_transport_quic::{ClusterCa, QuicTransport};
 
@@ -30,8 +31,9 @@ async fn send_to_silent(node: &QuicTransport, numbers: std::ops::Range<u32>) {
 }
 
 /// Silent peers delay others only for a short time, and a stream does not wait for them.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn silent_peers_delay_other_handshakes_for_a_short_time() {
+    pace_paused_clock();
     let ca = ca();
     let node = bind(ca.tls("node").unwrap());
     let (peer, other) = (bind(ca.tls("peer").unwrap()), bind(ca.tls("other").unwrap()));
@@ -54,9 +56,8 @@ async fn silent_peers_delay_other_handshakes_for_a_short_time() {
     within("a stream", node.open_stream(&to_other, TIMEOUT)).await.unwrap();
     assert!(!begun(&silent[11]), "the stream waited for its turn");
     assert_eq!(within("a packet", recv(&peer)).await.unwrap().0, b"behind some");
-    // On a busy machine, the packets may be outdated before their dial starts.
-    let given_up = || node.stats().packets_dropped_waiting > 0;
-    until("all have had their turn", || begun(&silent[11]) || given_up()).await;
+    until("all have had their turn", || begun(&silent[11])).await;
+    assert_eq!(node.stats().packets_dropped_waiting, 0);
     assert_eq!(node.stats().dials_delayed, 12);
 }
 

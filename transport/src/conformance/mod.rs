@@ -59,6 +59,8 @@ pub use self::streams::{
     dropped_streams_end, streams_carry_bulk_both_ways, streams_close_by_halves,
     streams_run_side_by_side,
 };
+#[doc(hidden)]
+pub use self::support::pace_paused_clock;
 
 /// Runs the checks for all transports, in sequence.
 ///

@@ -194,8 +194,7 @@ pub(crate) async fn an_expiry_shows_in_the_status_and_the_health(setup: Setup) {
     assert!(end.duration_since(status.expires_at.unwrap()).unwrap() < Duration::from_secs(1));
     assert!(status.ca_expires_at.unwrap() > end + DAY * 800);
     until_async("the health names the expiry", async || {
-        let mut findings = a.health().await.unwrap().findings;
-        findings.retain(|finding| !matches!(finding, Finding::StoodStill { .. }));
+        let findings = a.health().await.unwrap().findings;
         matches!(&findings[..], [Finding::Certificate(text)] if text.ends_with("has expired"))
     })
     .await;

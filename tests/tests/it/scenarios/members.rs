@@ -99,3 +99,13 @@ pub(crate) async fn a_view_settles_after_a_join(setup: Setup) {
     late.wait_until_settled(memberlist_tests::MAX_WAIT).await.unwrap();
     assert_eq!(late.member_count(), 4);
 }
+
+pub(crate) async fn members_without_a_fault_have_no_findings(setup: Setup) {
+    let nodes = Cluster::new(setup).joined(3).await;
+    for node in &nodes {
+        until_async("probes have been answered", async || node.stats().await.unwrap().probes >= 3)
+            .await;
+        let health = node.health().await.unwrap();
+        assert_eq!((health.score, health.findings), (0, Vec::new()));
+    }
+}
