@@ -25,7 +25,7 @@ jobs:
       fail-fast: false
       matrix:
         # The stages of one job share their builds.
-        stages: [lint, test system interop demo, simulate, package platforms]
+        stages: [lint, test system interop demo, simulate search, package platforms]
     steps:
       - uses: actions/checkout@v4
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
@@ -57,4 +57,4 @@ jobs:
       # Tests compare the documents with the code, line by line.
       - run: git config --global core.autocrlf false
       - uses: actions/checkout@v4
-      - run: cargo test --workspace --exclude memberlist-bench --exclude memberlist-simulator --no-fail-fast
+      - run: cargo test --workspace --exclude memberlist-bench --exclude memberlist-simulator --exclude memberlist-search --no-fail-fast

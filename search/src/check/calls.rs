@@ -1,0 +1,228 @@
+//! The promises about reliable messages and requests.
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::time::Duration;
+
+use super::limits::transfer;
+use super::sample::Sample;
+use super::{Promise, report};
+use crate::run::{Process, World};
+use crate::scenario::{Action, CallKind, Handler, Reach};
+
+/// The number of calls that a node has on their way to one member. Further ones wait for their turn.
+const CONCURRENT_CALLS: usize = 32;
+/// The precision of timers.
+const TICK: Duration = Duration::from_millis(2);
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum End {
+    Delivered,
+    WrongAnswer,
+    Failed {
+        error: String,
+        may_be_delivered: bool,
+    },
+    /// The caller has dropped the future, or was killed.
+    Dropped,
+}
+
+pub(crate) struct Call {
+    from: Rc<Process>,
+    /// The latest process with the receiver's name when the call began.
+    to: Rc<Process>,
+    kind: CallKind,
+    bytes: usize,
+    began: Duration,
+    end: Option<(End, Duration)>,
+    /// The ids of the processes that have received the payload.
+    receivers: Vec<usize>,
+}
+
+impl Call {
+    pub(crate) fn new(
+        from: &Rc<Process>,
+        to: &Rc<Process>,
+        kind: CallKind,
+        bytes: usize,
+        began: Duration,
+    ) -> Self {
+        let (from, to) = (Rc::clone(from), Rc::clone(to));
+        Self { from, to, kind, bytes, began, end: None, receivers: Vec::new() }
+    }
+
+    fn report(&self, world: &World, promise: Promise, number: usize, what: &str) {
+        let Self { from, to, kind, .. } = self;
+        let detail = format!("call {number} of {from} to {to} ({kind:?}) {what}");
+        report(world, promise, self.began, Some((from, to)), &detail);
+    }
+
+    /// Returns whether the call has a receipt. Go's format has none, and a mixed cluster may send messages in it.
+    fn has_receipt(&self, world: &World) -> bool {
+        self.kind != CallKind::Message || world.scenario.settings.is_native()
+    }
+}
+
+/// All calls of a run, by their numbers.
+#[derive(Default)]
+pub(crate) struct Ledger {
+    calls: RefCell<Vec<Call>>,
+    /// The calls that were open at the last sample, or have begun since.
+    unchecked: RefCell<BTreeSet<usize>>,
+}
+
+impl Ledger {
+    /// Returns the number of the call.
+    pub(crate) fn begin(&self, call: Call) -> usize {
+        let mut calls = self.calls.borrow_mut();
+        calls.push(call);
+        self.unchecked.borrow_mut().insert(calls.len() - 1);
+        calls.len() - 1
+    }
+
+    pub(crate) fn end(&self, number: usize, end: End, at: Duration) {
+        self.calls.borrow_mut()[number].end = Some((end, at));
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.calls.borrow().len()
+    }
+
+    pub(crate) fn sender_and_kind(&self, number: usize) -> (Rc<Process>, CallKind) {
+        let call = &self.calls.borrow()[number];
+        (Rc::clone(&call.from), call.kind)
+    }
+
+    pub(crate) fn deliver(&self, world: &World, number: usize, receiver: &Process) {
+        let call = &mut self.calls.borrow_mut()[number];
+        // A restarted process remembers no messages, so it may get the repetition of one.
+        let is_repeated = match call.kind {
+            CallKind::Message => call.receivers.contains(&receiver.id),
+            CallKind::Request { .. } => !call.receivers.is_empty(),
+        };
+        call.receivers.push(receiver.id);
+        if is_repeated && call.has_receipt(world) {
+            call.report(world, Promise::AtMostOnce, number, "was delivered twice");
+        }
+        if receiver.name != call.to.name && call.has_receipt(world) {
+            call.report(
+                world,
+                Promise::ResultIsTrue,
+                number,
+                &format!("was delivered to {receiver}"),
+            );
+        }
+    }
+
+    /// Compares the results with the deliveries. All queues must be empty.
+    pub(crate) fn check_deliveries(&self, world: &World) {
+        for (number, call) in self.calls.borrow().iter().enumerate() {
+            let is_delivered = !call.receivers.is_empty();
+            let wrong = match call.end.as_ref().map(|(end, _)| end) {
+                Some(End::WrongAnswer) => "got the answer to another request",
+                Some(End::Delivered) if !is_delivered && call.has_receipt(world) => {
+                    "succeeded, but was not delivered"
+                }
+                Some(End::Failed { may_be_delivered: false, .. }) if is_delivered => {
+                    "was delivered, against its error"
+                }
+                _ => continue,
+            };
+            call.report(world, Promise::ResultIsTrue, number, wrong);
+        }
+    }
+}
+
+pub(super) fn check(sample: &Sample<'_>) {
+    let ledger = &sample.world.checks.calls;
+    let calls = ledger.calls.borrow();
+    ledger.unchecked.borrow_mut().retain(|&number| {
+        let call = &calls[number];
+        match &call.end {
+            Some((End::Failed { error, .. }, _)) if must_succeed(sample, call) => {
+                call.report(
+                    sample.world,
+                    Promise::CallSucceeds,
+                    number,
+                    &format!("failed: {error}"),
+                );
+            }
+            Some(_) => {}
+            None => return check_open(sample, number, call),
+        }
+        false
+    });
+}
+
+/// Returns the time that the transfers of the call, and of all calls that can be ahead of it, may take.
+fn transfer_time(sample: &Sample<'_>, call: &Call) -> Duration {
+    let round_trip = sample.round_trip(call.began);
+    let period = sample.period(call.began, sample.limits.protocol.stream_timeout);
+    let ahead = sample.world.scenario.during(&period).filter_map(|step| match step.action {
+        Action::Calls(calls) if calls.from.contains(call.from.slot) => {
+            Some(transfer(calls.bytes, round_trip) * calls.times.div_ceil(CONCURRENT_CALLS as u32))
+        }
+        _ => None,
+    });
+    transfer(call.bytes, round_trip) + ahead.sum::<Duration>()
+}
+
+/// Returns whether both ends are members with a working link, and the handler answers well within the timeout.
+fn must_succeed(sample: &Sample<'_>, call: &Call) -> bool {
+    let stream_timeout = sample.limits.protocol.stream_timeout;
+    let since = call.began.saturating_sub(stream_timeout);
+    let transfer = transfer_time(sample, call);
+    let has_time = match call.kind {
+        CallKind::Message => true,
+        CallKind::Request { timeout, handler: Handler::Works(work) } => {
+            (work + transfer) * 2 < timeout
+        }
+        CallKind::Request { timeout, handler: Handler::Nested } => transfer * 4 < timeout,
+    };
+    let is_stalled =
+        |process: &Process| sample.world.scenario.is_stalled(process.slot, &(since..=sample.now));
+    has_time
+        && sample.round_trip(since) * 2 < stream_timeout
+        && !is_stalled(&call.from)
+        && !is_stalled(&call.to)
+        && sample.members_since(&call.from, &call.to, since) >= Reach::Full
+}
+
+/// Checks a call that has not ended. Returns whether it needs further checks.
+fn check_open(sample: &Sample<'_>, number: usize, call: &Call) -> bool {
+    let (scenario, stream_timeout) =
+        (&sample.world.scenario, sample.limits.protocol.stream_timeout);
+    let (age, period) = (sample.now - call.began, call.began..=sample.now);
+    let is_late = match call.kind {
+        CallKind::Request { timeout, .. } => age > timeout + TICK,
+        // A message waits for the receiver's application, and for a host that sends slowly.
+        CallKind::Message => {
+            age > stream_timeout * 5
+                && age > stream_timeout * 5 + transfer_time(sample, call)
+                && !scenario.is_stalled(call.to.slot, &period)
+                && sample.members_since(&call.from, &call.to, call.began) >= Reach::Full
+        }
+    };
+    let is_for_removed = age > stream_timeout
+        && !call.to.is_running()
+        && sample.view_of(&call.from).is_some_and(|view| {
+            view.node.member(&call.to.name).is_none_or(|it| !it.state.is_live())
+        });
+    let is_overdue = is_late || is_for_removed;
+    if !is_overdue || scenario.is_paused(call.from.slot, &period) {
+        return true;
+    }
+    if is_late {
+        call.report(sample.world, Promise::CallEndsInTime, number, "has not ended");
+        return false;
+    }
+    let detail = || {
+        format!(
+            "call {number} of {} ({:?}) still waits for the removed {}",
+            call.from, call.kind, call.to
+        )
+    };
+    sample.limit(Promise::CallEndsAtDeath, (&call.from, &call.to), |_| stream_timeout * 4, detail);
+    true
+}

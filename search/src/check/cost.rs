@@ -1,0 +1,66 @@
+//! The promises about cost: after its faults and its work, a cluster is as idle as a fresh one.
+
+use std::time::Duration;
+
+use stats_alloc::INSTRUMENTED_SYSTEM;
+use tokio::runtime::Handle;
+use tokio::time::sleep;
+
+use super::{Promise, report};
+use crate::run::World;
+
+const MEASURED_SECONDS: usize = 60;
+/// The bytes per second that a node may send for failed members and seeds: reconnects and seed checks.
+const RECONNECT_BYTES_PER_SECOND: usize = 100;
+/// The bytes that a node may keep of its past: tombstones, the history of probes, and spare capacity.
+const HISTORY_BYTES: usize = 256 << 10;
+/// The bytes with which a receiver remembers one delivered message.
+const MESSAGE_ID_BYTES: usize = 128;
+
+/// The cost of all nodes together.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Cost {
+    tasks: usize,
+    streams: usize,
+    bytes_per_second: usize,
+    pub(crate) heap_bytes: usize,
+}
+
+/// Returns the bytes that this process has allocated and not freed.
+pub(crate) fn heap_bytes() -> usize {
+    let stats = INSTRUMENTED_SYSTEM.stats();
+    stats.bytes_allocated - stats.bytes_deallocated
+}
+
+/// Measures everything but the memory. Tasks and streams count at their minimum, since exchanges come and go.
+pub(crate) async fn measure(world: &World) -> Cost {
+    let mut cost =
+        Cost { tasks: usize::MAX, streams: usize::MAX, bytes_per_second: 0, heap_bytes: 0 };
+    let sent_before = world.meter.sent_bytes();
+    for _ in 0..MEASURED_SECONDS {
+        sleep(Duration::from_secs(1)).await;
+        cost.tasks = cost.tasks.min(Handle::current().metrics().num_alive_tasks());
+        cost.streams = cost.streams.min(world.meter.open_streams());
+    }
+    cost.bytes_per_second = (world.meter.sent_bytes() - sent_before) / MEASURED_SECONDS;
+    cost
+}
+
+pub(crate) fn compare(world: &World, used: Cost, fresh: Cost, members: usize) {
+    // A node may always be dialling a lost member and a lost seed. Each dial has two tasks at most.
+    let dials = 2 * members;
+    let history = HISTORY_BYTES * members + MESSAGE_ID_BYTES * world.checks.calls.count();
+    let reconnects = fresh.bytes_per_second / 2 + RECONNECT_BYTES_PER_SECOND * members;
+    let limits = [
+        (Promise::IdleTasks, "tasks", used.tasks, fresh.tasks, 2 * dials),
+        (Promise::IdleStreams, "streams", used.streams, fresh.streams, dials),
+        (Promise::IdleMemory, "bytes", used.heap_bytes, fresh.heap_bytes, history),
+        (Promise::IdleTraffic, "B/s", used.bytes_per_second, fresh.bytes_per_second, reconnects),
+    ];
+    for (promise, unit, used, fresh, allowance) in limits {
+        if used > fresh + allowance {
+            let detail = format!("{members} idle nodes need {used} {unit}, and fresh ones {fresh}");
+            report(world, promise, world.scenario.end(), None, &detail);
+        }
+    }
+}

@@ -1,0 +1,194 @@
+//! The promises about keys.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::time::Duration;
+
+use memberlist::security::Fingerprint;
+use memberlist::{KeyReport, KeysError, NodeId};
+
+use super::limits::MINUTE;
+use super::sample::Sample;
+use super::{Promise, report};
+use crate::run::{Process, World};
+use crate::scenario::{KeyCommand, Reach};
+
+/// The number of stream timeouts that a command may take. Each of its rounds can wait for a silent member.
+const COMMAND_TIMEOUTS: u32 = 20;
+
+pub(crate) struct Command {
+    by: Rc<Process>,
+    kind: KeyCommand,
+    key: Fingerprint,
+    /// Whether the command may lock members out: it is forced, or its process is not known to be part of the cluster.
+    may_lock_out: bool,
+    began: Duration,
+    began_in_whole_cluster: bool,
+    ended: Option<Duration>,
+}
+
+impl Command {
+    pub(crate) fn new(
+        world: &World,
+        by: &Rc<Process>,
+        kind: KeyCommand,
+        key: Fingerprint,
+        is_forced: bool,
+    ) -> Self {
+        Self {
+            by: Rc::clone(by),
+            kind,
+            key,
+            may_lock_out: is_forced || !by.is_established.get(),
+            began: world.now(),
+            began_in_whole_cluster: world.checks.history.borrow().is_whole,
+            ended: None,
+        }
+    }
+}
+
+/// All key commands of a run, and their effects.
+#[derive(Default)]
+pub(crate) struct Commands {
+    commands: RefCell<Vec<Command>>,
+    /// The keys that any node has had.
+    seen: RefCell<BTreeSet<Fingerprint>>,
+    /// The keys that a command has removed from all live members, each with the process that ran the command.
+    removed: RefCell<BTreeMap<Fingerprint, Rc<Process>>>,
+}
+
+impl Commands {
+    /// Returns the number of the command.
+    pub(crate) fn begin(&self, command: Command) -> usize {
+        if command.kind != KeyCommand::Remove {
+            self.removed.borrow_mut().remove(&command.key);
+        }
+        let mut commands = self.commands.borrow_mut();
+        commands.push(command);
+        commands.len() - 1
+    }
+
+    /// `result` is `None` if the command's process was killed.
+    pub(crate) fn end(
+        &self,
+        world: &World,
+        number: usize,
+        result: Option<Result<KeyReport, KeysError>>,
+    ) {
+        self.commands.borrow_mut()[number].ended = Some(world.now());
+        let commands = self.commands.borrow();
+        let command = &commands[number];
+        let overlaps = |other: &&Command| other.ended.is_none_or(|at| at >= command.began);
+        let was_alone = commands.iter().filter(overlaps).count() == 1;
+        match result.filter(|_| was_alone) {
+            Some(Ok(report)) if report.is_complete() => self.note_removal(command),
+            Some(Err(error)) if command.kind == KeyCommand::RotateTo => {
+                check_failure(world, command, &error)
+            }
+            _ => {}
+        }
+    }
+
+    fn note_removal(&self, command: &Command) {
+        let is_removed = |key: &&Fingerprint| match command.kind {
+            KeyCommand::Remove => **key == command.key,
+            KeyCommand::RotateTo => **key != command.key,
+            KeyCommand::Install | KeyCommand::Activate => false,
+        };
+        let seen = self.seen.borrow();
+        let removed = seen.iter().filter(is_removed).map(|key| (*key, Rc::clone(&command.by)));
+        self.removed.borrow_mut().extend(removed);
+    }
+}
+
+/// On a network without faults, a rotation must succeed while members join and leave. Only failed members may block it.
+fn check_failure(world: &World, command: &Command, error: &KeysError) {
+    let running = world.running();
+    let is_running = |name: &NodeId| running.iter().any(|it| it.name == name.as_str());
+    let is_blocked = matches!(error, KeysError::WouldLockOut { report, .. } if !report.failed.iter().any(is_running));
+    let since = command.began.saturating_sub(MINUTE);
+    let is_undisturbed = command.began_in_whole_cluster
+        && command.by.is_running()
+        && !world.scenario.has_faults(&(since..=world.now()))
+        && world.stopped_since(since).iter().all(|it| it.has_left())
+        && !running.iter().any(|it| world.has_twin(it, since));
+    if is_undisturbed && !is_blocked {
+        let by = &*command.by;
+        let detail = format!("the rotation of {by} failed: {error}");
+        report(world, Promise::RotationSucceeds, command.began, Some((by, by)), &detail);
+    }
+}
+
+pub(super) fn check(sample: &Sample<'_>) {
+    if !sample.world.scenario.settings.has_keys {
+        return;
+    }
+    let Commands { commands, seen, removed } = &sample.world.checks.keys;
+    seen.borrow_mut().extend(sample.views.iter().flat_map(|view| &view.keys));
+    establish(sample);
+    if !commands.borrow().iter().any(|command| command.may_lock_out) {
+        check_lockouts(sample);
+    }
+    for (key, remover) in removed.borrow().iter() {
+        check_removed(sample, key, remover);
+    }
+    for command in commands.borrow().iter().filter(|it| it.ended.is_none()) {
+        check_open(sample, command);
+    }
+}
+
+fn check_open(sample: &Sample<'_>, Command { by, kind, began, .. }: &Command) {
+    if !sample.world.scenario.is_paused(by.slot, &(*began..=sample.now)) {
+        let round = sample.limits.protocol.stream_timeout + sample.round_trip(*began);
+        let limit = |_| round * COMMAND_TIMEOUTS + MINUTE;
+        let detail = || format!("{kind:?} of {by} has not ended");
+        sample.limit(Promise::KeyCommandEnds, (by, by), limit, detail);
+    }
+}
+
+/// Marks the processes that all others list as established.
+///
+/// One of those others must be established itself, or the cluster must be forming. Otherwise none of them may have a
+/// record of the failed members.
+fn establish(sample: &Sample<'_>) {
+    let is_established = |process: &Process| process.is_established.get();
+    let is_forming = !sample.processes.iter().any(|it| is_established(it))
+        && sample.views.len() >= sample.world.scenario.settings.members;
+    if !is_forming && !sample.views.iter().any(|view| is_established(&view.process)) {
+        return;
+    }
+    for view in sample.views.iter().filter(|it| !it.has_twin && !is_established(&it.process)) {
+        let is_listed_by_all = sample.views.iter().all(|it| it.lists(view) && view.lists(it));
+        view.process.is_established.set(is_listed_by_all);
+    }
+}
+
+/// A member that has missed a step must get the new key when it returns.
+fn check_lockouts(sample: &Sample<'_>) {
+    for (one, other) in sample.pairs().filter(|(one, other)| !one.shares_keys(other)) {
+        let pair = (&*one.process, &*other.process);
+        let can_return = sample.world.is_seed(pair.1) && sample.link(one, other) >= Reach::Full;
+        if can_return && pair.0.is_established.get() && pair.1.is_established.get() {
+            let limit = |since| sample.limits.merge(sample.round_trip(since)) + MINUTE;
+            let detail = || {
+                format!(
+                    "{} has the keys {:?}, and {} has {:?}",
+                    pair.0, one.keys, pair.1, other.keys
+                )
+            };
+            sample.limit(Promise::NoLockout, pair, limit, detail);
+        }
+    }
+}
+
+fn check_removed(sample: &Sample<'_>, key: &Fingerprint, remover: &Process) {
+    let Some(remover) = sample.view_of(remover) else { return };
+    for holder in sample.views.iter().filter(|view| view.keys.contains(key) && !view.has_twin) {
+        if remover.lists(holder) && sample.reach(remover, holder) >= Reach::Full {
+            let pair = (&*remover.process, &*holder.process);
+            let detail = || format!("{} has key {key}, which {} has removed", pair.1, pair.0);
+            sample.limit(Promise::RemovedKeyStaysAway, pair, |_| MINUTE, detail);
+        }
+    }
+}

@@ -1,0 +1,153 @@
+//! The promises about member lists.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use memberlist::Member;
+
+use super::limits::MINUTE;
+use super::sample::{Sample, View};
+use super::{Promise, health, report};
+use crate::run::Process;
+use crate::scenario::Reach;
+
+/// How long a stopped process may stay in member lists, if a last survivor lists it.
+const STOP_MEMORY: Duration = Duration::from_secs(240);
+
+/// The removals that nodes have reported since the last sample.
+#[derive(Default)]
+pub(crate) struct Removals(RefCell<Vec<(Rc<Process>, Member, Duration)>>);
+
+impl Removals {
+    pub(crate) fn note_removal(&self, observer: &Rc<Process>, member: &Member, at: Duration) {
+        self.0.borrow_mut().push((Rc::clone(observer), member.clone(), at));
+    }
+}
+
+pub(super) fn check(sample: &Sample<'_>) {
+    for (observer, member, at) in sample.world.checks.members.0.take() {
+        check_removal(sample, &observer, &member, at);
+    }
+    for observer in sample.views.iter().filter(|view| !view.has_twin) {
+        let listed = sample.processes.iter().filter(|process| observer.listed[process.id]);
+        for stopped in listed.filter(|process| !process.is_running()) {
+            check_stopped(sample, observer, stopped);
+        }
+    }
+    for (observer, other) in sample.pairs().filter(|(observer, other)| !observer.lists(other)) {
+        check_unlisted(sample, observer, other);
+    }
+    for (one, other) in sample.all_pairs().filter(|(a, b)| a.process.name == b.process.name) {
+        check_twins(sample, one, other);
+    }
+}
+
+/// A node must not remove a member that it could reach for as long as any suspicion lasts.
+fn check_removal(sample: &Sample<'_>, observer: &Process, member: &Member, at: Duration) {
+    let Some(removed) = sample.views.iter().find(|view| view.process.matches(member)) else {
+        return;
+    };
+    let has_twin = removed.has_twin || sample.view_of(observer).is_none_or(|view| view.has_twin);
+    let since = at.saturating_sub(sample.limits.longest_suspicion() + sample.round_trip(at));
+    if !has_twin && sample.reach_since(observer, &removed.process, since) >= Reach::Half {
+        let detail = format!("{observer} lists {} as {}", removed.process, member.state);
+        let parties = Some((observer, &*removed.process));
+        report(sample.world, Promise::NoWrongDeath, since, parties, &detail);
+    }
+}
+
+fn check_stopped(sample: &Sample<'_>, observer: &View, stopped: &Process) {
+    let (limits, process) = (sample.limits, &*observer.process);
+    let detail = || format!("{process} still lists {stopped}");
+    // The processes that show the observer that its network works: its members, and for a seed also the joiners.
+    let is_company = |it: &&View| {
+        it.process.id != process.id && (observer.lists(it) || sample.world.is_seed(process))
+    };
+    let company = || sample.views.iter().filter(is_company);
+    let limit = |since| {
+        let removal = limits.removal(sample.round_trip(since));
+        let start = sample.now.saturating_sub(removal);
+        let had_company =
+            company().any(|it| sample.reach_since(process, &it.process, start) >= Reach::Full);
+        if had_company { removal } else { removal + limits.isolation() }
+    };
+    health::note_wrong_view(sample, observer, stopped, limit, detail);
+    let has_company = company().any(|it| sample.reach(observer, it) >= Reach::Full);
+    if has_company || !sample.world.scenario.has_faults(&(sample.now..=sample.now)) {
+        let calm_limit = calm_removal(sample, stopped).filter(|_| has_company);
+        let limit = |since| calm_limit.unwrap_or_else(|| limit(since));
+        sample.limit(Promise::StoppedIsRemoved, (process, stopped), limit, detail);
+    }
+}
+
+/// Returns the limit for the removal of a process that has stopped alone, in a calm cluster.
+fn calm_removal(sample: &Sample<'_>, stopped: &Process) -> Option<Duration> {
+    let (at, how) = stopped.stopped.get()?;
+    let is_alone = sample.world.stopped_since(at.saturating_sub(STOP_MEMORY)).len() == 1;
+    (is_alone && sample.is_calm(at, 1)).then(|| sample.limits.calm_removal(how))
+}
+
+fn check_unlisted(sample: &Sample<'_>, observer: &View, other: &View) {
+    let reach = sample.reach(observer, other);
+    if reach == Reach::None {
+        return;
+    }
+    let pair = (&*observer.process, &*other.process);
+    let detail = || format!("{} does not list {}", pair.0, pair.1);
+    let limits = sample.limits;
+    // The name or the address of a stopped process is free only once that process is removed.
+    let wait_for_name = |since: Duration| {
+        let stopped = sample.world.stopped_since(since.saturating_sub(STOP_MEMORY));
+        let shares = |old: &Process, new: &Process| old.name == new.name || old.addr == new.addr;
+        let waits = stopped.iter().any(|old| shares(old, pair.0) || shares(old, pair.1));
+        if waits { limits.removal(sample.round_trip(since)) } else { Duration::ZERO }
+    };
+    let connects = |via: &View, least| {
+        !via.has_twin && sample.reach(via, observer) >= least && sample.reach(via, other) >= least
+    };
+    let is_between = |via: &View| via.lists(observer) && via.lists(other) && observer.lists(via);
+    if sample.views.iter().any(|via| is_between(via) && connects(via, Reach::Half)) {
+        let limit = |since| match wait_for_name(since) {
+            Duration::ZERO if is_calm_join(sample, since) => limits.calm_spread(),
+            wait => wait + limits.spread(sample.round_trip(since)),
+        };
+        sample.limit(Promise::NewIsListed, pair, limit, detail);
+    }
+    let has_common_seed =
+        sample.views.iter().any(|via| is_common_seed(sample, via) && connects(via, Reach::Full));
+    if has_common_seed && reach >= Reach::Full {
+        let limit = |since| wait_for_name(since) + limits.merge(sample.round_trip(since));
+        sample.limit(Promise::OneCluster, pair, limit, detail);
+        health::note_wrong_view(sample, observer, pair.1, limit, detail);
+    }
+}
+
+/// Returns whether processes have only started, in a cluster that compares its views.
+fn is_calm_join(sample: &Sample<'_>, since: Duration) -> bool {
+    sample.world.scenario.settings.is_native()
+        && sample.is_calm(since, usize::MAX)
+        && sample.processes.iter().all(|process| process.is_running())
+}
+
+/// Returns whether the process runs at a seed's address, and the members may join it there.
+///
+/// Without a label or a key, a process with another name at that address could belong to another cluster.
+fn is_common_seed(sample: &Sample<'_>, view: &View) -> bool {
+    let (world, settings) = (sample.world, &sample.world.scenario.settings);
+    world.is_seed(&view.process)
+        && (settings.has_label || settings.has_keys || !world.is_renamed_seed(&view.process))
+}
+
+/// Of two processes with one name, at most one may act as a healthy member.
+fn check_twins(sample: &Sample<'_>, one: &View, other: &View) {
+    let have_common_member = sample.views.iter().any(|via| {
+        let is_member = |twin: &View| twin.lists(via) && sample.reach(twin, via) >= Reach::Full;
+        !via.has_twin && is_member(one) && is_member(other)
+    });
+    if have_common_member && one.is_healthy() && other.is_healthy() {
+        let pair = (&*one.process, &*other.process);
+        let detail = || format!("{} and {} are both healthy members", pair.0, pair.1);
+        sample.limit(Promise::OneProcessPerName, pair, |_| MINUTE, detail);
+    }
+}

@@ -1,0 +1,118 @@
+//! The promises about member state.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use super::limits::{MINUTE, transfer};
+use super::sample::{Pair, Sample, View};
+use super::{Promise, health, report};
+use crate::run::{Node, Process, World};
+use crate::scenario::{Reach, SMALL_BYTES};
+
+/// The key under which each process publishes its id. It shows whose map a copy is, in any wire format.
+pub(crate) const PROCESS_KEY: &str = "process";
+const SMALL_CHANGE_LIMIT: Duration = Duration::from_secs(1);
+
+/// For each outdated copy: the version that it lacks, and since when.
+#[derive(Default)]
+pub(super) struct Lags(RefCell<BTreeMap<Pair, (u64, Duration)>>);
+
+/// Returns the version of the owner's map at this node. It is 0 for no map, or the map of an earlier process.
+fn version_at(node: &Node, owner: &Process) -> u64 {
+    let copy = node.member_state(&owner.name);
+    let is_owners = copy.get_str(PROCESS_KEY).and_then(|id| id.parse().ok()) == Some(owner.id);
+    if is_owners { copy.version() } else { 0 }
+}
+
+pub(super) fn check(sample: &Sample<'_>) {
+    let lags = &sample.world.checks.state.0;
+    let earlier = lags.take();
+    for owner in sample.views.iter().filter(|view| !view.has_twin) {
+        let current = version_at(&owner.node, &owner.process);
+        for reader in sample.views.iter().filter(|view| !view.has_twin && view.lists(owner)) {
+            let version = version_at(&reader.node, &owner.process);
+            if version >= current {
+                continue;
+            }
+            let pair = (reader.process.id, owner.process.id);
+            let lag = earlier.get(&pair).copied().filter(|(lacked, _)| version < *lacked);
+            let (lacked, since) = lag.unwrap_or((current, sample.now));
+            lags.borrow_mut().insert(pair, (lacked, since));
+            if since < sample.now {
+                check_lag(sample, reader, owner, lacked, since);
+            }
+        }
+    }
+}
+
+fn check_lag(sample: &Sample<'_>, reader: &View, owner: &View, lacked: u64, since: Duration) {
+    let pair = (&*reader.process, &*owner.process);
+    let detail = || format!("{} lacks version {lacked} of the map of {}", pair.0, pair.1);
+    let breach = |promise| report(sample.world, promise, since, Some(pair), &detail());
+    let (age, round_trip) = (sample.now - since, sample.round_trip(since));
+    if age > SMALL_CHANGE_LIMIT + transfer(SMALL_BYTES, round_trip)
+        && is_small_change(sample, pair, since)
+    {
+        breach(Promise::SmallChangeIsFast);
+    }
+    let bytes =
+        sample.views.iter().map(|view| view.node.member_state(view.node.name()).size()).sum();
+    let limit = sample.limits.map(bytes, round_trip);
+    if age > limit && sample.members_since(pair.0, pair.1, sample.now - limit) >= Reach::Half {
+        breach(Promise::MapsAgree);
+    }
+    health::note_wrong_view(sample, reader, pair.1, |_| limit, detail);
+}
+
+/// Returns whether only the traffic of other members can have delayed the change.
+fn is_small_change(
+    sample: &Sample<'_>,
+    (reader, owner): (&Process, &Process),
+    since: Duration,
+) -> bool {
+    let before = since.saturating_sub(MINUTE / 4);
+    sample.world.scenario.settings.is_native()
+        && owner.last_heavy_write.get().is_none_or(|at| at + MINUTE < since)
+        && sample.world.stopped_since(since.saturating_sub(MINUTE)).is_empty()
+        && sample.is_calm(since, 0)
+        && sample.members_since(reader, owner, before) == Reach::Perfect
+}
+
+/// Returns the versions of the maps that all running seeds of a new process have.
+pub(crate) fn common_maps(world: &World, new: &Process) -> Vec<(Rc<Process>, u64)> {
+    let mut others = world.running();
+    others.retain(|process| process.id != new.id);
+    let seeds: Vec<Node> =
+        others.iter().filter(|it| world.is_seed(it)).filter_map(|it| it.node()).collect();
+    let common = |owner: Rc<Process>| {
+        let version = seeds.iter().map(|seed| version_at(seed, &owner)).min()?;
+        Some((owner, version))
+    };
+    others.into_iter().filter_map(common).collect()
+}
+
+/// A node that has settled on a network without faults must have the maps that its seeds had at its start.
+pub(crate) fn check_settled(world: &World, new: &Process, common_maps: &[(Rc<Process>, u64)]) {
+    let Some(node) = new.node() else { return };
+    let since = new.started;
+    let is_undisturbed = !world.scenario.has_faults(&(since..=world.now()))
+        && world.stopped_since(since).is_empty()
+        && !world.has_twin(new, Duration::ZERO);
+    if !is_undisturbed || !world.scenario.settings.is_native() {
+        return;
+    }
+    let members = node.members();
+    for (owner, version) in common_maps {
+        let is_member = members.iter().any(|member| owner.matches(member));
+        if is_member
+            && !world.has_twin(owner, Duration::ZERO)
+            && version_at(&node, owner) < *version
+        {
+            let detail =
+                format!("{new} has settled without version {version} of the map of {owner}");
+            report(world, Promise::SettledHasMaps, since, Some((new, owner)), &detail);
+        }
+    }
+}

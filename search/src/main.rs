@@ -1,0 +1,170 @@
+//! A fault search over whole nodes: `docs/SEARCH.md` has its commands and its promises.
+//!
+//! | module | content |
+//! |---|---|
+//! | [`scenario`] | the settings and steps that a seed draws |
+//! | [`run`] | the processes of one run, their applications, and the operator |
+//! | [`check`] | the promises, and the list of known bugs |
+//! | [`search`], [`shrink`] | many seeds; the shortest form of one failure |
+
+mod check;
+mod run;
+mod scenario;
+mod search;
+mod shrink;
+
+use std::alloc::System;
+use std::fmt::Display;
+use std::io::Write;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::Parser;
+use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
+
+use crate::check::Violation;
+use crate::run::{Options, Plant, run};
+use crate::scenario::Scenario;
+
+type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
+
+/// The real time after which one seed of a search counts as hung. A loop that never waits stops the virtual clock.
+const HANG_TIME: Duration = Duration::from_secs(600);
+
+#[global_allocator]
+static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
+
+/// Searches for broken promises in clusters of real nodes, in virtual time.
+///
+/// The exit status is 1 if a promise is broken and no known bug explains it.
+#[derive(Parser)]
+#[command(version)]
+enum Command {
+    /// Run a range of seeds, and shrink the first failures
+    Run(search::Search),
+    /// Print the steps and the events of one seed
+    Show {
+        seed: u64,
+        /// Keep only the steps with these numbers, such as 0,3,4
+        #[arg(long, value_delimiter = ',', num_args = 0..=1)]
+        steps: Option<Vec<usize>>,
+    },
+    /// Drop the steps of a seed that its first violation does not need
+    Shrink {
+        seed: u64,
+        /// Keep the violation of this known bug instead
+        #[arg(long, value_name = "NAME")]
+        known: Option<String>,
+    },
+    /// Plant bugs on purpose, and fail unless the checks find each of them
+    Plant,
+    /// Print the outcome of one seed as JSON, for `run`
+    #[command(hide = true)]
+    Outcome { seed: u64 },
+}
+
+fn main() -> ExitCode {
+    let command = Command::parse();
+    check::catch_panics(!matches!(command, Command::Plant));
+    let passed = match command {
+        Command::Run(search) => search.run(),
+        Command::Show { seed, steps } => show(seed, steps),
+        Command::Shrink { seed, known } => shrink(seed, known),
+        Command::Plant => Ok(plant()),
+        Command::Outcome { seed } => outcome(seed),
+    };
+    match passed {
+        Ok(passed) => ExitCode::from(u8::from(!passed)),
+        Err(error) => fail(error),
+    }
+}
+
+/// Prints a line. If the reader has gone, as `head` does, the process exits.
+fn print(line: impl Display) {
+    match writeln!(std::io::stdout(), "{line}") {
+        Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => std::process::exit(1),
+        Err(error) => fail(error),
+        Ok(()) => {}
+    }
+}
+
+#[allow(clippy::print_stderr, reason = "this is the program's error message")]
+fn fail(error: impl Display) -> ! {
+    eprintln!("error: {error}");
+    std::process::exit(2)
+}
+
+fn print_violation(violation: &Violation) {
+    match &violation.known {
+        Some(name) => print(format_args!("known bug {name}: {}", violation.text)),
+        None => print(format_args!("FAILED: {}", violation.text)),
+    }
+}
+
+fn show(seed: u64, steps: Option<Vec<usize>>) -> Result<bool> {
+    let mut scenario = Scenario::draw(seed);
+    if let Some(numbers) = steps {
+        let count = scenario.steps.len();
+        if let Some(number) = numbers.iter().find(|number| **number >= count) {
+            return Err(
+                format!("seed {seed} has no step {number}; its last one is {}", count - 1).into()
+            );
+        }
+        scenario.steps.retain(|step| numbers.contains(&step.number));
+    }
+    print(&scenario);
+    let outcome = run(&scenario, Options { prints_events: true, plant: None });
+    print(format_args!("\ndigest {:016x}", outcome.digest));
+    outcome.violations.iter().for_each(print_violation);
+    Ok(outcome.violations.iter().all(|violation| violation.known.is_some()))
+}
+
+fn shrink(seed: u64, known: Option<String>) -> Result<bool> {
+    let scenario = Scenario::draw(seed);
+    let violations = run(&scenario, Options::default()).violations;
+    let Some(violation) = violations.iter().find(|violation| violation.known == known) else {
+        violations.iter().for_each(print_violation);
+        return match known {
+            Some(name) => Err(format!("seed {seed} does not show the known bug {name:?}").into()),
+            None => {
+                Err(format!("seed {seed} passes; to shrink a known bug, add --known NAME").into())
+            }
+        };
+    };
+    let (shortest, violation) = shrink::shrink(scenario, violation.clone());
+    print(shortest.to_string().trim_end());
+    print_violation(&violation);
+    let steps: Vec<String> = shortest.steps.iter().map(|step| step.number.to_string()).collect();
+    let command = "cargo run --release -p memberlist-search -- show";
+    print(format_args!("its events: {command} {seed} --steps {}", steps.join(",")));
+    Ok(violation.known.is_some())
+}
+
+fn plant() -> bool {
+    let scenario = Plant::scenario();
+    let violations = |plant| run(&scenario, Options { prints_events: false, plant }).violations;
+    let unplanted = violations(None);
+    unplanted.iter().for_each(print_violation);
+    let mut passed = unplanted.is_empty();
+    for (plant, promises) in Plant::ALL {
+        let violations = violations(Some(plant));
+        for promise in promises {
+            let is_found = violations.iter().any(|it| it.promise == *promise && it.known.is_none());
+            print(format_args!(
+                "{:6} {plant:?} breaks {promise:?}",
+                if is_found { "found" } else { "MISSED" }
+            ));
+            passed &= is_found;
+        }
+    }
+    passed
+}
+
+fn outcome(seed: u64) -> Result<bool> {
+    std::thread::spawn(|| {
+        std::thread::sleep(HANG_TIME);
+        fail(format_args!("the run has not ended after {HANG_TIME:?} of real time"))
+    });
+    print(serde_json::to_string(&run(&Scenario::draw(seed), Options::default()))?);
+    Ok(true)
+}

@@ -1,0 +1,135 @@
+//! Runs one scenario with real nodes on the in-memory network, under a paused clock.
+//!
+//! A run has four phases. The [checks](crate::check) watch all of them.
+//!
+//! 1. The members start within one second.
+//! 2. The steps happen.
+//! 3. The cluster recovers. The applications delete their data, and the operator rotates the key.
+//! 4. The idle cluster is measured, and compared with a fresh cluster of the same size.
+//!
+//! The tasks of the search run on a `LocalSet`, so the runtime counts only the tasks of the library.
+
+mod application;
+mod calls;
+mod journal;
+mod keys;
+mod plant;
+mod process;
+mod steps;
+mod transport;
+mod world;
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use serde::{Deserialize, Serialize};
+use tokio::task::{JoinSet, LocalSet, spawn_local};
+use tokio::time::sleep;
+
+use self::journal::Journal;
+pub(crate) use self::plant::Plant;
+pub(crate) use self::process::{Node, Process};
+pub(crate) use self::world::World;
+use crate::check::cost::{self, Cost};
+use crate::check::{self, Violation};
+use crate::scenario::{Ending, KeyCommand, Scenario, Settings};
+
+/// The time in which the first members start.
+const START_TIME: Duration = Duration::from_secs(1);
+/// The time that a fresh cluster gets until it is idle.
+const WARM_UP: Duration = Duration::from_secs(90);
+/// The key of the last rotation. No step uses it.
+const LAST_KEY: u8 = 9;
+
+/// The result of a run.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Outcome {
+    /// A hash of all events and packets, with their times.
+    pub(crate) digest: u64,
+    /// The first violation of each promise, and the first one of each known bug.
+    pub(crate) violations: Vec<Violation>,
+}
+
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Options {
+    pub(crate) prints_events: bool,
+    pub(crate) plant: Option<Plant>,
+}
+
+pub(crate) fn run(scenario: &Scenario, options: Options) -> Outcome {
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    let runtime = builder.enable_time().start_paused(true).build().expect("the runtime starts");
+    LocalSet::new().block_on(&runtime, async {
+        let world =
+            World::new(scenario.clone(), Journal::new(options.prints_events), options.plant);
+        let watching = spawn_local(check::watch(Rc::clone(&world)));
+        let planting = spawn_local(plant::introduce(Rc::clone(&world)));
+        live(&world).await;
+        let members = world.running().len();
+        let cost = idle_cost(&world, || watching.abort()).await;
+        planting.abort();
+        world.checks.calls.check_deliveries(&world);
+        if members > 0 {
+            cost::compare(&world, cost, fresh_cost(scenario, members).await, members);
+        }
+        Outcome { digest: world.digest(), violations: world.checks.finish(&world) }
+    })
+}
+
+async fn start_members(world: &Rc<World>) {
+    let members = world.scenario.settings.members;
+    for slot in 0..members {
+        world.start(slot, format!("n{slot}"), Settings::address(slot), None).await;
+        sleep(START_TIME / members as u32).await;
+    }
+}
+
+/// Runs the first three phases.
+async fn live(world: &Rc<World>) {
+    start_members(world).await;
+    let steps = world.scenario.steps.iter().cloned();
+    join_all(steps.map(|step| spawn_local(steps::perform(Rc::clone(world), step)))).await;
+    world.log("all steps have ended");
+    sleep(check::health::MEMORY).await;
+    // Go's format has neither key requests nor member state.
+    if world.scenario.settings.reads_native() {
+        let running = world.running();
+        if let Some(first) = running.first().filter(|_| world.scenario.settings.has_keys) {
+            let by = Rc::clone(first);
+            first.spawn(keys::command(Rc::clone(world), by, KeyCommand::RotateTo, LAST_KEY, false));
+        }
+        for process in &running {
+            application::write(world, process, 0, 0).await;
+        }
+    }
+    sleep(WARM_UP).await;
+}
+
+/// Measures the idle cluster, and stops it. The memory of the nodes is what their end frees.
+async fn idle_cost(world: &Rc<World>, stop_checks: impl FnOnce()) -> Cost {
+    let mut cost = cost::measure(world).await;
+    stop_checks();
+    // The memory of the applications must not count.
+    world.running().iter().for_each(|process| process.tasks.replace(JoinSet::new()).abort_all());
+    sleep(START_TIME).await;
+    let before = cost::heap_bytes();
+    for process in world.running() {
+        world.stop(&process, Ending::Vanish).await;
+    }
+    plant::free_memory();
+    sleep(START_TIME).await;
+    cost.heap_bytes = before.saturating_sub(cost::heap_bytes());
+    cost
+}
+
+/// Returns the cost of a cluster with the same settings that never had a fault or any work.
+async fn fresh_cost(scenario: &Scenario, members: usize) -> Cost {
+    let seeds = scenario.settings.seeds.min(members);
+    let settings = Settings { members, seeds, ..scenario.settings.clone() };
+    let fresh = Scenario { seed: scenario.seed, settings, steps: Vec::new() };
+    let world = World::new(fresh, Journal::default(), None);
+    start_members(&world).await;
+    sleep(WARM_UP).await;
+    idle_cost(&world, || {}).await
+}

@@ -1,0 +1,183 @@
+//! Bugs that are planted on purpose, to prove that each check can fail.
+//!
+//! A plant changes the run without a step in the scenario, so the checks expect a faultless cluster.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use memberlist::memory::LinkConfig;
+use memberlist::{Delegate, Refusal, Transport, WireFormat};
+use tokio::time::sleep;
+
+use super::application::noise;
+use super::keys::key;
+use super::{Node, World};
+use crate::check::Promise;
+use crate::scenario::{
+    Action, CallKind, Calls, Ending, Handler, KeyCommand, Preset, Scenario, Settings, Slots, Step,
+};
+
+const SECOND: Duration = Duration::from_secs(1);
+/// The slot of the process that most plants affect.
+const VICTIM: usize = 1;
+/// The slot that joins in the scenario for plants.
+const JOINER: usize = 5;
+
+thread_local! {
+    static LEAKED: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Plant {
+    /// A killed process keeps running.
+    Survival,
+    /// A member loses all its links.
+    Cut,
+    /// A member loses its streams.
+    NoStreams,
+    /// A member never admits the joiner.
+    Refusal,
+    /// The application waits only for members, and not until its node has settled.
+    EarlySettling,
+    DoubleDelivery,
+    LostDelivery,
+    /// Calls and key commands return minutes too late.
+    LateReturn,
+    /// A member replaces its key by one that no other member has.
+    ForeignKey,
+    /// A member gets the first key back after the rotation.
+    RestoredKey,
+    /// A member keeps tasks, streams and memory, and sends for ever.
+    Leak,
+    Panic,
+}
+
+impl Plant {
+    /// Each plant, with the promises that it must break.
+    pub(crate) const ALL: [(Self, &[Promise]); 12] = {
+        use Promise::*;
+        [
+            (Self::Survival, &[StoppedIsRemoved, WrongViewIsUnhealthy]),
+            (Self::Cut, &[NoWrongDeath, OneCluster, FaultlessIsHealthy]),
+            (Self::NoStreams, &[MapsAgree, SmallChangeIsFast, CallSucceeds, RotationSucceeds]),
+            (Self::Refusal, &[NewIsListed]),
+            (Self::EarlySettling, &[SettledHasMaps]),
+            (Self::DoubleDelivery, &[AtMostOnce]),
+            (Self::LostDelivery, &[ResultIsTrue]),
+            (Self::LateReturn, &[CallEndsInTime, CallEndsAtDeath, KeyCommandEnds]),
+            (Self::ForeignKey, &[NoLockout]),
+            (Self::RestoredKey, &[RemovedKeyStaysAway]),
+            (Self::Leak, &[IdleTasks, IdleStreams, IdleMemory, IdleTraffic]),
+            (Self::Panic, &[NoPanic]),
+        ]
+    };
+
+    /// Returns a scenario in which each plant has an effect. Without a plant, it breaks no promise.
+    pub(crate) fn scenario() -> Scenario {
+        let settings = Settings {
+            members: JOINER,
+            seeds: 1,
+            preset: Preset::Lan,
+            format: WireFormat::Native,
+            has_keys: true,
+            has_label: false,
+            zones: 0,
+            has_mesh: false,
+            keeps_streams: true,
+            shows_crashes: true,
+            delay: Duration::from_millis(1),
+        };
+        let calls = |kind, to| {
+            let (from, to) = (Slots::one(0), Slots::one(to));
+            Action::Calls(Calls { kind, from, to, times: 1, bytes: 16, dropped_after: None })
+        };
+        let request = CallKind::Request { timeout: 60 * SECOND, handler: Handler::Works(SECOND) };
+        let actions = [
+            (30, Action::Write { slots: Slots::one(VICTIM), bytes: 2_000, times: 1 }),
+            (40, calls(request, VICTIM)),
+            (80, Action::Join { slots: Slots::one(JOINER) }),
+            (
+                140,
+                Action::Keys { slot: 0, command: KeyCommand::RotateTo, key: 1, is_forced: false },
+            ),
+            (200, calls(CallKind::Message, 4)),
+            (201, Action::Stop { slots: Slots::one(4), how: Ending::Crash, restart: None }),
+        ];
+        let step = |(number, (seconds, action))| Step {
+            number,
+            at: SECOND * seconds,
+            lasts: Duration::ZERO,
+            action,
+        };
+        Scenario { seed: 0, settings, steps: actions.into_iter().enumerate().map(step).collect() }
+    }
+}
+
+/// The delegate of [`Plant::Refusal`].
+pub(super) struct RefuseJoiner;
+
+impl RefuseJoiner {
+    pub(super) fn is_for(world: &World, slot: usize) -> bool {
+        world.plant == Some(Plant::Refusal) && slot == VICTIM
+    }
+}
+
+impl Delegate for RefuseJoiner {
+    fn admit_alive(&self, node: &memberlist::Node) -> Result<(), Refusal> {
+        match node.addr == Settings::address(JOINER) {
+            true => Err(Refusal("planted".into())),
+            false => Ok(()),
+        }
+    }
+}
+
+/// Introduces the plants that act from outside. The others are conditions in the code that they affect.
+pub(super) async fn introduce(world: Rc<World>) {
+    let Some(plant) = world.plant else { return };
+    world.sleep_until(20 * SECOND).await;
+    let node = world.in_slot(VICTIM).and_then(|it| it.node()).expect("the victim runs");
+    let keys = node.keys().expect("the cluster has keys");
+    let others = (0..=JOINER).filter(|slot| *slot != VICTIM).map(Settings::address);
+    match plant {
+        Plant::Cut => world.network.partition(&[node.addr()], &others.collect::<Vec<_>>()),
+        Plant::NoStreams => {
+            let link = LinkConfig { streams_ok: false, ..LinkConfig::default() };
+            others.for_each(|other| world.network.set_link(node.addr(), other, link));
+        }
+        Plant::ForeignKey => {
+            keys.install_here(key(7)).await.expect("the keyring has room");
+            keys.activate_here(key(7).fingerprint()).await.expect("the key is installed");
+            keys.remove_here(key(0).fingerprint()).await.expect("the key is not the primary one");
+        }
+        Plant::RestoredKey => {
+            world.sleep_until(160 * SECOND).await;
+            keys.install_here(key(0)).await.expect("the keyring has room");
+        }
+        Plant::Leak => leak(&world, &node).await,
+        Plant::Panic => drop(tokio::spawn(async { panic!("this panic is planted") })),
+        _ => {}
+    }
+}
+
+async fn leak(world: &World, node: &Node) {
+    LEAKED.set(noise(0, 8 << 20));
+    let unserved = world.network.bind(Settings::address(999)).expect("the address is free");
+    // The tasks end with this future, before the fresh cluster starts.
+    let mut tasks = tokio::task::JoinSet::new();
+    for _ in 0..40 {
+        let stream = node.transport().open_stream(&unserved.advertise_addr().into(), SECOND).await;
+        tasks.spawn(async move {
+            std::future::pending::<()>().await;
+            drop(stream);
+        });
+    }
+    while node.send_to(unserved.advertise_addr(), noise(0, 1_000)).await.is_ok() {
+        sleep(SECOND / 10).await;
+    }
+}
+
+/// Frees the memory of [`Plant::Leak`], as the end of a node would.
+pub(super) fn free_memory() {
+    LEAKED.take();
+}

@@ -1,0 +1,238 @@
+//! The network and the processes of one run.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use memberlist::memory::{LinkConfig, MemoryNetwork};
+use memberlist::{Builder, Transport};
+use tempfile::TempDir;
+use tokio::time::{Instant, sleep_until};
+
+use super::application;
+use super::journal::Journal;
+use super::plant::{Plant, RefuseJoiner};
+use super::process::Process;
+use super::transport::{Meter, Metered};
+use crate::check::Checks;
+use crate::scenario::{Action, Address, Ending, Period, Scenario, Settings, Slots};
+
+/// The time limit of a leave.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(crate) struct World {
+    pub(crate) scenario: Scenario,
+    pub(crate) checks: Checks,
+    pub(crate) meter: Arc<Meter>,
+    pub(super) network: MemoryNetwork,
+    pub(super) plant: Option<Plant>,
+    /// The directory of the keyring files.
+    pub(super) keyrings: TempDir,
+    began: Instant,
+    journal: RefCell<Journal>,
+    /// All processes so far, including the stopped ones.
+    processes: RefCell<Vec<Rc<Process>>>,
+    /// The slot that has last used each address. Faults of a slot apply to its addresses.
+    hosts: RefCell<BTreeMap<SocketAddr, usize>>,
+    /// The links as the network has them.
+    links: RefCell<BTreeMap<(SocketAddr, SocketAddr), LinkConfig>>,
+    /// The number of addresses that restarts have taken.
+    new_addresses: Cell<usize>,
+}
+
+impl World {
+    pub(super) fn new(scenario: Scenario, journal: Journal, plant: Option<Plant>) -> Rc<Self> {
+        let network = MemoryNetwork::new(scenario.seed);
+        network.set_shows_crashes(scenario.settings.shows_crashes);
+        let hosts = (0..scenario.settings.members).map(|slot| (Settings::address(slot), slot));
+        let world = Self {
+            checks: Checks::new(&scenario.settings),
+            meter: Arc::default(),
+            network,
+            plant,
+            keyrings: tempfile::tempdir().expect("the directory for temporary files is writable"),
+            began: Instant::now(),
+            journal: RefCell::new(journal),
+            processes: RefCell::default(),
+            hosts: RefCell::new(hosts.collect()),
+            links: RefCell::default(),
+            new_addresses: Cell::new(0),
+            scenario,
+        };
+        Rc::new(world)
+    }
+
+    /// Returns the time since the start of the run.
+    pub(crate) fn now(&self) -> Duration {
+        self.began.elapsed()
+    }
+
+    /// Returns the period of this length that ends now.
+    pub(crate) fn last(&self, length: Duration) -> Period {
+        self.now().saturating_sub(length)..=self.now()
+    }
+
+    pub(super) async fn sleep_until(&self, time: Duration) {
+        sleep_until(self.began + time).await;
+    }
+
+    pub(crate) fn log(&self, text: impl Display) {
+        self.journal.borrow_mut().add(self.now(), text);
+    }
+
+    pub(super) fn digest(&self) -> u64 {
+        self.journal.borrow().digest(self.network.digest())
+    }
+
+    pub(crate) fn processes(&self) -> Vec<Rc<Process>> {
+        self.processes.borrow().clone()
+    }
+
+    pub(crate) fn running(&self) -> Vec<Rc<Process>> {
+        self.processes.borrow().iter().filter(|it| it.is_running()).cloned().collect()
+    }
+
+    /// Returns the processes that have stopped at this time or later.
+    pub(crate) fn stopped_since(&self, since: Duration) -> Vec<Rc<Process>> {
+        let is_recent = |it: &&Rc<Process>| !it.is_running() && it.ran_since(since);
+        self.processes.borrow().iter().filter(is_recent).cloned().collect()
+    }
+
+    /// Returns the latest process of a slot. It may have stopped.
+    pub(super) fn in_slot(&self, slot: usize) -> Option<Rc<Process>> {
+        self.processes.borrow().iter().rev().find(|process| process.slot == slot).cloned()
+    }
+
+    /// Returns the number of starts and stops in the period.
+    pub(crate) fn changes(&self, period: &Period) -> usize {
+        let processes = self.processes.borrow();
+        let times =
+            processes.iter().flat_map(|it| [Some(it.started), it.stopped.get().map(|it| it.0)]);
+        times.flatten().filter(|time| period.contains(time)).count()
+    }
+
+    /// Returns whether a process in another slot has had the same name, at this time or later.
+    pub(crate) fn has_twin(&self, process: &Process, since: Duration) -> bool {
+        let is_twin = |it: &Rc<Process>| it.slot != process.slot && it.name == process.name;
+        self.processes.borrow().iter().any(|it| is_twin(it) && it.ran_since(since))
+    }
+
+    pub(crate) fn is_seed(&self, process: &Process) -> bool {
+        self.scenario.settings.seed_addresses().any(|addr| addr == process.addr)
+    }
+
+    /// Returns whether the process is a seed, and a process with another name has had its address.
+    pub(crate) fn is_renamed_seed(&self, process: &Process) -> bool {
+        let is_other = |it: &Rc<Process>| it.addr == process.addr && it.name != process.name;
+        self.is_seed(process) && self.processes.borrow().iter().any(is_other)
+    }
+
+    /// Gives the network the faults that are active now.
+    pub(super) fn apply_faults(&self) {
+        let (now, hosts) = (self.now(), self.hosts.borrow());
+        for (&from, &from_slot) in hosts.iter() {
+            for (&to, &to_slot) in hosts.iter().filter(|(to, _)| **to != from) {
+                let link = self.scenario.link(from_slot, to_slot, now);
+                if self.links.borrow_mut().insert((from, to), link) != Some(link) {
+                    self.network.set_link(from, to, link);
+                }
+            }
+            let active = || self.scenario.steps.iter().filter(|step| step.is_active(now));
+            let rates = active().filter_map(|step| match step.action {
+                Action::Throttle { slot, bytes_per_second } if slot == from_slot => {
+                    Some(bytes_per_second)
+                }
+                _ => None,
+            });
+            self.network.set_bandwidth(from, rates.min());
+            match active()
+                .any(|step| matches!(step.action, Action::Pause { slot } if slot == from_slot))
+            {
+                true => self.network.freeze(from),
+                false => self.network.thaw(from),
+            }
+        }
+    }
+
+    /// Returns the address for the successor of a stopped process.
+    pub(super) fn address_after(&self, old: &Process, address: Address) -> SocketAddr {
+        let processes = self.processes.borrow();
+        let is_free = |addr: &SocketAddr| {
+            !processes.iter().any(|it| it.addr == *addr && it.node.borrow().is_some())
+        };
+        let mut others = processes.iter().map(|it| it.addr).filter(|addr| *addr != old.addr);
+        let free = match address {
+            Address::Same => Some(old.addr).filter(is_free),
+            Address::Reused => others.find(is_free),
+            Address::New => None,
+        };
+        free.unwrap_or_else(|| {
+            Settings::address(Slots::MAX + self.new_addresses.replace(self.new_addresses.get() + 1))
+        })
+    }
+
+    /// Starts a process. `earlier` is the stopped process whose disk it gets.
+    pub(super) async fn start(
+        self: &Rc<Self>,
+        slot: usize,
+        name: String,
+        addr: SocketAddr,
+        earlier: Option<&Process>,
+    ) {
+        let settings = &self.scenario.settings;
+        let mut config = settings.config(slot, &name);
+        config.encryption = settings.has_keys.then(|| self.encryption(slot, &name, earlier));
+        let transport = self.network.bind(addr).expect("the address is free");
+        let memory_process = transport.memory_process().expect("the transport is in memory");
+        let transport = Metered::new(transport, Arc::clone(&self.meter), settings);
+        let (builder, requests) = Builder::new(config).requests();
+        let (mut builder, messages) = builder.messages();
+        if RefuseJoiner::is_for(self, slot) {
+            builder = builder.delegate(RefuseJoiner);
+        }
+        let node = builder.start(transport).await.expect("the settings are valid");
+        let is_established = earlier.is_some_and(|it| it.is_established.get() && !it.has_left());
+        let process = Rc::new(Process {
+            id: self.processes.borrow().len(),
+            slot,
+            name,
+            addr,
+            started: self.now(),
+            stopped: Cell::new(None),
+            trouble: RefCell::default(),
+            last_heavy_write: Cell::new(None),
+            is_established: Cell::new(is_established),
+            node: RefCell::new(Some(node.clone())),
+            tasks: RefCell::default(),
+            memory_process,
+        });
+        self.log(format_args!("{process} starts in slot {slot}"));
+        self.processes.borrow_mut().push(Rc::clone(&process));
+        self.hosts.borrow_mut().insert(addr, slot);
+        self.apply_faults();
+        application::start(self, &process, node, messages, requests);
+    }
+
+    /// Ends a running process, and waits until its address is free.
+    pub(super) async fn stop(&self, process: &Process, how: Ending) {
+        let Some(node) = process.node() else { return };
+        process.stopped.set(Some((self.now(), how)));
+        self.log(format_args!("{process} stops: {how:?}"));
+        if how == Ending::Leave {
+            let left = node.leave(LEAVE_TIMEOUT).await;
+            self.log(format_args!("{process} has left: {left:?}"));
+        }
+        match how {
+            _ if self.plant == Some(Plant::Survival) && how == Ending::Crash => return,
+            Ending::Leave | Ending::Crash => self.network.crash(process.addr),
+            Ending::Vanish => self.network.vanish(process.addr),
+        }
+        process.node.take();
+        drop(process.tasks.take());
+        node.shutdown().await;
+    }
+}

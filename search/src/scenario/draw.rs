@@ -1,0 +1,315 @@
+//! Draws the scenario of a seed.
+//!
+//! Each seed enables only a few classes of steps (swarm testing), so that each class also occurs alone and many times in
+//! one run. Steps prefer the members and the times of other steps, because most bugs need two things at once.
+
+use std::time::Duration;
+
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+
+use super::{
+    Action, Address, CallKind, Calls, Effect, Ending, Handler, KeyCommand, LinkFault, Restart,
+    Scenario, Settings, Slots, Step,
+};
+
+const MAX_STEPS: usize = 24;
+const MAX_JOINERS: usize = 4;
+const LATEST_START: Duration = Duration::from_secs(180);
+/// The limits of one step keep a run at about a second of CPU time. A write counts once for each member.
+const MAX_WRITES: usize = 75_000;
+const MAX_WRITTEN_BYTES: usize = 50 << 20;
+const MAX_CALLS: usize = 1_200;
+const MAX_CALL_BYTES: usize = 16 << 20;
+/// Five calls of this size exceed the memory limit of a node's streams.
+const HUGE_BYTES: usize = 16 << 20;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Class {
+    Loss,
+    Delay,
+    HalfBlock,
+    Flap,
+    Partition,
+    Throttle,
+    Pause,
+    Stall,
+    Stop,
+    Restart,
+    Join,
+    Twin,
+    Write,
+    Messages,
+    Requests,
+    Keys,
+}
+
+/// A class that stands twice in one of these lists is drawn twice as often.
+const FAULTS: [Class; 9] = {
+    use Class::*;
+    [Loss, Loss, Delay, Delay, HalfBlock, Flap, Partition, Throttle, Pause]
+};
+const CHURN: [Class; 6] = {
+    use Class::*;
+    [Stop, Restart, Restart, Restart, Join, Twin]
+};
+const WORK: [Class; 8] = {
+    use Class::*;
+    [Write, Write, Messages, Requests, Requests, Stall, Keys, Keys]
+};
+
+pub(super) fn pick<T: Clone, const N: usize>(rng: &mut StdRng, choices: [T; N]) -> T {
+    choices[rng.random_range(0..N)].clone()
+}
+
+impl Scenario {
+    pub(crate) fn draw(seed: u64) -> Self {
+        let mut rng = StdRng::seed_from_u64(seed);
+        let settings = Settings::draw(&mut rng);
+        let next_slot = settings.members;
+        let mut draw =
+            Draw { rng, settings: &settings, focus: Vec::new(), next_slot, steps: Vec::new() };
+        let classes = draw.classes();
+        for _ in 0..draw.rng.random_range(8..=MAX_STEPS) {
+            let class = classes[draw.rng.random_range(0..classes.len())];
+            draw.add(class);
+        }
+        let mut steps = draw.steps;
+        steps.sort_by_key(|step| step.at);
+        for (number, step) in steps.iter_mut().enumerate() {
+            step.number = number;
+        }
+        Self { seed, settings, steps }
+    }
+}
+
+struct Draw<'a> {
+    rng: StdRng,
+    settings: &'a Settings,
+    /// The slot that each step prefers, including the step that is being drawn.
+    focus: Vec<usize>,
+    /// The first slot that no step has used.
+    next_slot: usize,
+    steps: Vec<Step>,
+}
+
+impl Draw<'_> {
+    fn classes(&mut self) -> Vec<Class> {
+        let mut classes = Vec::new();
+        for _ in 0..self.pick([0, 0, 1, 1, 2, 2, 3]) {
+            classes.push(pick(&mut self.rng, FAULTS));
+        }
+        for _ in 0..self.pick([0, 1, 1, 2]) {
+            classes.push(pick(&mut self.rng, CHURN));
+        }
+        for _ in 0..self.rng.random_range(1..=3) {
+            classes.push(pick(&mut self.rng, WORK));
+        }
+        classes.retain(|class| match class {
+            Class::Write | Class::Requests => self.settings.reads_native(),
+            Class::Keys => self.settings.has_keys && self.settings.reads_native(),
+            _ => true,
+        });
+        if classes.is_empty() {
+            classes.push(Class::Restart);
+        }
+        classes
+    }
+
+    fn add(&mut self, class: Class) {
+        let at = self.start();
+        let mut lasts = self.length();
+        let action = match class {
+            Class::Loss | Class::Delay | Class::HalfBlock | Class::Flap | Class::Partition => {
+                Action::Link(self.link_fault(class))
+            }
+            Class::Throttle => {
+                let bytes_per_second = self.pick([2_000, 20_000, 1_000_000]);
+                Action::Throttle { slot: self.slot(), bytes_per_second }
+            }
+            Class::Pause => Action::Pause { slot: self.slot() },
+            Class::Stall => Action::Stall { slot: self.slot() },
+            Class::Stop | Class::Restart => self.stop(class == Class::Restart),
+            Class::Join => self.join(),
+            Class::Twin => {
+                lasts += self.length();
+                Action::Twin { slot: self.empty_slot(), of: self.slot() }
+            }
+            Class::Write => self.write(&mut lasts),
+            Class::Messages | Class::Requests => Action::Calls(self.calls(class, &mut lasts)),
+            Class::Keys => self.keys(),
+        };
+        let is_instant = matches!(
+            action,
+            Action::Join { .. } | Action::Keys { .. } | Action::Stop { restart: None, .. }
+        );
+        let lasts = if is_instant { Duration::ZERO } else { lasts };
+        self.steps.push(Step { number: 0, at, lasts, action });
+    }
+
+    fn pick<T: Clone, const N: usize>(&mut self, choices: [T; N]) -> T {
+        pick(&mut self.rng, choices)
+    }
+
+    fn millis(&mut self, range: std::ops::RangeInclusive<u64>) -> Duration {
+        Duration::from_millis(self.rng.random_range(range))
+    }
+
+    /// Draws the start and the focus of a step. Most steps begin near an earlier one, and share its focus.
+    fn start(&mut self) -> Duration {
+        if self.steps.is_empty() || self.rng.random_bool(0.35) {
+            let slots = self.pick([0..self.settings.seeds, 0..self.settings.members]);
+            self.focus.push(self.rng.random_range(slots));
+            // Some steps happen while the cluster forms.
+            let range = self.pick([0..=3_000, 15_000..=60_000, 15_000..=60_000, 15_000..=120_000]);
+            return self.millis(range);
+        }
+        let other = self.rng.random_range(0..self.steps.len());
+        self.focus.push(self.focus[other]);
+        let (at, end) = (self.steps[other].at, self.steps[other].end());
+        let near = match self.rng.random_range(0..4) {
+            0 => at + self.millis(0..=20),
+            1 => at + self.millis(0..=3_000),
+            2 => at + self.millis(0..=(end - at).as_millis() as u64),
+            _ => end + self.millis(0..=3_000),
+        };
+        if near < LATEST_START { near } else { at }
+    }
+
+    fn length(&mut self) -> Duration {
+        let range = self.pick([50..=3_000, 3_000..=30_000, 30_000..=200_000]);
+        self.millis(range)
+    }
+
+    fn slot(&mut self) -> usize {
+        match self.rng.random_bool(0.5) {
+            true => self.focus[self.steps.len()],
+            false => self.rng.random_range(0..self.settings.members),
+        }
+    }
+
+    fn empty_slot(&mut self) -> usize {
+        self.next_slot += 1;
+        self.next_slot - 1
+    }
+
+    fn few(&mut self, most: usize) -> Slots {
+        (0..self.rng.random_range(1..=most)).map(|_| self.slot()).collect()
+    }
+
+    /// Returns a random part of the members, or a zone.
+    fn group(&mut self) -> Slots {
+        let Settings { members, zones, .. } = *self.settings;
+        if zones > 0 && self.rng.random_bool(0.5) {
+            return (0..members).step_by(zones).collect();
+        }
+        let first = self.slot();
+        (0..members).filter(|slot| *slot == first || self.rng.random_bool(0.4)).collect()
+    }
+
+    fn all_but(&self, slot: usize) -> Slots {
+        (0..self.settings.members).filter(|other| *other != slot).collect()
+    }
+
+    fn link_fault(&mut self, class: Class) -> LinkFault {
+        let effect = match class {
+            Class::Loss => Effect::Loss(self.pick([0.01, 0.05, 0.1, 0.1, 0.3, 0.5, 0.8])),
+            Class::Delay => Effect::Delay(self.millis(50..=1_500)),
+            Class::HalfBlock => self.pick([Effect::NoPackets, Effect::NoStreams]),
+            Class::Flap => {
+                Effect::Flap { down: self.millis(300..=20_000), up: self.millis(300..=20_000) }
+            }
+            _ => Effect::Cut,
+        };
+        let [one, other] = [self.slot(), self.slot()].map(Slots::one);
+        let group = self.group();
+        let (from, to) = self.pick([
+            (one, one.others()),
+            (one.others(), one),
+            (group, group.others()),
+            (group, group.others()),
+            (one, other),
+            (Slots::ALL, Slots::ALL),
+        ]);
+        LinkFault { effect, from, to, both_ways: self.rng.random_bool(0.65) }
+    }
+
+    fn stop(&mut self, restarts: bool) -> Action {
+        let slot = self.slot();
+        let slots = match self.rng.random_range(0..10) {
+            0 => self.all_but(slot),
+            1 => self.group(),
+            _ => Slots::one(slot),
+        };
+        let address = self.pick([Address::Same, Address::Same, Address::New, Address::Reused]);
+        let restart = Restart { keeps_name: self.rng.random_bool(0.65), address };
+        let how = self.pick([Ending::Leave, Ending::Crash, Ending::Vanish]);
+        Action::Stop { slots, how, restart: restarts.then_some(restart) }
+    }
+
+    fn join(&mut self) -> Action {
+        // Each later step must still find an empty slot.
+        let has_room = self.next_slot + MAX_JOINERS + MAX_STEPS < Slots::MAX;
+        let count = if has_room { self.pick([1, 1, 2, MAX_JOINERS]) } else { 1 };
+        Action::Join { slots: (0..count).map(|_| self.empty_slot()).collect() }
+    }
+
+    fn write(&mut self, lasts: &mut Duration) -> Action {
+        let (bytes, interval_millis, writers) = self.pick([
+            (8, 1, 1),
+            (8, 1, 1),
+            (100, 10, 3),
+            (100, 2_000, 8),
+            (2_000, 200, 2),
+            (2_000, 3_000, 8),
+            (2_000, 30_000, 8),
+            (60_000, 200, 2),
+            (500_000, 500, 2),
+            (500_000, 1_000_000, 12),
+        ]);
+        let (slots, interval) = (self.few(writers), Duration::from_millis(interval_millis));
+        // The cost of a write grows with the number of its readers.
+        let most =
+            MAX_WRITES.min(MAX_WRITTEN_BYTES / bytes) / slots.len() / self.settings.members.max(5);
+        let times = (lasts.as_millis() / interval.as_millis()).min(most as u128).max(1) as u32;
+        *lasts = interval * (times - 1);
+        Action::Write { slots, bytes, times }
+    }
+
+    fn calls(&mut self, class: Class, lasts: &mut Duration) -> Calls {
+        let slot = self.slot();
+        let (one, rest) = (Slots::one(slot), self.all_but(slot));
+        let other =
+            (slot + self.rng.random_range(1..self.settings.members)) % self.settings.members;
+        let pair: Slots = [slot, other].into_iter().collect();
+        let (from, to) =
+            self.pick([(one, rest), (rest, one), (pair, pair), (one, Slots::one(other))]);
+        let routes = from.len().max(to.len());
+        let bytes: usize = self.pick([16, 16, 16, 16, 2_000, 2_000, 100_000]);
+        let bytes = if routes == 1 && self.rng.random_bool(0.1) { HUGE_BYTES } else { bytes };
+        let most = if bytes == HUGE_BYTES { 5 } else { MAX_CALLS.min(MAX_CALL_BYTES / bytes) };
+        let times = self.pick([1, 10, 50, 600]).min(most / routes).max(1) as u32;
+        if self.rng.random_bool(0.4) {
+            *lasts = Duration::ZERO;
+        }
+        let work = Duration::from_millis(self.pick([0, 0, 100, 100, 20_000]));
+        let handler =
+            if self.rng.random_bool(0.2) { Handler::Nested } else { Handler::Works(work) };
+        let timeout = Duration::from_secs(self.pick([2, 10, 60, 180]));
+        let kind = match class {
+            Class::Requests => CallKind::Request { timeout, handler },
+            _ => CallKind::Message,
+        };
+        let dropped_after = self.rng.random_bool(0.2).then(|| self.millis(0..=300));
+        Calls { kind, from, to, times, bytes, dropped_after }
+    }
+
+    fn keys(&mut self) -> Action {
+        use KeyCommand::{Activate, Install, Remove, RotateTo};
+        let command = self.pick([Install, Activate, Remove, RotateTo, RotateTo, RotateTo]);
+        // The cluster starts with key 0. Only a removal names it, so no command brings it back.
+        let key = self.rng.random_range(u8::from(command != Remove)..=2);
+        let is_forced = command != Install && self.rng.random_bool(0.25);
+        Action::Keys { slot: self.slot(), command, key, is_forced }
+    }
+}

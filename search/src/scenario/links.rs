@@ -1,0 +1,199 @@
+//! Faults of links, and which members can reach each other in spite of them.
+
+use std::fmt;
+use std::time::Duration;
+
+use memberlist::memory::LinkConfig;
+
+use super::{Action, Period, Scenario, Step};
+
+/// The highest loss at which the promises hold.
+const TOLERATED_LOSS: f64 = 0.1;
+
+/// A set of slots.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Slots(u64);
+
+impl Slots {
+    /// The highest number of slots.
+    pub(crate) const MAX: usize = 64;
+    pub(crate) const NONE: Self = Self(0);
+    pub(crate) const ALL: Self = Self(u64::MAX);
+
+    pub(crate) fn one(slot: usize) -> Self {
+        Self(1 << slot)
+    }
+
+    pub(crate) fn others(self) -> Self {
+        Self(!self.0)
+    }
+
+    pub(crate) fn contains(self, slot: usize) -> bool {
+        self.0 & (1 << slot) != 0
+    }
+
+    pub(crate) fn is_empty(self) -> bool {
+        self == Self::NONE
+    }
+
+    pub(crate) fn len(self) -> usize {
+        self.0.count_ones() as usize
+    }
+
+    pub(crate) fn iter(self) -> impl Iterator<Item = usize> {
+        (0..Self::MAX).filter(move |slot| self.contains(*slot))
+    }
+}
+
+impl FromIterator<usize> for Slots {
+    fn from_iter<I: IntoIterator<Item = usize>>(slots: I) -> Self {
+        Self(slots.into_iter().fold(0, |set, slot| set | (1 << slot)))
+    }
+}
+
+impl fmt::Debug for Slots {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match *self {
+            Self::ALL => f.write_str("all"),
+            _ if self.contains(Self::MAX - 1) => write!(f, "all but {:?}", self.others()),
+            _ => f.debug_list().entries(self.iter()).finish(),
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LinkFault {
+    pub(crate) effect: Effect,
+    pub(crate) from: Slots,
+    pub(crate) to: Slots,
+    pub(crate) both_ways: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub(crate) enum Effect {
+    /// The share of packets that are lost.
+    Loss(f64),
+    /// An additional delay in each affected direction.
+    Delay(Duration),
+    NoPackets,
+    NoStreams,
+    Cut,
+    Flap {
+        down: Duration,
+        up: Duration,
+    },
+}
+
+impl LinkFault {
+    pub(crate) fn affects(&self, from: usize, to: usize) -> bool {
+        let has = |from, to| self.from.contains(from) && self.to.contains(to);
+        has(from, to) || (self.both_ways && has(to, from))
+    }
+
+    pub(super) fn victims(&self) -> Slots {
+        match (self.from.len(), self.to.len()) {
+            (1, 1) => self.from.iter().chain(self.to.iter()).collect(),
+            (1, _) => self.from,
+            (_, 1) => self.to,
+            _ => Slots::ALL,
+        }
+    }
+}
+
+impl Effect {
+    /// Applies the effect as it is `age` after its start.
+    fn apply(self, link: &mut LinkConfig, age: Duration) {
+        match self {
+            Self::Loss(loss) => link.loss = 1.0 - (1.0 - link.loss) * (1.0 - loss),
+            Self::Delay(delay) => link.delay = link.delay.max(delay),
+            Self::NoPackets => link.packets_ok = false,
+            Self::NoStreams => link.streams_ok = false,
+            Self::Flap { down, up }
+                if age.as_millis() % (down + up).as_millis() >= down.as_millis() => {}
+            Self::Cut | Self::Flap { .. } => {
+                link.packets_ok = false;
+                link.streams_ok = false;
+            }
+        }
+    }
+}
+
+/// How well two slots could reach each other, at the worst moment of a period.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Reach {
+    /// No promise holds between them.
+    None,
+    /// Either packets or streams pass.
+    Half,
+    /// Packets and streams pass, with tolerated loss or with an additional delay.
+    Full,
+    /// No fault affects them.
+    Perfect,
+}
+
+impl Scenario {
+    fn faultless_link(&self) -> LinkConfig {
+        let delay = self.settings.delay;
+        LinkConfig { delay, jitter: delay / 4, ..LinkConfig::default() }
+    }
+
+    fn link_with<'a>(
+        &self,
+        steps: impl Iterator<Item = (&'a Step, Duration)>,
+        from: usize,
+        to: usize,
+    ) -> LinkConfig {
+        let mut link = self.faultless_link();
+        for (step, age) in steps {
+            match step.action {
+                Action::Link(fault) if fault.affects(from, to) => {
+                    fault.effect.apply(&mut link, age)
+                }
+                _ => {}
+            }
+        }
+        link
+    }
+
+    /// Returns one direction of a link at this moment.
+    pub(crate) fn link(&self, from: usize, to: usize, now: Duration) -> LinkConfig {
+        let active = self.steps.iter().filter(|step| step.is_active(now));
+        self.link_with(active.map(|step| (step, now - step.at)), from, to)
+    }
+
+    /// Returns one direction of a link with all faults of the period at once. A flapping link is down.
+    fn worst_link(&self, from: usize, to: usize, period: &Period) -> LinkConfig {
+        self.link_with(self.during(period).map(|step| (step, Duration::ZERO)), from, to)
+    }
+
+    pub(crate) fn reach(&self, a: usize, b: usize, period: &Period) -> Reach {
+        let has_slow_host = self.during(period).any(|step| match step.action {
+            Action::Throttle { slot, .. } | Action::Pause { slot } => slot == a || slot == b,
+            _ => false,
+        });
+        let links = [self.worst_link(a, b, period), self.worst_link(b, a, period)];
+        let is_lossy = links.iter().any(|link| link.loss > TOLERATED_LOSS + f64::EPSILON);
+        // No exchange fits into its time limit on such a link. The settings would have to change.
+        let is_too_slow =
+            (links[0].delay + links[1].delay) * 2 > self.settings.protocol().stream_timeout;
+        let packets_pass = links.iter().all(|link| link.packets_ok);
+        let streams_pass = links.iter().all(|link| link.streams_ok);
+        match (packets_pass, streams_pass) {
+            _ if has_slow_host || is_lossy || is_too_slow => Reach::None,
+            (false, false) => Reach::None,
+            (true, true) if links == [self.faultless_link(); 2] => Reach::Perfect,
+            (true, true) => Reach::Full,
+            _ => Reach::Half,
+        }
+    }
+
+    /// Returns a bound for the round trips of all links in the period.
+    pub(crate) fn round_trip(&self, period: &Period) -> Duration {
+        let delays = self.during(period).filter_map(|step| match step.action {
+            Action::Link(LinkFault { effect: Effect::Delay(delay), .. }) => Some(delay),
+            _ => None,
+        });
+        let link = self.faultless_link();
+        (delays.fold(link.delay, Duration::max) + link.jitter) * 2
+    }
+}

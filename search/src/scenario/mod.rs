@@ -1,0 +1,211 @@
+//! What a seed decides: the settings of a cluster, and the steps that happen to it.
+//!
+//! Steps name members by their *slot*. A slot has at most one process at a time, and keeps its number when the process
+//! restarts with another name or address. Each step ends by itself, so any subset of the steps is a scenario too.
+//!
+//! A new kind of step needs a variant of [`Action`], a class in [`draw`], and an arm in `run/steps.rs`.
+
+mod draw;
+mod links;
+mod settings;
+
+use std::fmt;
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+pub(crate) use self::links::{Effect, LinkFault, Reach, Slots};
+pub(crate) use self::settings::{Preset, Settings};
+
+/// A period of a run, in times since its start.
+pub(crate) type Period = RangeInclusive<Duration>;
+
+/// The largest change of member state that counts as small.
+pub(crate) const SMALL_BYTES: usize = 2_000;
+/// A writer with shorter intervals may delay its own changes.
+const HEAVY_WRITE_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The input of one run.
+#[derive(Clone, Debug)]
+pub(crate) struct Scenario {
+    pub(crate) seed: u64,
+    pub(crate) settings: Settings,
+    /// The steps in the order of their start.
+    pub(crate) steps: Vec<Step>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Step {
+    /// The position in the seed's complete scenario.
+    pub(crate) number: usize,
+    pub(crate) at: Duration,
+    pub(crate) lasts: Duration,
+    pub(crate) action: Action,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) enum Action {
+    Link(LinkFault),
+    /// Limits the rate at which a host sends.
+    Throttle {
+        slot: usize,
+        bytes_per_second: u64,
+    },
+    /// Freezes a process with its application.
+    Pause {
+        slot: usize,
+    },
+    /// The application reads neither messages nor requests.
+    Stall {
+        slot: usize,
+    },
+    /// Ends processes. With `restart`, new ones start at the end of the step.
+    Stop {
+        slots: Slots,
+        how: Ending,
+        restart: Option<Restart>,
+    },
+    /// Starts processes in empty slots.
+    Join {
+        slots: Slots,
+    },
+    /// Runs a second process with the name of slot `of`, in an empty slot.
+    Twin {
+        slot: usize,
+        of: usize,
+    },
+    /// Writes one key of the member state `times` times, evenly over the step.
+    Write {
+        slots: Slots,
+        bytes: usize,
+        times: u32,
+    },
+    Calls(Calls),
+    Keys {
+        slot: usize,
+        command: KeyCommand,
+        key: u8,
+        is_forced: bool,
+    },
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Ending {
+    /// The process sends a leave message, and exits.
+    Leave,
+    /// The process is killed, and its host keeps running.
+    Crash,
+    /// The host loses its power.
+    Vanish,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Restart {
+    pub(crate) keeps_name: bool,
+    pub(crate) address: Address,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Address {
+    Same,
+    New,
+    /// The free address of another stopped process, if there is one.
+    Reused,
+}
+
+/// Each sender calls each other receiver `times` times, evenly over the step.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Calls {
+    pub(crate) kind: CallKind,
+    pub(crate) from: Slots,
+    pub(crate) to: Slots,
+    pub(crate) times: u32,
+    pub(crate) bytes: usize,
+    /// The time after which the caller drops the future.
+    pub(crate) dropped_after: Option<Duration>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum CallKind {
+    Message,
+    Request { timeout: Duration, handler: Handler },
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Handler {
+    /// Answers after this time.
+    Works(Duration),
+    /// Sends a request back to the sender, and answers when that request has ended.
+    Nested,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum KeyCommand {
+    Install,
+    Activate,
+    Remove,
+    RotateTo,
+}
+
+impl Scenario {
+    /// Returns the time at which the last step has ended.
+    pub(crate) fn end(&self) -> Duration {
+        self.steps.iter().map(Step::end).max().unwrap_or_default()
+    }
+
+    /// Returns the steps that last for some part of the period.
+    pub(crate) fn during(&self, period: &Period) -> impl Iterator<Item = &Step> + use<'_> {
+        let (from, until) = (*period.start(), *period.end());
+        self.steps.iter().filter(move |step| step.at <= until && from <= step.end())
+    }
+
+    /// Returns whether any link or host has a fault in the period.
+    pub(crate) fn has_faults(&self, period: &Period) -> bool {
+        self.during(period).any(|step| !step.action.victims().is_empty())
+    }
+
+    pub(crate) fn is_paused(&self, slot: usize, period: &Period) -> bool {
+        self.during(period).any(|it| matches!(it.action, Action::Pause { slot: s } if s == slot))
+    }
+
+    pub(crate) fn is_stalled(&self, slot: usize, period: &Period) -> bool {
+        self.during(period).any(|it| matches!(it.action, Action::Stall { slot: s } if s == slot))
+    }
+}
+
+impl Step {
+    pub(crate) fn end(&self) -> Duration {
+        self.at + self.lasts
+    }
+
+    /// Returns whether the step writes values that are not small, or writes at a high rate.
+    pub(crate) fn is_heavy_write(&self) -> bool {
+        let Action::Write { bytes, times, .. } = self.action else { return false };
+        bytes > SMALL_BYTES || (times > 1 && self.lasts / (times - 1) < HEAVY_WRITE_INTERVAL)
+    }
+
+    /// Returns whether the step has begun and not yet ended.
+    pub(crate) fn is_active(&self, now: Duration) -> bool {
+        (self.at..self.end()).contains(&now)
+    }
+}
+
+impl Action {
+    /// Returns the slots whose link or host has a fault. The members at the other end of a sick member's links have none.
+    pub(crate) fn victims(&self) -> Slots {
+        match *self {
+            Self::Link(fault) => fault.victims(),
+            Self::Throttle { slot, .. } | Self::Pause { slot } => Slots::one(slot),
+            _ => Slots::NONE,
+        }
+    }
+}
+
+impl fmt::Display for Scenario {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "seed {}: {:?}", self.seed, self.settings)?;
+        for Step { number, at, lasts, action } in &self.steps {
+            writeln!(f, "  step {number} at {at:?} for {lasts:?}: {action:?}")?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,107 @@
+//! The settings that all members of a run share.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use memberlist::{Config, WireFormat, protocol};
+use rand::RngExt;
+use rand::rngs::StdRng;
+
+use super::draw::pick;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Preset {
+    Lan,
+    Wan,
+    Local,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Settings {
+    /// The number of members at the start.
+    pub(crate) members: usize,
+    /// The addresses of the first slots are the seeds.
+    pub(crate) seeds: usize,
+    pub(crate) preset: Preset,
+    pub(crate) format: WireFormat,
+    pub(crate) has_keys: bool,
+    pub(crate) has_label: bool,
+    /// 0 means that members name no zone.
+    pub(crate) zones: usize,
+    /// Whether packets cost a connection, as over QUIC. Members then use a mesh.
+    pub(crate) has_mesh: bool,
+    /// Whether streams cost a connection, as over TCP. Members then keep them for further messages.
+    pub(crate) keeps_streams: bool,
+    pub(crate) shows_crashes: bool,
+    /// The delay of a link without faults, in one direction.
+    pub(crate) delay: Duration,
+}
+
+impl Settings {
+    pub(super) fn draw(rng: &mut StdRng) -> Self {
+        use WireFormat::{Hashicorp, Mixed, Native};
+        let sizes = pick(rng, [2..=4, 3..=5, 4..=6, 4..=8, 5..=10, 5..=10, 11..=16, 17..=30]);
+        let members = rng.random_range(sizes);
+        let preset = match rng.random_range(0..8) {
+            0..5 => Preset::Lan,
+            5..7 => Preset::Wan,
+            _ => Preset::Local,
+        };
+        let delay_millis = if preset == Preset::Wan { 10..=75 } else { 0..=2 };
+        Self {
+            members,
+            seeds: rng.random_range(1..=members.min(3)),
+            preset,
+            format: pick(rng, [Native, Native, Native, Native, Native, Native, Mixed, Hashicorp]),
+            has_keys: rng.random_bool(0.6),
+            has_label: rng.random_bool(0.4),
+            zones: pick(rng, [0, 0, 0, 0, 2, 3]),
+            has_mesh: rng.random_bool(0.4),
+            keeps_streams: rng.random_bool(0.5),
+            shows_crashes: rng.random_bool(0.6),
+            delay: Duration::from_millis(rng.random_range(delay_millis)),
+        }
+    }
+
+    pub(crate) fn protocol(&self) -> protocol::Config {
+        let mut protocol = match self.preset {
+            Preset::Lan => protocol::Config::lan(),
+            Preset::Wan => protocol::Config::wan(),
+            Preset::Local => protocol::Config::local(),
+        };
+        protocol.wire_format = self.format;
+        protocol
+    }
+
+    /// Returns the settings of a process, without its keys.
+    pub(crate) fn config(&self, slot: usize, name: &str) -> Config {
+        let mut config = Config::with_protocol(name, self.protocol());
+        config.seeds = self.seed_addresses().map(|addr| addr.to_string()).collect();
+        if self.has_label {
+            config.label = "blue".into();
+        }
+        if self.zones > 0 {
+            config.protocol.zone = format!("zone-{}", slot % self.zones);
+        }
+        config
+    }
+
+    pub(crate) fn seed_addresses(&self) -> impl Iterator<Item = SocketAddr> + use<> {
+        (0..self.seeds).map(Self::address)
+    }
+
+    /// Returns the address of a host. The first process of a slot runs on the host with the slot's number.
+    pub(crate) fn address(host: usize) -> SocketAddr {
+        let [.., high, low] = host.to_be_bytes();
+        ([10, 1, high, low], 7946).into()
+    }
+
+    /// Returns whether members have member state and requests. Go's format has neither.
+    pub(crate) fn reads_native(&self) -> bool {
+        self.format != WireFormat::Hashicorp
+    }
+
+    pub(crate) fn is_native(&self) -> bool {
+        self.format == WireFormat::Native
+    }
+}
