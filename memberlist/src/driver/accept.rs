@@ -461,8 +461,11 @@ impl Server {
             channel.hold_sync(body).await?;
         }
         let answer = match question {
-            StreamQuestion::PushPull(state) => {
-                self.ask_in_turn(peer, channel.dialect(), state).await
+            // A state for another node is rejected at once, so it needs no place in the queue.
+            StreamQuestion::PushPull(state)
+                if state.to.as_ref().is_none_or(|to| *to == self.context.own) =>
+            {
+                self.ask_via_queue(peer, channel.dialect(), state).await
             }
             question => self.ask(peer, channel.dialect(), question).await,
         };
@@ -529,7 +532,7 @@ impl Server {
     ///
     /// Only the time in the queue has a limit. A delegate that needs longer to decide would otherwise make each attempt
     /// end as "busy".
-    async fn ask_in_turn(
+    async fn ask_via_queue(
         &self,
         peer: &Peer,
         dialect: Dialect,

@@ -67,7 +67,7 @@ impl StreamQuestion {
         }
     }
 
-    /// Returns the question to ask instead of this push/pull, if the caller has no room for it.
+    /// Returns the question that requests a busy answer for this push/pull.
     pub fn excess(state: &RemoteState) -> Self {
         Self::ExcessPushPull { from: state.from.clone(), to: state.to.clone(), join: state.join }
     }

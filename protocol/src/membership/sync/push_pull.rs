@@ -66,6 +66,7 @@ impl Membership {
     /// Checks the state of a peer that requests a push/pull, and returns this node's state as the answer.
     ///
     /// Call [`finish_push_pull`](Self::finish_push_pull) afterwards, even if the answer could not be sent.
+    /// [`answer_stream`](Self::answer_stream) calls this method, and also creates the answers for its errors.
     ///
     /// # Errors
     /// Send the error to the peer. No further call is needed.
