@@ -189,6 +189,21 @@ pub(super) async fn poll_once<F: Future>(mut future: Pin<&mut F>) -> Option<F::O
     .await
 }
 
+/// Lets a test with loopback sockets run on the paused clock of one thread, where a busy machine causes no timeouts.
+///
+/// By itself, a paused clock jumps to the next timer although a socket is ready. The task that this function starts lets
+/// it advance by at most 1 ms for each poll of the sockets, and never faster than real time.
+#[doc(hidden)]
+pub fn pace_paused_clock() {
+    const TICK: Duration = Duration::from_millis(1);
+    tokio::spawn(async {
+        loop {
+            tokio::time::sleep(TICK).await;
+            std::thread::sleep(TICK);
+        }
+    });
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -205,19 +220,4 @@ mod tests {
             }
         }
     }
-}
-
-/// Lets a test with loopback sockets run on the paused clock of one thread, where a busy machine causes no timeouts.
-///
-/// By itself, a paused clock jumps to the next timer although a socket is ready. The task that this function starts lets
-/// it advance by at most 1 ms for each poll of the sockets, and never faster than real time.
-#[doc(hidden)]
-pub fn pace_paused_clock() {
-    const TICK: Duration = Duration::from_millis(1);
-    tokio::spawn(async {
-        loop {
-            tokio::time::sleep(TICK).await;
-            std::thread::sleep(TICK);
-        }
-    });
 }
