@@ -23,13 +23,16 @@ use clap::Parser;
 use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
 
 use crate::check::Violation;
-use crate::run::{Options, Plant, run};
+use crate::check::known::KNOWN_BUGS;
+use crate::run::{Detail, Options, Plant, run};
 use crate::scenario::Scenario;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
 /// The real time after which one seed of a search counts as hung. A loop that never waits stops the virtual clock.
 const HANG_TIME: Duration = Duration::from_secs(600);
+/// The exit status that shells report after SIGPIPE.
+const BROKEN_PIPE: i32 = 141;
 
 #[global_allocator]
 static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
@@ -45,15 +48,18 @@ enum Command {
     /// Print the steps and the events of one seed
     Show {
         seed: u64,
-        /// Keep only the steps with these numbers, such as 0,3,4
+        /// Keep only the steps with these numbers, such as 0,3,4; without numbers, keep none
         #[arg(long, value_delimiter = ',', num_args = 0..=1)]
         steps: Option<Vec<usize>>,
+        /// Also print the start and the end of each message and request
+        #[arg(long)]
+        calls: bool,
     },
-    /// Drop the steps of a seed that its first violation does not need
+    /// Drop the steps of a seed that its failure, or else its first known bug, does not need
     Shrink {
         seed: u64,
         /// Keep the violation of this known bug instead
-        #[arg(long, value_name = "NAME")]
+        #[arg(long, value_name = "NAME", value_parser = KNOWN_BUGS.iter().map(|it| it.name).collect::<Vec<_>>())]
         known: Option<String>,
     },
     /// Plant bugs on purpose, and fail unless the checks find each of them
@@ -66,9 +72,12 @@ enum Command {
 fn main() -> ExitCode {
     let command = Command::parse();
     check::catch_panics(!matches!(command, Command::Plant));
+    if let Err(error) = tempfile::tempdir() {
+        fail(format_args!("could not create a directory for keyring files; check TMPDIR: {error}"));
+    }
     let passed = match command {
         Command::Run(search) => search.run(),
-        Command::Show { seed, steps } => show(seed, steps),
+        Command::Show { seed, steps, calls } => show(seed, steps, calls),
         Command::Shrink { seed, known } => shrink(seed, known),
         Command::Plant => Ok(plant()),
         Command::Outcome { seed } => outcome(seed),
@@ -82,7 +91,9 @@ fn main() -> ExitCode {
 /// Prints a line. If the reader has gone, as `head` does, the process exits.
 fn print(line: impl Display) {
     match writeln!(std::io::stdout(), "{line}") {
-        Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => std::process::exit(1),
+        Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => {
+            std::process::exit(BROKEN_PIPE)
+        }
         Err(error) => fail(error),
         Ok(()) => {}
     }
@@ -95,13 +106,15 @@ fn fail(error: impl Display) -> ! {
 }
 
 fn print_violation(violation: &Violation) {
-    match &violation.known {
-        Some(name) => print(format_args!("known bug {name}: {}", violation.text)),
+    match KNOWN_BUGS.iter().find(|bug| violation.known.as_deref() == Some(bug.name)) {
+        Some(bug) => {
+            print(format_args!("known bug {}: {}\n  {}", bug.name, bug.description, violation.text))
+        }
         None => print(format_args!("FAILED: {}", violation.text)),
     }
 }
 
-fn show(seed: u64, steps: Option<Vec<usize>>) -> Result<bool> {
+fn show(seed: u64, steps: Option<Vec<usize>>, calls: bool) -> Result<bool> {
     let mut scenario = Scenario::draw(seed);
     if let Some(numbers) = steps {
         let count = scenario.steps.len();
@@ -113,7 +126,8 @@ fn show(seed: u64, steps: Option<Vec<usize>>) -> Result<bool> {
         scenario.steps.retain(|step| numbers.contains(&step.number));
     }
     print(&scenario);
-    let outcome = run(&scenario, Options { prints_events: true, plant: None });
+    let printed = if calls { Detail::Calls } else { Detail::Events };
+    let outcome = run(&scenario, Options { printed, plant: None });
     print(format_args!("\ndigest {:016x}", outcome.digest));
     outcome.violations.iter().for_each(print_violation);
     Ok(outcome.violations.iter().all(|violation| violation.known.is_some()))
@@ -122,15 +136,11 @@ fn show(seed: u64, steps: Option<Vec<usize>>) -> Result<bool> {
 fn shrink(seed: u64, known: Option<String>) -> Result<bool> {
     let scenario = Scenario::draw(seed);
     let violations = run(&scenario, Options::default()).violations;
-    let Some(violation) = violations.iter().find(|violation| violation.known == known) else {
-        violations.iter().for_each(print_violation);
-        return match known {
-            Some(name) => Err(format!("seed {seed} does not show the known bug {name:?}").into()),
-            None => {
-                Err(format!("seed {seed} passes; to shrink a known bug, add --known NAME").into())
-            }
-        };
-    };
+    let wanted = violations.iter().find(|violation| violation.known == known);
+    let violation = match known {
+        Some(name) => wanted.ok_or(format!("seed {seed} does not show the known bug {name}")),
+        None => wanted.or(violations.first()).ok_or(format!("seed {seed} breaks no promise")),
+    }?;
     let (shortest, violation) = shrink::shrink(scenario, violation.clone());
     print(shortest.to_string().trim_end());
     print_violation(&violation);
@@ -142,7 +152,7 @@ fn shrink(seed: u64, known: Option<String>) -> Result<bool> {
 
 fn plant() -> bool {
     let scenario = Plant::scenario();
-    let violations = |plant| run(&scenario, Options { prints_events: false, plant }).violations;
+    let violations = |plant| run(&scenario, Options { plant, ..Options::default() }).violations;
     let unplanted = violations(None);
     unplanted.iter().for_each(print_violation);
     let mut passed = unplanted.is_empty();
@@ -157,6 +167,7 @@ fn plant() -> bool {
             passed &= is_found;
         }
     }
+    print(if passed { "\nthe checks found all planted bugs" } else { "\nFAILED" });
     passed
 }
 

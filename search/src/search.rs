@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use futures::StreamExt;
 
-use crate::check::known::KNOWN_BUGS;
+use crate::check::known::{KNOWN_BUGS, KnownBug};
 use crate::run::Outcome;
 use crate::{Result, print};
 
@@ -97,15 +97,13 @@ impl Summary {
     }
 
     fn print_known_bugs(&self) {
-        print(format_args!("\n{:28} {:>5}  first seeds", "known bug", "seeds"));
-        for bug in KNOWN_BUGS {
-            let seeds = self.known.get(bug.name).map_or(&[][..], Vec::as_slice);
-            print(format_args!(
-                "{:28} {:5}  {:?}",
-                bug.name,
-                seeds.len(),
-                &seeds[..seeds.len().min(5)]
-            ));
+        if !self.known.is_empty() {
+            print(format_args!("\n{:24} {:>5} {:>6}  description", "known bug", "seeds", "first"));
+        }
+        for KnownBug { name, description, .. } in KNOWN_BUGS {
+            if let Some(seeds) = self.known.get(*name) {
+                print(format_args!("{name:24} {:5} {:6}  {description}", seeds.len(), seeds[0]));
+            }
         }
     }
 }
@@ -139,10 +137,9 @@ impl Search {
             ));
         }
         summary.print_known_bugs();
-        print(format_args!(
-            "\n{} of {} seeds failed; {seconds:.0} s with {jobs} jobs",
-            summary.failed, summary.seeds
-        ));
-        Ok(summary.failed == 0)
+        let Summary { failed, seeds, .. } = summary;
+        let repeated = if repeat { "; the others had equal digests in two processes" } else { "" };
+        print(format_args!("\n{failed} of {seeds} seeds failed{repeated} ({seconds:.0} s)"));
+        Ok(failed == 0)
     }
 }

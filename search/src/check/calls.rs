@@ -9,10 +9,10 @@ use super::limits::transfer;
 use super::sample::Sample;
 use super::{Promise, report};
 use crate::run::{Process, World};
-use crate::scenario::{Action, CallKind, Handler, Reach};
+use crate::scenario::{Action, CallKind, Handler, Period, Reach};
 
-/// The number of calls that a node has on their way to one member. Further ones wait for their turn.
-const CONCURRENT_CALLS: usize = 32;
+/// The maximum number of concurrent calls of a node to one member. Further calls wait.
+pub(super) const CONCURRENT_CALLS: usize = 32;
 /// The precision of timers.
 const TICK: Duration = Duration::from_millis(2);
 
@@ -29,10 +29,10 @@ pub(crate) enum End {
 }
 
 pub(crate) struct Call {
-    from: Rc<Process>,
+    pub(super) from: Rc<Process>,
     /// The latest process with the receiver's name when the call began.
-    to: Rc<Process>,
-    kind: CallKind,
+    pub(super) to: Rc<Process>,
+    pub(super) kind: CallKind,
     bytes: usize,
     began: Duration,
     end: Option<(End, Duration)>,
@@ -54,7 +54,7 @@ impl Call {
 
     fn report(&self, world: &World, promise: Promise, number: usize, what: &str) {
         let Self { from, to, kind, .. } = self;
-        let detail = format!("call {number} of {from} to {to} ({kind:?}) {what}");
+        let detail = format!("call {number} of {from} to {to} ({kind}) {what}");
         report(world, promise, self.began, Some((from, to)), &detail);
     }
 
@@ -89,6 +89,15 @@ impl Ledger {
         self.calls.borrow().len()
     }
 
+    /// Returns the number of such calls that were open at some time of the period.
+    pub(super) fn count_open(&self, period: &Period, counts: impl Fn(&Call) -> bool) -> usize {
+        let is_open = |call: &&Call| {
+            call.began <= *period.end()
+                && call.end.as_ref().is_none_or(|(_, at)| at >= period.start())
+        };
+        self.calls.borrow().iter().filter(is_open).filter(|call| counts(call)).count()
+    }
+
     pub(crate) fn sender_and_kind(&self, number: usize) -> (Rc<Process>, CallKind) {
         let call = &self.calls.borrow()[number];
         (Rc::clone(&call.from), call.kind)
@@ -115,9 +124,12 @@ impl Ledger {
         }
     }
 
-    /// Compares the results with the deliveries. All queues must be empty.
-    pub(crate) fn check_deliveries(&self, world: &World) {
+    /// Checks that all calls have ended, and compares their results with the deliveries. All queues must be empty.
+    pub(super) fn check_results(&self, world: &World) {
         for (number, call) in self.calls.borrow().iter().enumerate() {
+            if call.end.is_none() {
+                call.report(world, Promise::CallEndsInTime, number, "has never ended");
+            }
             let is_delivered = !call.receivers.is_empty();
             let wrong = match call.end.as_ref().map(|(end, _)| end) {
                 Some(End::WrongAnswer) => "got the answer to another request",
@@ -125,7 +137,7 @@ impl Ledger {
                     "succeeded, but was not delivered"
                 }
                 Some(End::Failed { may_be_delivered: false, .. }) if is_delivered => {
-                    "was delivered, against its error"
+                    "was delivered, although its error says that it was not"
                 }
                 _ => continue,
             };
@@ -219,10 +231,15 @@ fn check_open(sample: &Sample<'_>, number: usize, call: &Call) -> bool {
     }
     let detail = || {
         format!(
-            "call {number} of {} ({:?}) still waits for the removed {}",
+            "call {number} of {} ({}) still waits for the removed {}",
             call.from, call.kind, call.to
         )
     };
-    sample.limit(Promise::CallEndsAtDeath, (&call.from, &call.to), |_| stream_timeout * 4, detail);
+    sample.report_after(
+        Promise::CallEndsAtDeath,
+        (&call.from, &call.to),
+        |_| stream_timeout * 4,
+        detail,
+    );
     true
 }

@@ -46,6 +46,17 @@ pub(crate) async fn measure(world: &World) -> Cost {
     cost
 }
 
+/// No task and no stream may outlive its node.
+pub(crate) fn check_remains(world: &World) {
+    let remains = [
+        (Promise::IdleTasks, "tasks", Handle::current().metrics().num_alive_tasks()),
+        (Promise::IdleStreams, "streams", world.meter.open_streams()),
+    ];
+    for (promise, unit, count) in remains.into_iter().filter(|(_, _, count)| *count > 0) {
+        report(world, promise, world.now(), None, &format!("{count} {unit} outlive the nodes"));
+    }
+}
+
 pub(crate) fn compare(world: &World, used: Cost, fresh: Cost, members: usize) {
     // A node may always be dialling a lost member and a lost seed. Each dial has two tasks at most.
     let dials = 2 * members;

@@ -9,7 +9,7 @@ use crate::run::Process;
 use crate::scenario::Slots;
 
 /// How long a fault can affect the health of a node. Refutations count for five minutes.
-pub(crate) const MEMORY: Duration = Duration::from_secs(330);
+pub(crate) const FAULT_EFFECT_TIME: Duration = Duration::from_secs(330);
 /// The number of probe intervals for which the failures of other members may degrade a node.
 const DEGRADED_INTERVALS: u32 = 40;
 
@@ -28,7 +28,7 @@ pub(super) fn note_wrong_view(
     if observer.is_healthy() && !is_paused {
         let limit = |since| limit(since).max(MINUTE);
         let detail = || format!("{}, and is healthy", detail());
-        sample.limit(Promise::WrongViewIsUnhealthy, (process, about), limit, detail);
+        sample.report_after(Promise::WrongViewIsUnhealthy, (process, about), limit, detail);
     }
 }
 
@@ -43,13 +43,13 @@ pub(super) fn check(sample: &Sample<'_>) {
                 process.trouble.borrow().as_deref().unwrap_or_default()
             )
         };
-        sample.limit(Promise::FaultlessIsHealthy, (process, process), limit, detail);
+        sample.report_after(Promise::FaultlessIsHealthy, (process, process), limit, detail);
     }
 }
 
 /// Returns whether no recent fault has affected the node, and most of its members have none either.
 fn is_faultless(sample: &Sample<'_>, view: &View) -> bool {
-    let period = sample.period(sample.now, MEMORY);
+    let period = sample.period(sample.now, FAULT_EFFECT_TIME);
     let steps = sample.world.scenario.during(&period);
     let victims: Slots = steps.flat_map(|step| step.action.victims().iter()).collect();
     let is_good = |it: &&View| view.lists(it) && !it.has_twin && !victims.contains(it.process.slot);

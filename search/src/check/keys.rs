@@ -21,7 +21,7 @@ pub(crate) struct Command {
     by: Rc<Process>,
     kind: KeyCommand,
     key: Fingerprint,
-    /// Whether the command may lock members out: it is forced, or its process is not known to be part of the cluster.
+    /// Whether the command may lock members out: it is forced, or its process is not established.
     may_lock_out: bool,
     began: Duration,
     began_in_whole_cluster: bool,
@@ -40,7 +40,7 @@ impl Command {
             by: Rc::clone(by),
             kind,
             key,
-            may_lock_out: is_forced || !by.is_established.get(),
+            may_lock_out: kind != KeyCommand::Install && (is_forced || !by.is_established.get()),
             began: world.now(),
             began_in_whole_cluster: world.checks.history.borrow().is_whole,
             ended: None,
@@ -87,6 +87,15 @@ impl Commands {
                 check_failure(world, command, &error)
             }
             _ => {}
+        }
+    }
+
+    pub(super) fn check_all_ended(&self, world: &World) {
+        for Command { by, kind, began, .. } in
+            self.commands.borrow().iter().filter(|it| it.ended.is_none())
+        {
+            let detail = format!("{kind:?} of {by} has never ended");
+            report(world, Promise::KeyCommandEnds, *began, Some((by, by)), &detail);
         }
     }
 
@@ -143,14 +152,14 @@ fn check_open(sample: &Sample<'_>, Command { by, kind, began, .. }: &Command) {
         let round = sample.limits.protocol.stream_timeout + sample.round_trip(*began);
         let limit = |_| round * COMMAND_TIMEOUTS + MINUTE;
         let detail = || format!("{kind:?} of {by} has not ended");
-        sample.limit(Promise::KeyCommandEnds, (by, by), limit, detail);
+        sample.report_after(Promise::KeyCommandEnds, (by, by), limit, detail);
     }
 }
 
 /// Marks the processes that all others list as established.
 ///
-/// One of those others must be established itself, or the cluster must be forming. Otherwise none of them may have a
-/// record of the failed members.
+/// A process becomes established only beside an established one, or while the cluster forms. Otherwise its cluster may
+/// have no record of the failed members.
 fn establish(sample: &Sample<'_>) {
     let is_established = |process: &Process| process.is_established.get();
     let is_forming = !sample.processes.iter().any(|it| is_established(it))
@@ -177,7 +186,7 @@ fn check_lockouts(sample: &Sample<'_>) {
                     pair.0, one.keys, pair.1, other.keys
                 )
             };
-            sample.limit(Promise::NoLockout, pair, limit, detail);
+            sample.report_after(Promise::NoLockout, pair, limit, detail);
         }
     }
 }
@@ -188,7 +197,7 @@ fn check_removed(sample: &Sample<'_>, key: &Fingerprint, remover: &Process) {
         if remover.lists(holder) && sample.reach(remover, holder) >= Reach::Full {
             let pair = (&*remover.process, &*holder.process);
             let detail = || format!("{} has key {key}, which {} has removed", pair.1, pair.0);
-            sample.limit(Promise::RemovedKeyStaysAway, pair, |_| MINUTE, detail);
+            sample.report_after(Promise::RemovedKeyStaysAway, pair, |_| MINUTE, detail);
         }
     }
 }

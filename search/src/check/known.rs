@@ -8,143 +8,152 @@ use std::time::Duration;
 use memberlist::WireFormat;
 
 use super::Promise::*;
+use super::calls::{CONCURRENT_CALLS, Call};
+use super::health::FAULT_EFFECT_TIME;
 use super::limits::MINUTE;
 use super::{Parties, Promise};
 use crate::run::{Process, World};
-use crate::scenario::{Action, CallKind, Calls, Effect, Handler, Period, Reach, Step};
-
-/// The number of calls to one member that a node has on their way.
-const LANES: u32 = 32;
+use crate::scenario::{Action, CallKind, Effect, Handler, Period, Reach, Step};
 
 pub(crate) struct KnownBug {
     pub(crate) name: &'static str,
+    pub(crate) description: &'static str,
     breaks: &'static [Promise],
     when: fn(&Case<'_>) -> bool,
 }
 
 pub(crate) const KNOWN_BUGS: &[KnownBug] = &[
-    // ---- networks that half work ----
-
-    // While round trips exceed the probe timeout, a stopped member is never removed.
+    // ---- partial network failures ----
     KnownBug {
         name: "slow-network",
+        description: "No stopped member is removed while round trips exceed the probe timeout.",
         breaks: &[StoppedIsRemoved, WrongViewIsUnhealthy],
-        when: |case| case.is_slow(),
+        when: |case| case.is_slow() && case.says("still lists"),
     },
-    // Member state needs both packets and streams, and health does not report that it is missing.
     KnownBug {
         name: "half-blocked-state",
+        description: "Member state needs both packets and streams, and health ignores its lack.",
         breaks: &[MapsAgree, WrongViewIsUnhealthy],
         when: |case| case.is_half_blocked() && case.says("map"),
     },
-    // A node without packets learns of a change only by a rare push/pull.
     KnownBug {
         name: "half-blocked-updates",
+        description: "A node without packets receives a change only by a rare push/pull.",
         breaks: &[NewIsListed],
         when: |case| case.is_half_blocked(),
     },
-    // A reported death is verified with packets alone.
     KnownBug {
         name: "half-blocked-death",
+        description: "A reported death is verified with packets alone.",
         breaks: &[NoWrongDeath],
         when: |case| case.is_half_blocked(),
     },
-    // The leave message of an earlier run removes a running process.
     KnownBug {
         name: "old-leave-message",
+        description: "The leave message of an earlier run removes a running process.",
         breaks: &[NoWrongDeath],
         when: |case| {
             case.says("as left") && case.parties.is_some_and(|(_, it)| case.has_left_before(it))
         },
     },
-    // Members do not join a seed that has another name than its predecessor at that address.
     KnownBug {
         name: "seed-replaced",
+        description: "Members do not join a seed whose address had another name before.",
         breaks: &[OneCluster, WrongViewIsUnhealthy],
-        when: |case| case.has_renamed_seed() && case.says("does not list"),
+        when: |case| case.has_only_renamed_seeds() && case.says("does not list"),
     },
-    // The last survivor stays isolated although new processes reach it.
     KnownBug {
         name: "survivor",
+        description: "The last survivor stays isolated although new processes reach it.",
         breaks: &[StoppedIsRemoved, OneCluster, WrongViewIsUnhealthy, FaultlessIsHealthy],
         when: |case| case.has_survivor(),
     },
-    // Two processes with one name both stay healthy members.
-    KnownBug { name: "twins", breaks: &[OneProcessPerName], when: |_| true },
+    KnownBug {
+        name: "twins",
+        description: "Two processes with one name both stay healthy members.",
+        breaks: &[OneProcessPerName],
+        when: |_| true,
+    },
     // ---- keys ----
-
-    // A member that was absent during a removal brings the key back.
     KnownBug {
         name: "removed-key-returns",
+        description: "A member that was absent during a removal brings the key back.",
         breaks: &[RemovedKeyStaysAway],
         when: |case| case.parties.is_some_and(|(_, holder)| case.was_absent(holder)),
     },
-    // In the mixed format, key requests fail for members that this node has not probed. With a mesh, it never probes some.
     KnownBug {
         name: "mixed-format-rotation",
+        description: "In the mixed format, key requests to unprobed members fail.",
         breaks: &[RotationSucceeds],
         when: |case| case.is_mixed() && case.says("HashiCorp's format has no key requests"),
     },
-    // A member that leaves or joins during a rotation makes it fail.
     KnownBug {
         name: "rotation-with-churn",
+        description: "A member that leaves or joins during a rotation makes it fail.",
         breaks: &[RotationSucceeds],
         when: |case| case.world.changes(&case.period(Duration::from_secs(1))) > 0,
     },
-    // In the mixed format, a member that has missed a rotation never gets the new key.
     KnownBug {
         name: "mixed-format-lockout",
+        description: "In the mixed format, a member that missed a rotation never gets the key.",
         breaks: &[NoLockout, IdleTraffic, WrongViewIsUnhealthy],
         when: |case| {
             case.is_mixed() && case.world.checks.history.borrow().have_keys_differed(case.since)
         },
     },
     // ---- requests and member state under load ----
-
-    // A receiver at its limit of streams fails calls, instead of letting them wait.
     KnownBug {
         name: "fan-in",
+        description: "A receiver at its limit of streams fails calls that could wait.",
         breaks: &[CallSucceeds],
-        when: |case| case.says("busy") || case.says("too many exchanges"),
-    },
-    // Requests that wait for their answers hold all lanes, so nested requests wait for each other.
-    KnownBug {
-        name: "nested-requests",
-        breaks: &[CallSucceeds, CallEndsInTime],
-        when: |case| case.fills_lanes(|handler| handler == Handler::Nested),
-    },
-    // Slow requests hold all lanes, and block other calls to the same member.
-    KnownBug {
-        name: "head-of-line",
-        breaks: &[CallSucceeds, CallEndsInTime],
         when: |case| {
-            case.fills_lanes(|handler| matches!(handler, Handler::Works(time) if !time.is_zero()))
+            (case.says("busy") || case.says("too many exchanges")) && case.fills_receiver()
         },
     },
-    // Queued requests for a dead member time out one batch after the other.
-    KnownBug { name: "dead-peer", breaks: &[CallEndsAtDeath], when: |case| case.says("Request") },
-    // In the mixed format, a request fails if one ping is lost.
+    KnownBug {
+        name: "nested-requests",
+        description: "Requests that wait for nested ones hold all streams to a member.",
+        breaks: &[CallSucceeds, CallEndsInTime],
+        when: |case| case.has_many_requests(|handler| handler == Handler::Nested),
+    },
+    KnownBug {
+        name: "head-of-line",
+        description: "Slow requests hold all streams to a member, and block other calls.",
+        breaks: &[CallSucceeds, CallEndsInTime],
+        when: |case| {
+            case.has_many_requests(
+                |handler| matches!(handler, Handler::Works(time) if !time.is_zero()),
+            )
+        },
+    },
+    KnownBug {
+        name: "dead-peer",
+        description: "Queued requests for a dead member time out one batch after the other.",
+        breaks: &[CallEndsAtDeath],
+        when: |case| case.says("a request") && case.has_many_requests(|_| true),
+    },
     KnownBug {
         name: "mixed-format-requests",
+        description: "In the mixed format, a request fails if one ping is lost.",
         breaks: &[CallSucceeds],
         when: |case| case.is_mixed() && case.says("did not answer within"),
     },
-    // A node that cannot get a member's map stays healthy.
     KnownBug {
         name: "missing-map-is-healthy",
+        description: "A node that cannot get a member's map stays healthy.",
         breaks: &[WrongViewIsUnhealthy],
         when: |case| case.says("map") && case.is_out_of_reach(&case.period(Duration::ZERO)),
     },
-    // A busy writer delays the changes of other members.
     KnownBug {
         name: "hot-key",
+        description: "Frequent or large writes delay the small changes of other members.",
         breaks: &[SmallChangeIsFast],
         when: |case| case.has_heavy_writer(),
     },
-    // Pulls from hosts that do not answer delay the pulls from all others.
     KnownBug {
         name: "lost-hosts-delay-pulls",
-        breaks: &[MapsAgree],
+        description: "Pulls from hosts that do not answer delay the pulls from all others.",
+        breaks: &[MapsAgree, SmallChangeIsFast],
         when: |case| case.misses_some_members(),
     },
 ];
@@ -197,9 +206,20 @@ impl Case<'_> {
         })
     }
 
-    fn has_renamed_seed(&self) -> bool {
-        let processes = self.world.processes();
-        processes.iter().any(|seed| seed.is_running() && self.world.is_renamed_seed(seed))
+    /// Returns whether each seed that both processes reach has another name than its predecessor.
+    fn has_only_renamed_seeds(&self) -> bool {
+        let Some((one, other)) = self.parties else { return false };
+        let (world, period) = (self.world, self.period(Duration::ZERO));
+        let reaches = |it: &Process, seed: &Process| {
+            it.id == seed.id || world.scenario.reach(it.slot, seed.slot, &period) >= Reach::Full
+        };
+        let mut seeds = world.running();
+        seeds.retain(|it| {
+            world.is_seed(it) && it.started <= self.since && !world.has_twin(it, self.since)
+        });
+        seeds.retain(|it| reaches(one, it) && reaches(other, it));
+        let has_renamed = world.running().iter().any(|it| world.is_renamed_seed(it));
+        has_renamed && seeds.iter().all(|it| world.is_renamed_seed(it))
     }
 
     /// Returns whether one of the two processes has lost all its members at once, and at least three of them.
@@ -216,21 +236,25 @@ impl Case<'_> {
         stops.any(|(at, _)| survives(one, at) || survives(other, at))
     }
 
-    /// Returns whether the observer does not fully reach some running processes.
+    /// Returns whether the observer does not fully reach some processes, or they have just stopped.
     fn misses_some_members(&self) -> bool {
         let Some((observer, _)) = self.parties else { return false };
-        let (scenario, period) = (&self.world.scenario, self.period(Duration::ZERO));
+        let (scenario, period) = (&self.world.scenario, self.period(MINUTE / 2));
         let is_blocked =
-            |other: &Process| scenario.reach(observer.slot, other.slot, &period) < Reach::Full;
+            |it: &Process| scenario.reach(observer.slot, it.slot, &period) < Reach::Full;
         self.world.running().iter().any(|other| is_blocked(other))
+            || !self.world.stopped_since(*period.start()).is_empty()
     }
 
-    /// Returns whether the process has started, or has been out of reach, since the first key command.
+    /// Returns whether the process has started, or has been out of reach, since the first key step.
+    ///
+    /// No process is absent during the last rotation, which follows the recovery.
     fn was_absent(&self, process: &Process) -> bool {
         let scenario = &self.world.scenario;
         let first = scenario.steps.iter().find(|step| matches!(step.action, Action::Keys { .. }));
-        let period = first.map_or(Duration::ZERO, |step| step.at)..=self.world.now();
-        period.contains(&process.started) || self.is_out_of_reach(&period)
+        let Some(period) = first.map(|step| step.at..=self.world.now()) else { return false };
+        self.since < scenario.end() + FAULT_EFFECT_TIME
+            && (period.contains(&process.started) || self.is_out_of_reach(&period))
     }
 
     fn has_left_before(&self, process: &Process) -> bool {
@@ -243,23 +267,25 @@ impl Case<'_> {
             .is_some_and(|(a, b)| self.world.scenario.reach(a.slot, b.slot, period) < Reach::Full)
     }
 
-    /// Returns whether requests with such a handler can take all lanes between the two processes.
-    fn fills_lanes(&self, is_slow: impl Fn(Handler) -> bool) -> bool {
+    /// Returns whether requests with such a handler have taken all streams between the two processes.
+    fn has_many_requests(&self, fits: impl Fn(Handler) -> bool) -> bool {
         let Some((one, other)) = self.parties else { return false };
-        let connects = |calls: &Calls, a: &Process, b: &Process| {
-            calls.from.contains(a.slot) && calls.to.contains(b.slot)
+        let counts = |call: &Call| {
+            let ends = [call.from.id, call.to.id];
+            let has_handler =
+                matches!(call.kind, CallKind::Request { handler, .. } if fits(handler));
+            has_handler && ends.contains(&one.id) && ends.contains(&other.id)
         };
-        let period = self.period(3 * MINUTE);
-        let requests = self.world.scenario.during(&period).filter_map(|step| match step.action {
-            Action::Calls(calls @ Calls { kind: CallKind::Request { handler, .. }, .. })
-                if is_slow(handler)
-                    && (connects(&calls, one, other) || connects(&calls, other, one)) =>
-            {
-                Some(calls.times)
-            }
-            _ => None,
-        });
-        requests.sum::<u32>() >= LANES
+        self.world.checks.calls.count_open(&self.period(Duration::ZERO), counts) >= CONCURRENT_CALLS
+    }
+
+    /// Returns whether the receiver has had as many calls as it accepts streams.
+    fn fills_receiver(&self) -> bool {
+        let Some((_, receiver)) = self.parties else { return false };
+        let limit = self.world.scenario.settings.config(0, "any").max_inbound_streams;
+        // A call holds its stream at the receiver after its end, while the stream is kept or the handler works.
+        let period = self.period(MINUTE / 2);
+        self.world.checks.calls.count_open(&period, |call| call.to.id == receiver.id) >= limit
     }
 
     fn has_heavy_writer(&self) -> bool {

@@ -6,7 +6,6 @@
 use std::time::Duration;
 
 use memberlist::memory::STREAM_BUFFER_BYTES;
-use memberlist::protocol::membership::testing::suspicion_timeout;
 use memberlist::{Config, WireFormat, protocol};
 
 use crate::scenario::{Ending, Settings};
@@ -30,14 +29,15 @@ impl Limits {
 
     fn shortest_suspicion(&self) -> Duration {
         let protocol = &self.protocol;
-        suspicion_timeout(protocol.suspicion_mult, self.settings.members, protocol.probe_interval)
+        let scale = (self.settings.members as f64).log10().max(1.0);
+        (protocol.probe_interval * protocol.suspicion_mult).mul_f64(scale)
     }
 
     pub(super) fn longest_suspicion(&self) -> Duration {
         self.shortest_suspicion() * self.protocol.suspicion_max_timeout_mult
     }
 
-    fn longest_probe(&self) -> Duration {
+    pub(super) fn longest_probe(&self) -> Duration {
         self.protocol.probe_interval * self.protocol.awareness_max_multiplier
     }
 
@@ -52,7 +52,7 @@ impl Limits {
         }
     }
 
-    /// Returns the time until a stopped member is removed by a node that may be degraded, and may get no help.
+    /// Returns the time until a stopped member is removed by a node that may be degraded, and may get no confirmations.
     pub(super) fn removal(&self, round_trip: Duration) -> Duration {
         // Without the ring, a node probes one member at a time, and finds the last one after two rounds.
         let probes =

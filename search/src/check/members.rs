@@ -13,7 +13,7 @@ use crate::run::Process;
 use crate::scenario::Reach;
 
 /// How long a stopped process may stay in member lists, if a last survivor lists it.
-const STOP_MEMORY: Duration = Duration::from_secs(240);
+const MAX_STALE_TIME: Duration = Duration::from_secs(240);
 
 /// The removals that nodes have reported since the last sample.
 #[derive(Default)]
@@ -61,30 +61,30 @@ fn check_stopped(sample: &Sample<'_>, observer: &View, stopped: &Process) {
     let (limits, process) = (sample.limits, &*observer.process);
     let detail = || format!("{process} still lists {stopped}");
     // The processes that show the observer that its network works: its members, and for a seed also the joiners.
-    let is_company = |it: &&View| {
+    let is_peer = |it: &&View| {
         it.process.id != process.id && (observer.lists(it) || sample.world.is_seed(process))
     };
-    let company = || sample.views.iter().filter(is_company);
+    let peers = || sample.views.iter().filter(is_peer);
     let limit = |since| {
         let removal = limits.removal(sample.round_trip(since));
         let start = sample.now.saturating_sub(removal);
-        let had_company =
-            company().any(|it| sample.reach_since(process, &it.process, start) >= Reach::Full);
-        if had_company { removal } else { removal + limits.isolation() }
+        let had_peer =
+            peers().any(|it| sample.reach_since(process, &it.process, start) >= Reach::Full);
+        if had_peer { removal } else { removal + limits.isolation() }
     };
     health::note_wrong_view(sample, observer, stopped, limit, detail);
-    let has_company = company().any(|it| sample.reach(observer, it) >= Reach::Full);
-    if has_company || !sample.world.scenario.has_faults(&(sample.now..=sample.now)) {
-        let calm_limit = calm_removal(sample, stopped).filter(|_| has_company);
+    let has_peer = peers().any(|it| sample.reach(observer, it) >= Reach::Full);
+    if has_peer || !sample.world.scenario.has_faults(&(sample.now..=sample.now)) {
+        let calm_limit = calm_removal(sample, stopped).filter(|_| has_peer);
         let limit = |since| calm_limit.unwrap_or_else(|| limit(since));
-        sample.limit(Promise::StoppedIsRemoved, (process, stopped), limit, detail);
+        sample.report_after(Promise::StoppedIsRemoved, (process, stopped), limit, detail);
     }
 }
 
 /// Returns the limit for the removal of a process that has stopped alone, in a calm cluster.
 fn calm_removal(sample: &Sample<'_>, stopped: &Process) -> Option<Duration> {
     let (at, how) = stopped.stopped.get()?;
-    let is_alone = sample.world.stopped_since(at.saturating_sub(STOP_MEMORY)).len() == 1;
+    let is_alone = sample.world.stopped_since(at.saturating_sub(MAX_STALE_TIME)).len() == 1;
     (is_alone && sample.is_calm(at, 1)).then(|| sample.limits.calm_removal(how))
 }
 
@@ -98,7 +98,7 @@ fn check_unlisted(sample: &Sample<'_>, observer: &View, other: &View) {
     let limits = sample.limits;
     // The name or the address of a stopped process is free only once that process is removed.
     let wait_for_name = |since: Duration| {
-        let stopped = sample.world.stopped_since(since.saturating_sub(STOP_MEMORY));
+        let stopped = sample.world.stopped_since(since.saturating_sub(MAX_STALE_TIME));
         let shares = |old: &Process, new: &Process| old.name == new.name || old.addr == new.addr;
         let waits = stopped.iter().any(|old| shares(old, pair.0) || shares(old, pair.1));
         if waits { limits.removal(sample.round_trip(since)) } else { Duration::ZERO }
@@ -112,18 +112,18 @@ fn check_unlisted(sample: &Sample<'_>, observer: &View, other: &View) {
             Duration::ZERO if is_calm_join(sample, since) => limits.calm_spread(),
             wait => wait + limits.spread(sample.round_trip(since)),
         };
-        sample.limit(Promise::NewIsListed, pair, limit, detail);
+        sample.report_after(Promise::NewIsListed, pair, limit, detail);
     }
     let has_common_seed =
         sample.views.iter().any(|via| is_common_seed(sample, via) && connects(via, Reach::Full));
     if has_common_seed && reach >= Reach::Full {
         let limit = |since| wait_for_name(since) + limits.merge(sample.round_trip(since));
-        sample.limit(Promise::OneCluster, pair, limit, detail);
+        sample.report_after(Promise::OneCluster, pair, limit, detail);
         health::note_wrong_view(sample, observer, pair.1, limit, detail);
     }
 }
 
-/// Returns whether processes have only started, in a cluster that compares its views.
+/// Returns whether the cluster has the native format, no process has stopped, and no fault has occurred recently.
 fn is_calm_join(sample: &Sample<'_>, since: Duration) -> bool {
     sample.world.scenario.settings.is_native()
         && sample.is_calm(since, usize::MAX)
@@ -148,6 +148,6 @@ fn check_twins(sample: &Sample<'_>, one: &View, other: &View) {
     if have_common_member && one.is_healthy() && other.is_healthy() {
         let pair = (&*one.process, &*other.process);
         let detail = || format!("{} and {} are both healthy members", pair.0, pair.1);
-        sample.limit(Promise::OneProcessPerName, pair, |_| MINUTE, detail);
+        sample.report_after(Promise::OneProcessPerName, pair, |_| MINUTE, detail);
     }
 }

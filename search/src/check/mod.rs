@@ -1,8 +1,8 @@
 //! Checks the promises of the manual while a scenario runs.
 //!
 //! Most promises have one form: while some premises hold, a wrong view does not last longer than a limit. The checks take
-//! a [`Sample`] of all nodes four times a second, and time each such condition. A fault of the scenario suspends only the
-//! promises of the members that it affects.
+//! a [`Sample`] of all nodes four times a second, and time each such condition. A fault suspends the promises between the
+//! members that it affects. Some limits are tighter while the whole cluster has no fault.
 //!
 //! A new promise needs a variant of [`Promise`], a check, and a [plant](crate::run::Plant) that breaks it.
 
@@ -105,6 +105,12 @@ impl Checks {
             calls: calls::Ledger::default(),
             keys: keys::Commands::default(),
         }
+    }
+
+    /// Checks the calls and the key commands, long after the last of them has begun.
+    pub(crate) fn check_ends(&self, world: &World) {
+        self.calls.check_results(world);
+        self.keys.check_all_ended(world);
     }
 
     pub(crate) fn finish(&self, world: &World) -> Vec<Violation> {

@@ -14,7 +14,7 @@ use crate::run::{Node, Process, World};
 use crate::scenario::{Period, Reach};
 
 /// How long the records of a second process with the same name can confuse the members.
-const TWIN_MEMORY: Duration = Duration::from_secs(180);
+const TWIN_EFFECT_TIME: Duration = Duration::from_secs(180);
 
 /// The ids of an observing process and of the process that it observes.
 pub(super) type Pair = (usize, usize);
@@ -103,7 +103,7 @@ impl<'a> Sample<'a> {
                 members,
                 listed,
                 keys: keys.iter().map(|key| key.fingerprint).collect(),
-                has_twin: world.has_twin(process, now.saturating_sub(TWIN_MEMORY)),
+                has_twin: world.has_twin(process, now.saturating_sub(TWIN_EFFECT_TIME)),
                 node,
             })
         };
@@ -215,7 +215,7 @@ impl<'a> Sample<'a> {
     /// Records that a wrong condition holds now, and reports it once it has held for longer than its limit.
     ///
     /// `limit` gets the start of the condition.
-    pub(super) fn limit(
+    pub(super) fn report_after(
         &self,
         promise: Promise,
         parties: Parties<'_>,

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::limits::{MINUTE, transfer};
 use super::sample::{Pair, Sample, View};
-use super::{Promise, health, report};
+use super::{Parties, Promise, health, report};
 use crate::run::{Node, Process, World};
 use crate::scenario::{Reach, SMALL_BYTES};
 
@@ -52,8 +52,8 @@ fn check_lag(sample: &Sample<'_>, reader: &View, owner: &View, lacked: u64, sinc
     let detail = || format!("{} lacks version {lacked} of the map of {}", pair.0, pair.1);
     let breach = |promise| report(sample.world, promise, since, Some(pair), &detail());
     let (age, round_trip) = (sample.now - since, sample.round_trip(since));
-    if age > SMALL_CHANGE_LIMIT + transfer(SMALL_BYTES, round_trip)
-        && is_small_change(sample, pair, since)
+    if age > SMALL_CHANGE_LIMIT
+        && small_change_limit(sample, pair, since).is_some_and(|it| age > it)
     {
         breach(Promise::SmallChangeIsFast);
     }
@@ -66,18 +66,20 @@ fn check_lag(sample: &Sample<'_>, reader: &View, owner: &View, lacked: u64, sinc
     health::note_wrong_view(sample, reader, pair.1, |_| limit, detail);
 }
 
-/// Returns whether only the traffic of other members can have delayed the change.
-fn is_small_change(
+/// Returns the limit for a small change between two members whose link has no fault, or `None` for any other change.
+fn small_change_limit(
     sample: &Sample<'_>,
-    (reader, owner): (&Process, &Process),
+    (reader, owner): Parties<'_>,
     since: Duration,
-) -> bool {
-    let before = since.saturating_sub(MINUTE / 4);
-    sample.world.scenario.settings.is_native()
+) -> Option<Duration> {
+    let applies = sample.world.scenario.settings.is_native()
         && owner.last_heavy_write.get().is_none_or(|at| at + MINUTE < since)
-        && sample.world.stopped_since(since.saturating_sub(MINUTE)).is_empty()
-        && sample.is_calm(since, 0)
-        && sample.members_since(reader, owner, before) == Reach::Perfect
+        && sample.members_since(reader, owner, since.saturating_sub(MINUTE / 4)) == Reach::Perfect;
+    let is_calm = sample.is_calm(since, 0)
+        && sample.world.stopped_since(since.saturating_sub(MINUTE)).is_empty();
+    // Gossip can miss the reader if other members have failed. A ping then shows the difference.
+    let repair = if is_calm { Duration::ZERO } else { sample.limits.longest_probe() };
+    applies.then(|| SMALL_CHANGE_LIMIT + repair + transfer(SMALL_BYTES, sample.round_trip(since)))
 }
 
 /// Returns the versions of the maps that all running seeds of a new process have.

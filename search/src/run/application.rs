@@ -38,12 +38,12 @@ pub(super) fn start(
 async fn log_events(world: Rc<World>, process: Rc<Process>, mut events: Subscription) {
     while let Some(event) = events.next().await {
         let (verb, member) = match &event {
-            Event::Joined(member) => ("joined", member),
-            Event::Left(member) if member.state == NodeState::Left => ("left", member),
-            Event::Left(member) => ("dead", member),
-            Event::Suspected(member) => ("suspected", member),
-            Event::Cleared(member) => ("cleared", member),
-            Event::Updated(member) => ("updated", member),
+            Event::Joined(member) => ("has joined", member),
+            Event::Left(member) if member.state == NodeState::Left => ("has left", member),
+            Event::Left(member) => ("is dead", member),
+            Event::Suspected(member) => ("is suspect", member),
+            Event::Cleared(member) => ("is cleared", member),
+            Event::Updated(member) => ("is updated", member),
             Event::Conflict { existing, .. } => {
                 world.log(format_args!("{process}: conflict about {}", existing.id));
                 continue;
@@ -55,10 +55,10 @@ async fn log_events(world: Rc<World>, process: Rc<Process>, mut events: Subscrip
             _ => continue,
         };
         let (name, ip) = (member.id(), member.addr().ip());
-        let by = member.death.as_ref().map(|death| format!(", by {}", death.declared_by));
+        let by = member.death.as_ref().map(|death| format!(", declared by {}", death.declared_by));
         let by = by.unwrap_or_default();
         world.log(format_args!(
-            "{process}: {verb} {name}@{ip}, incarnation {}{by}",
+            "{process}: {name}@{ip} {verb}, incarnation {}{by}",
             member.incarnation
         ));
         if matches!(event, Event::Left(_)) {

@@ -40,7 +40,7 @@ struct OpenCall<'a> {
 impl Drop for OpenCall<'_> {
     fn drop(&mut self) {
         let end = std::mem::replace(&mut self.end, End::Dropped);
-        self.world.log(format_args!("call {} ends: {end:?}", self.number));
+        self.world.log_call(format_args!("call {} ends: {end:?}", self.number));
         self.world.checks.calls.end(self.number, end, self.world.now());
     }
 }
@@ -48,7 +48,7 @@ impl Drop for OpenCall<'_> {
 async fn call(world: &World, from: &Rc<Process>, to: &Rc<Process>, kind: CallKind, bytes: usize) {
     let Some(node) = from.node() else { return };
     let number = world.checks.calls.begin(Call::new(from, to, kind, bytes, world.now()));
-    world.log(format_args!("call {number} begins: {from} to {to}"));
+    world.log_call(format_args!("call {number} begins: {from} sends {to} {kind}"));
     let mut open = OpenCall { world, number, end: End::Dropped };
     let head = (number as u64).to_le_bytes();
     let mut payload = noise(number as u64, bytes.max(NUMBER_BYTES));

@@ -27,6 +27,7 @@ use serde::{Deserialize, Serialize};
 use tokio::task::{JoinSet, LocalSet, spawn_local};
 use tokio::time::sleep;
 
+pub(crate) use self::journal::Detail;
 use self::journal::Journal;
 pub(crate) use self::plant::Plant;
 pub(crate) use self::process::{Node, Process};
@@ -53,7 +54,7 @@ pub(crate) struct Outcome {
 
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Options {
-    pub(crate) prints_events: bool,
+    pub(crate) printed: Detail,
     pub(crate) plant: Option<Plant>,
 }
 
@@ -61,15 +62,18 @@ pub(crate) fn run(scenario: &Scenario, options: Options) -> Outcome {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.enable_time().start_paused(true).build().expect("the runtime starts");
     LocalSet::new().block_on(&runtime, async {
-        let world =
-            World::new(scenario.clone(), Journal::new(options.prints_events), options.plant);
+        let world = World::new(scenario.clone(), Journal::new(options.printed), options.plant);
         let watching = spawn_local(check::watch(Rc::clone(&world)));
         let planting = spawn_local(plant::introduce(Rc::clone(&world)));
-        live(&world).await;
+        run_steps_and_recover(&world).await;
         let members = world.running().len();
-        let cost = idle_cost(&world, || watching.abort()).await;
+        let mut cost = cost::measure(&world).await;
+        watching.abort();
+        world.checks.check_ends(&world);
+        world.log("the run is over, and all processes are stopped");
+        cost.heap_bytes = stop_all(&world).await;
+        cost::check_remains(&world);
         planting.abort();
-        world.checks.calls.check_deliveries(&world);
         if members > 0 {
             cost::compare(&world, cost, fresh_cost(scenario, members).await, members);
         }
@@ -86,12 +90,12 @@ async fn start_members(world: &Rc<World>) {
 }
 
 /// Runs the first three phases.
-async fn live(world: &Rc<World>) {
+async fn run_steps_and_recover(world: &Rc<World>) {
     start_members(world).await;
     let steps = world.scenario.steps.iter().cloned();
     join_all(steps.map(|step| spawn_local(steps::perform(Rc::clone(world), step)))).await;
     world.log("all steps have ended");
-    sleep(check::health::MEMORY).await;
+    sleep(check::health::FAULT_EFFECT_TIME).await;
     // Go's format has neither key requests nor member state.
     if world.scenario.settings.reads_native() {
         let running = world.running();
@@ -106,10 +110,8 @@ async fn live(world: &Rc<World>) {
     sleep(WARM_UP).await;
 }
 
-/// Measures the idle cluster, and stops it. The memory of the nodes is what their end frees.
-async fn idle_cost(world: &Rc<World>, stop_checks: impl FnOnce()) -> Cost {
-    let mut cost = cost::measure(world).await;
-    stop_checks();
+/// Stops all processes. Returns the memory of their nodes, measured as the bytes that their shutdown frees.
+async fn stop_all(world: &World) -> usize {
     // The memory of the applications must not count.
     world.running().iter().for_each(|process| process.tasks.replace(JoinSet::new()).abort_all());
     sleep(START_TIME).await;
@@ -119,8 +121,7 @@ async fn idle_cost(world: &Rc<World>, stop_checks: impl FnOnce()) -> Cost {
     }
     plant::free_memory();
     sleep(START_TIME).await;
-    cost.heap_bytes = before.saturating_sub(cost::heap_bytes());
-    cost
+    before.saturating_sub(cost::heap_bytes())
 }
 
 /// Returns the cost of a cluster with the same settings that never had a fault or any work.
@@ -131,5 +132,7 @@ async fn fresh_cost(scenario: &Scenario, members: usize) -> Cost {
     let world = World::new(fresh, Journal::default(), None);
     start_members(&world).await;
     sleep(WARM_UP).await;
-    idle_cost(&world, || {}).await
+    let mut cost = cost::measure(&world).await;
+    cost.heap_bytes = stop_all(&world).await;
+    cost
 }

@@ -10,7 +10,7 @@ use crate::scenario::{Action, Effect, Ending, LinkFault, Restart, Settings, Step
 
 pub(super) async fn perform(world: Rc<World>, step: Step) {
     world.sleep_until(step.at).await;
-    world.log(format_args!("step {} begins: {:?}", step.number, step.action));
+    world.log(&step);
     match step.action {
         Action::Link(_) | Action::Throttle { .. } | Action::Pause { .. } => {
             for change in changes_of(&step) {
@@ -18,7 +18,7 @@ pub(super) async fn perform(world: Rc<World>, step: Step) {
                 world.apply_faults();
             }
         }
-        // The application looks its stalls up.
+        // The application checks the scenario for its stalls.
         Action::Stall { .. } => world.sleep_until(step.end()).await,
         Action::Stop { slots, how, restart } => {
             join_all(slots.iter().map(|slot| stop(&world, slot, how, restart, step.end()))).await;
@@ -52,7 +52,9 @@ pub(super) async fn perform(world: Rc<World>, step: Step) {
             }
         }
     }
-    world.log(format_args!("step {} ends", step.number));
+    if !step.lasts.is_zero() {
+        world.log(format_args!("step {} ends", step.number));
+    }
 }
 
 /// Returns the times at which a fault changes the network.

@@ -14,7 +14,7 @@ use tempfile::TempDir;
 use tokio::time::{Instant, sleep_until};
 
 use super::application;
-use super::journal::Journal;
+use super::journal::{Detail, Journal};
 use super::plant::{Plant, RefuseJoiner};
 use super::process::Process;
 use super::transport::{Meter, Metered};
@@ -54,7 +54,7 @@ impl World {
             meter: Arc::default(),
             network,
             plant,
-            keyrings: tempfile::tempdir().expect("the directory for temporary files is writable"),
+            keyrings: tempfile::tempdir().expect("no temporary directory could be created"),
             began: Instant::now(),
             journal: RefCell::new(journal),
             processes: RefCell::default(),
@@ -81,7 +81,11 @@ impl World {
     }
 
     pub(crate) fn log(&self, text: impl Display) {
-        self.journal.borrow_mut().add(self.now(), text);
+        self.journal.borrow_mut().add(Detail::Events, self.now(), text);
+    }
+
+    pub(super) fn log_call(&self, text: impl Display) {
+        self.journal.borrow_mut().add(Detail::Calls, self.now(), text);
     }
 
     pub(super) fn digest(&self) -> u64 {
@@ -221,7 +225,7 @@ impl World {
     pub(super) async fn stop(&self, process: &Process, how: Ending) {
         let Some(node) = process.node() else { return };
         process.stopped.set(Some((self.now(), how)));
-        self.log(format_args!("{process} stops: {how:?}"));
+        self.log(format_args!("{process} {how}"));
         if how == Ending::Leave {
             let left = node.leave(LEAVE_TIMEOUT).await;
             self.log(format_args!("{process} has left: {left:?}"));

@@ -67,8 +67,14 @@ impl Scenario {
         let mut rng = StdRng::seed_from_u64(seed);
         let settings = Settings::draw(&mut rng);
         let next_slot = settings.members;
-        let mut draw =
-            Draw { rng, settings: &settings, focus: Vec::new(), next_slot, steps: Vec::new() };
+        let mut draw = Draw {
+            rng,
+            settings: &settings,
+            focus: Vec::new(),
+            may_force: seed % 2 == 0,
+            next_slot,
+            steps: Vec::new(),
+        };
         let classes = draw.classes();
         for _ in 0..draw.rng.random_range(8..=MAX_STEPS) {
             let class = classes[draw.rng.random_range(0..classes.len())];
@@ -88,6 +94,8 @@ struct Draw<'a> {
     settings: &'a Settings,
     /// The slot that each step prefers, including the step that is being drawn.
     focus: Vec<usize>,
+    /// Whether key commands may be forced. One such command excuses all lockouts of a run.
+    may_force: bool,
     /// The first slot that no step has used.
     next_slot: usize,
     steps: Vec<Step>,
@@ -309,7 +317,7 @@ impl Draw<'_> {
         let command = self.pick([Install, Activate, Remove, RotateTo, RotateTo, RotateTo]);
         // The cluster starts with key 0. Only a removal names it, so no command brings it back.
         let key = self.rng.random_range(u8::from(command != Remove)..=2);
-        let is_forced = command != Install && self.rng.random_bool(0.25);
+        let is_forced = command != Install && self.rng.random_bool(0.25) && self.may_force;
         Action::Keys { slot: self.slot(), command, key, is_forced }
     }
 }

@@ -1,6 +1,5 @@
 //! Faults of links, and which members can reach each other in spite of them.
 
-use std::fmt;
 use std::time::Duration;
 
 use memberlist::memory::LinkConfig;
@@ -11,7 +10,7 @@ use super::{Action, Period, Scenario, Step};
 const TOLERATED_LOSS: f64 = 0.1;
 
 /// A set of slots.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Slots(u64);
 
 impl Slots {
@@ -48,16 +47,6 @@ impl Slots {
 impl FromIterator<usize> for Slots {
     fn from_iter<I: IntoIterator<Item = usize>>(slots: I) -> Self {
         Self(slots.into_iter().fold(0, |set, slot| set | (1 << slot)))
-    }
-}
-
-impl fmt::Debug for Slots {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match *self {
-            Self::ALL => f.write_str("all"),
-            _ if self.contains(Self::MAX - 1) => write!(f, "all but {:?}", self.others()),
-            _ => f.debug_list().entries(self.iter()).finish(),
-        }
     }
 }
 

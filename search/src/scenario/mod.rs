@@ -3,13 +3,13 @@
 //! Steps name members by their *slot*. A slot has at most one process at a time, and keeps its number when the process
 //! restarts with another name or address. Each step ends by itself, so any subset of the steps is a scenario too.
 //!
-//! A new kind of step needs a variant of [`Action`], a class in [`draw`], and an arm in `run/steps.rs`.
+//! A new kind of step needs a variant of [`Action`], a class in [`draw`], and arms in [`describe`] and `run/steps.rs`.
 
+mod describe;
 mod draw;
 mod links;
 mod settings;
 
-use std::fmt;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
@@ -190,22 +190,12 @@ impl Step {
 }
 
 impl Action {
-    /// Returns the slots whose link or host has a fault. The members at the other end of a sick member's links have none.
+    /// Returns the slots whose link or host has a fault. If all faulty links share one member, only that member counts.
     pub(crate) fn victims(&self) -> Slots {
         match *self {
             Self::Link(fault) => fault.victims(),
             Self::Throttle { slot, .. } | Self::Pause { slot } => Slots::one(slot),
             _ => Slots::NONE,
         }
-    }
-}
-
-impl fmt::Display for Scenario {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "seed {}: {:?}", self.seed, self.settings)?;
-        for Step { number, at, lasts, action } in &self.steps {
-            writeln!(f, "  step {number} at {at:?} for {lasts:?}: {action:?}")?;
-        }
-        Ok(())
     }
 }
