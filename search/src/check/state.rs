@@ -105,9 +105,10 @@ pub(crate) fn check_settled(world: &World, new: &Process, common_maps: &[(Rc<Pro
     if !is_undisturbed || !world.scenario.settings.is_native() {
         return;
     }
-    let members = node.members();
+    let lists = |node: &Node, other: &Process| node.members().iter().any(|it| other.matches(it));
     for (owner, version) in common_maps {
-        let is_member = members.iter().any(|member| owner.matches(member));
+        // A seed that has rejected the node belongs to another cluster for now.
+        let is_member = lists(&node, owner) && owner.node().is_some_and(|it| lists(&it, new));
         if is_member
             && !world.has_twin(owner, Duration::ZERO)
             && version_at(&node, owner) < *version
