@@ -3,9 +3,9 @@
 //! | module | content |
 //! |---|---|
 //! | [`scenario`] | the settings and steps that a seed draws |
-//! | [`run`] | the processes of one run, their applications, and the operator |
+//! | [`run`](mod@run) | the processes of one run, their applications, and the operator |
 //! | [`check`] | the promises, and the list of known bugs |
-//! | [`search`], [`shrink`] | many seeds; the shortest form of one failure |
+//! | [`search`], [`shrink`](mod@shrink) | many seeds; the shortest form of one failure |
 
 mod check;
 mod run;
