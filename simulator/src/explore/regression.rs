@@ -20,17 +20,10 @@ pub(super) fn agreement(scenario: &Scenario) -> Option<Duration> {
 }
 
 /// Returns the longest usual time from a crash in a calm cluster until no member lists the crashed one.
-///
-/// With ticks only, nodes have no ring, so chance decides when the first probe reaches the crashed member. The detection
-/// bound limits that wait, and one more interval is left for the spread of the death.
 pub(super) fn removal(scenario: &Scenario) -> Duration {
     let Scenario { config, nodes, .. } = scenario;
-    let usual = config.probe_interval * 10;
-    let probing = match scenario.ticks_only {
-        true => usual.max(bounds::detection(config, *nodes, 0) + config.probe_interval),
-        false => usual,
-    };
-    suspicion_timeout(config.suspicion_mult, *nodes, config.probe_interval) + probing
+    suspicion_timeout(config.suspicion_mult, *nodes, config.probe_interval)
+        + config.probe_interval * 10
 }
 
 /// Compares the times of a run with both bounds.
