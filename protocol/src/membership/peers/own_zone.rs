@@ -10,7 +10,7 @@
 //! - Packets to other zones are written before the others, and do not count towards the retransmit limit. Otherwise
 //!   they would often be empty.
 //! - A tenth of the round robin goes to other zones. After a failed one, all members are probed equally often for a
-//!   while.
+//!   while. Zones with one or two members probe, and are probed, as without zones.
 //! - Relays come from the zone of the probed member. If it is another zone than the own one, one relay comes from there,
 //!   one from a third zone, which may reach both, and the others from the own zone. If a zone is cut off, they show that
 //!   this node is not the cause.

@@ -16,8 +16,14 @@ const MASS_FAILURE: usize = 2;
 const CROSSING_PROBES: f64 = 0.1;
 /// The number of probe intervals after a failed probe into another zone in which all members are probed equally often.
 const ALARM_INTERVALS: u32 = 10;
-/// The members of smaller zones are probed by all members equally often, since few members of their zone can do it.
+/// A smaller zone has too few members to probe itself. So its members probe, and are probed, as without zones.
 const MIN_PROBING_MEMBERS: usize = 3;
+
+/// The probabilities with which the round robin probes a member of another zone.
+pub(crate) struct Crossing {
+    pub(crate) to_small_zone: f64,
+    pub(crate) to_large_zone: f64,
+}
 
 /// Reaps members at the end of a round of probes. This changes positions, so the selection decides on the moment.
 pub(crate) type Reap<'a> = &'a mut dyn FnMut(&mut Members);
@@ -92,7 +98,7 @@ impl Selector<'_> {
     fn next_in_table(&mut self, reap: Reap<'_>) -> Option<usize> {
         let mut has_restarted = false;
         let own_zone = self.zone_of(self.id);
-        let crossing = self.crossing_probe_chance();
+        let crossing = self.crossing_probe_chances();
         loop {
             let Some(at) = self.members.advance_round_robin() else {
                 if has_restarted {
@@ -107,27 +113,38 @@ impl Selector<'_> {
             if !record.state().is_live() || record.id == *self.id {
                 continue;
             }
-            let may_skip = crossing < 1.0 && self.may_skip_probe(own_zone, record);
-            if !may_skip || self.rng.random::<f64>() < crossing {
+            let chance = match record.zone() {
+                _ if record.is_near(own_zone) => 1.0,
+                zone if self.is_small(zone) => crossing.to_small_zone,
+                _ => crossing.to_large_zone,
+            };
+            if chance >= 1.0 || self.rng.random::<f64>() < chance {
                 return Some(at);
             }
         }
     }
 
-    /// Returns the probability with which a member of another zone is probed when it is its turn.
-    pub(crate) fn crossing_probe_chance(&self) -> f64 {
-        let Some(own) = self.zone else { return 1.0 };
-        if self.topology.alarm_until.is_some_and(|until| self.now < until) {
-            return 1.0;
+    /// Returns the probabilities with which members of other zones are probed when it is their turn.
+    ///
+    /// Small zones get as many probes as without zones, and no more. Each further probe would be missing in the own zone.
+    pub(crate) fn crossing_probe_chances(&self) -> Crossing {
+        let has_alarm = self.topology.alarm_until.is_some_and(|until| self.now < until);
+        let Some(own) = self.zone.filter(|own| !has_alarm && !self.is_small(*own)) else {
+            return Crossing { to_small_zone: 1.0, to_large_zone: 1.0 };
+        };
+        let zones = self.members.zones();
+        let small_zones = zones.with_live().filter(|zone| self.is_small(*zone));
+        let small: usize = small_zones.map(|zone| zones.live(zone)).sum();
+        let near = (zones.live(own) - 1) as f64;
+        let far = (self.members.live() - zones.live(own) - small) as f64;
+        Crossing {
+            to_small_zone: near / (near + far),
+            to_large_zone: CROSSING_PROBES / (1.0 - CROSSING_PROBES) * near / far.max(1.0),
         }
-        let near = self.members.zones().live(own) as f64 - 1.0;
-        let far = self.members.live() as f64 - 1.0 - near;
-        CROSSING_PROBES / (1.0 - CROSSING_PROBES) * near / far.max(1.0)
     }
 
-    /// Returns whether a member may be left out when it is its turn to be probed.
-    fn may_skip_probe(&self, own: ZoneId, record: &Record) -> bool {
-        !record.is_near(own) && self.members.zones().live(record.zone()) >= MIN_PROBING_MEMBERS
+    fn is_small(&self, zone: ZoneId) -> bool {
+        self.members.zones().live(zone) < MIN_PROBING_MEMBERS
     }
 
     /// Records a failed probe. If it went to another zone, all members are probed equally often for a while.

@@ -71,9 +71,22 @@ fn a_tenth_of_the_probes_goes_to_other_zones() {
 }
 
 #[test]
+fn small_zones_take_no_probes_from_the_members_of_other_zones() {
+    // The zone of n0 has three members, and each other zone has two.
+    let mut net = Net::zoned(45, 22, as_published(quiet()), 3);
+    net.run(secs(200));
+    let mut probes = [0; 45];
+    for (_, sent) in net.log.iter().filter(|(_, sent)| sent.kinds()[0] == MessageKind::Ping) {
+        probes[receiver(sent)] += 1;
+    }
+    assert!(probes.iter().all(|count| (150..260).contains(count)), "{probes:?}");
+}
+
+#[test]
 fn all_members_are_probed_alike_after_a_failed_probe_into_another_zone() {
     let mut net = Net::zoned(30, ZONES, quiet(), 4);
-    let chance = |net: &mut Net| net.hosts[0].machine.select(net.now).crossing_probe_chance();
+    let chance =
+        |net: &mut Net| net.hosts[0].machine.select(net.now).crossing_probe_chances().to_large_zone;
     assert!(chance(&mut net) < 0.1);
     net.call(0, |machine, now| machine.select(now).note_failed_probe(&id(3)));
     assert!(chance(&mut net) < 0.1, "n3 is in the same zone");
