@@ -19,10 +19,13 @@
 //! | `io` | `Io` | packets, streams and events |
 //! | `../observe` | `Diagnostics` | explanations and gauges |
 //!
+//! `correct` has the messages by which a member corrects its own record at another node.
+//!
 //! A seed gives the same run only if the order of random draws, of armed timers and of outputs stays the same. So all
 //! owners share one random generator and one set of timers.
 
 mod application;
+mod correct;
 mod crash;
 mod event;
 mod getters;
@@ -47,7 +50,7 @@ mod tests;
 
 use std::net::SocketAddr;
 use std::num::NonZeroU64;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use rand::RngExt;
@@ -84,6 +87,7 @@ use self::local::LocalNode;
 use self::maps::Maps;
 use self::peers::Topology;
 use self::probe::Prober;
+use self::rate::Rate;
 use self::sync::StateSync;
 use self::table::members::{Members, Record};
 use self::timer::{Timer, Timers, random_part};
@@ -162,6 +166,8 @@ pub struct Membership {
     pub(crate) maps: Maps,
     pub(crate) sync: StateSync,
     joins: Joins,
+    /// The rate of answers to outdated information.
+    corrections: Rate,
     pub(crate) io: Io,
     pub(crate) diagnostics: Diagnostics,
 }
@@ -218,6 +224,7 @@ impl Membership {
             maps: Maps::new(now),
             sync: StateSync::new(now),
             joins: Joins::default(),
+            corrections: Rate::new(Duration::from_secs(1), now),
             io,
             diagnostics: Diagnostics::default(),
             config,

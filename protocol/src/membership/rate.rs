@@ -1,4 +1,4 @@
-//! A limit for the number of events per period.
+//! Pacing: limits for rates, backoff, and the wait for a quiet time.
 
 use std::time::{Duration, Instant};
 
@@ -28,5 +28,48 @@ impl Rate {
     /// Counts further events in the current period.
     pub(crate) fn add(&mut self, events: usize) {
         self.count = self.count.saturating_add(u32::try_from(events).unwrap_or(u32::MAX));
+    }
+}
+
+/// Spreads work over time. The cost of a piece of work is the time in which the budget earns it.
+#[derive(Debug, Default)]
+pub(crate) struct Budget {
+    spent_until: Option<Instant>,
+}
+
+impl Budget {
+    pub(crate) fn spend(&mut self, cost: Duration, now: Instant) {
+        self.spent_until = Some(self.spent_until.map_or(now, |until| until.max(now)) + cost);
+    }
+
+    /// Returns the earliest time for further work, if the cost `burst` may be spent in advance.
+    pub(crate) fn available_at(&self, burst: Duration, now: Instant) -> Instant {
+        let paid_at = self.spent_until.and_then(|until| until.checked_sub(burst));
+        paid_at.map_or(now, |at| at.max(now))
+    }
+}
+
+/// A backoff that doubles up to this number of times.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Doubling(pub(crate) u32);
+
+impl Doubling {
+    /// Returns the delay after this number of doublings.
+    pub(crate) fn delay(self, first: Duration, doublings: u32) -> Duration {
+        first.saturating_mul(1 << doublings.min(self.0))
+    }
+}
+
+/// The times of the first and the last change in a series.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Quiet {
+    pub(crate) first: Instant,
+    pub(crate) last: Instant,
+}
+
+impl Quiet {
+    /// Returns when the series has paused for `pause`, or has lasted for `longest`.
+    pub(crate) fn reached_at(self, pause: Duration, longest: Duration) -> Instant {
+        (self.last + pause).min(self.first + longest)
     }
 }

@@ -117,7 +117,7 @@ impl Membership {
     /// Returns the running suspicion of a member.
     #[doc(hidden)]
     pub fn testing_suspicion(&self, name: &str) -> Option<SuspicionView> {
-        let suspicion = self.members.get(name)?.suspicion.as_ref()?;
+        let suspicion = self.members.get(name)?.suspicion()?;
         Some(SuspicionView {
             confirmations: suspicion.confirmations(),
             wanted: suspicion.wanted,

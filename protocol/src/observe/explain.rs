@@ -308,7 +308,7 @@ impl Membership {
     }
 
     fn suspicion_status(&self, record: &Record) -> Option<SuspicionStatus> {
-        let suspicion = record.suspicion.as_ref()?;
+        let suspicion = record.suspicion()?;
         Some(SuspicionStatus {
             began: suspicion.began,
             suspected_by: suspicion.suspecting.clone(),

@@ -27,10 +27,11 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use self::inquiry::Inquiry;
-use self::watch::{Changes, Watch};
+use self::watch::Watch;
 use super::io::exchange::{StreamEnd, StreamResponse};
 use super::io::outgoing::Outgoing;
 use super::probe::pings::Purpose;
+use super::rate::Quiet;
 use super::table::digest::ViewDigest;
 use super::timer::{Timer, TimerKey};
 use super::{Membership, OperationId, StreamRequest, StreamRequestKind};
@@ -59,7 +60,7 @@ pub(crate) struct CrashDetection {
     /// The digest of the members at the last check for changes.
     view: ViewDigest,
     /// Changes of the members that the ring does not include yet.
-    changes: Option<Changes>,
+    changes: Option<Quiet>,
     /// The running inquiries, by the name of the member.
     inquiries: BTreeMap<NodeId, Inquiry>,
     /// Connection attempts of this node, for its own inquiries and as a witness.

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use super::CrashDetection;
 use crate::membership::io::Io;
 use crate::membership::io::exchange::StreamEnd;
+use crate::membership::rate::{Doubling, Quiet};
 use crate::membership::table::digest::ViewDigest;
 use crate::membership::timer::{Timer, Timers};
 use crate::membership::{Event, Membership, OperationId, StreamRequestKind};
@@ -20,7 +21,7 @@ const SETTLING: Duration = Duration::from_secs(1);
 const MAX_SETTLING: Duration = Duration::from_secs(30);
 /// The backoff after a stream has ended. It doubles with each further stream that ends early.
 const FIRST_BACKOFF: Duration = Duration::from_secs(1);
-const MAX_DOUBLINGS: u32 = 8;
+const BACKOFF: Doubling = Doubling(8);
 /// A stream that ends sooner has ended early. Proxies close idle streams later, and the backoff must not grow for these.
 const STABLE: Duration = Duration::from_secs(5);
 
@@ -35,31 +36,21 @@ pub(super) struct Watch {
     failures: u32,
 }
 
-/// The times of the first and the last change of the members since the ring was computed.
-#[derive(Debug)]
-pub(super) struct Changes {
-    first: Instant,
-    last: Instant,
-}
-
-impl Changes {
-    /// Returns when the ring is due.
-    fn settled_at(&self) -> Instant {
-        (self.last + SETTLING).min(self.first + MAX_SETTLING)
-    }
-}
-
 impl CrashDetection {
     /// Schedules a new ring.
     pub(crate) fn members_changed(&mut self, timers: &mut Timers, now: Instant) {
-        let changes = self.changes.get_or_insert(Changes { first: now, last: now });
+        let changes = self.changes.get_or_insert(Quiet { first: now, last: now });
         changes.last = now;
         self.arm_watch_timer(timers, now);
     }
 
+    fn ring_due_at(&self) -> Option<Instant> {
+        Some(self.changes?.reached_at(SETTLING, MAX_SETTLING))
+    }
+
     /// Sets the timer to the next time at which a stream or the ring is due.
     fn arm_watch_timer(&mut self, timers: &mut Timers, now: Instant) {
-        let ring = self.changes.as_ref().map(Changes::settled_at);
+        let ring = self.ring_due_at();
         let backoffs = self.watches.values().filter(|watch| watch.stream.is_none());
         let next = backoffs.map(|watch| watch.since).chain(ring).min();
         let timer = self.watch_timer;
@@ -99,9 +90,9 @@ impl CrashDetection {
     fn end_watch(&mut self, id: OperationId, has_begun: bool, now: Instant) -> Option<NodeId> {
         let (name, watch) = self.watches.iter_mut().find(|(_, watch)| watch.stream == Some(id))?;
         let ended_early = !has_begun || now.saturating_duration_since(watch.since) < STABLE;
-        watch.failures = if ended_early { (watch.failures + 1).min(MAX_DOUBLINGS) } else { 0 };
+        watch.failures = if ended_early { watch.failures.saturating_add(1) } else { 0 };
         watch.stream = None;
-        watch.since = now + FIRST_BACKOFF * (1 << watch.failures);
+        watch.since = now + BACKOFF.delay(FIRST_BACKOFF, watch.failures);
         Some(name.clone())
     }
 }
@@ -120,7 +111,8 @@ impl Membership {
         if !self.detects_crashes() {
             return self.crash.stop_watching(&mut self.io);
         }
-        if self.crash.changes.take_if(|changes| changes.settled_at() <= now).is_some() {
+        if self.crash.ring_due_at().is_some_and(|due| due <= now) {
+            self.crash.changes = None;
             let watched = self.select(now).watched();
             self.crash.set_watched(watched, &mut self.io, now);
         }

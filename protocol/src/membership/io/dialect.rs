@@ -65,7 +65,7 @@ impl Membership {
             return format.for_unknown_peers();
         }
         let record = peer.name.as_ref().and_then(|name| self.members.get(name.as_str()));
-        match record.is_some_and(|record| record.native && record.node.addr == peer.addr) {
+        match record.is_some_and(|record| record.reads_native() && record.node.addr == peer.addr) {
             true => Dialect::Native,
             false => format.for_unknown_peers(),
         }
@@ -78,9 +78,9 @@ impl Membership {
         }
         if let Some(record) = self.members.get_mut(name) {
             if canonical(from.addr) == record.node.addr {
-                record.native = native;
+                record.set_reads_native(native);
             }
-            if record.native {
+            if record.reads_native() {
                 self.request_extensions(name);
             }
         }

@@ -6,6 +6,7 @@ use std::time::Instant;
 use bytes::Bytes;
 
 use super::answers::Answers;
+use crate::membership::correct::Claim;
 use crate::membership::join::sources;
 use crate::membership::{Event, Membership};
 use crate::message::{Alive, ExtendedAlive, Message, View};
@@ -159,8 +160,7 @@ impl Membership {
             }
             Message::Nack(nack) => self.handle_nack(from, *nack, now),
             Message::Suspect(suspect) | Message::WitnessedSuspect(suspect) => {
-                self.answer_old_suspicion(from, suspect, answers, now);
-                self.repeat_leave_message(suspect, now);
+                self.answer_claim(from, Claim::Suspect(suspect), answers, now);
                 let is_witnessed = matches!(message, Message::WitnessedSuspect(_));
                 self.suspect_with(suspect, None, is_witnessed, now);
             }
@@ -170,7 +170,7 @@ impl Membership {
                 self.count_drop(DropReason::IdentityMismatch);
             }
             Message::Alive(alive) => {
-                self.answer_incomplete_record(from, alive, answers, now);
+                self.answer_claim(from, Claim::WithoutExtensions(alive), answers, now);
                 self.take_alive(alive, &[], answers, now);
             }
             Message::ExtendedAlive(ExtendedAlive { alive, extensions }) => {

@@ -66,7 +66,7 @@ pub(crate) enum Outgoing {
         /// The wire format of the packet that showed that the peer has missed it.
         dialect: Dialect,
     },
-    /// A member's record, for this member. See `table::extension`.
+    /// A member's record, for this member. See `correct`.
     Record {
         to: Peer,
         node: Arc<Node>,

@@ -12,13 +12,11 @@ use std::time::Instant;
 
 use rand::RngExt;
 
-use crate::membership::io::answers::Answers;
+use crate::membership::correct::Doubt;
 use crate::membership::io::exchange::Purpose as ExchangePurpose;
-use crate::membership::io::outgoing::Outgoing;
 use crate::membership::probe::pings::Purpose;
 use crate::membership::timer::Timer;
 use crate::membership::{Membership, StreamRequestKind};
-use crate::message::PingSource;
 use crate::node::{NodeId, NodeState, Peer};
 
 impl Membership {
@@ -64,7 +62,7 @@ impl Membership {
         let (peer, incarnation) = failed[chosen].clone();
         self.stats.reconnects += 1;
         let Some(member) = peer.name.clone() else { return };
-        self.ask_whether_back(peer, incarnation, Purpose::Reconnect { member }, now);
+        self.show_record(peer, Doubt::Gone(incarnation, Purpose::Reconnect { member }), now);
     }
 
     fn failed_members(&self, now: Instant) -> Vec<(Peer, u32)> {
@@ -76,39 +74,6 @@ impl Membership {
             .filter(|known| wanted(known.state, known.since) && !known.is_abandoned)
             .map(|known| (Peer::named(known.node.addr, known.node.id.clone()), known.incarnation))
             .collect()
-    }
-
-    /// Sends a pinging member the update that it is dead or has left, so that it can refute.
-    ///
-    /// The member may have been cut off alone, or its leave message was forged. A member that really left does not
-    /// ping, and would repeat its leave message.
-    pub(crate) fn answer_dead_member(
-        &mut self,
-        from: &Peer,
-        source: PingSource<'_>,
-        answers: &mut Answers,
-        now: Instant,
-    ) {
-        let Some(known) = self.members.known(source.node) else { return };
-        let (node, incarnation, state) = (known.node, known.incarnation, known.state);
-        if state.is_live() || self.local.has_left() || node.addr != from.addr {
-            return;
-        }
-        let to = Peer::named(node.addr, node.id.clone());
-        if self.allows_answer_to_packet(answers, now) {
-            self.send_later(Outgoing::Suspicion { to, incarnation, from: self.local.id().clone() });
-        }
-    }
-
-    pub(crate) fn ask_whether_back(
-        &mut self,
-        peer: Peer,
-        incarnation: u32,
-        purpose: Purpose,
-        now: Instant,
-    ) {
-        let expiry = now + self.config.probe_timeout;
-        self.send_ping(peer, Some(incarnation), expiry, purpose);
     }
 
     /// Exchanges states with a failed member that has answered.

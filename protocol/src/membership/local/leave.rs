@@ -15,12 +15,10 @@
 use std::time::Instant;
 
 use super::LocalNode;
-use crate::membership::io::answers::Answers;
-use crate::membership::io::outgoing::Outgoing;
 use crate::membership::table::transition::check_range;
 use crate::membership::{Event, Membership, OperationId};
-use crate::message::{Dead, Message, Suspect};
-use crate::node::{NodeState, Peer};
+use crate::message::{Dead, Message};
+use crate::node::NodeState;
 
 impl LocalNode {
     /// Marks this node as left. `operation` ends when the leave message has been sent.
@@ -98,40 +96,8 @@ impl Membership {
         }
     }
 
-    /// Notes an outdated leave message that a live member has sent itself. The answer follows after the whole packet
-    /// was read, since a later message in it may show that the member has only moved.
-    pub(crate) fn note_old_leave_message(
-        &self,
-        from: &Peer,
-        dead: &Dead<'_>,
-        answers: &mut Answers,
-    ) {
-        let Some(record) = self.members.get(dead.node) else { return };
-        let is_outdated = dead.node == dead.from && dead.incarnation < record.incarnation();
-        let is_from_member = from.addr == record.node.addr && !self.is_self(dead.node);
-        if is_outdated && is_from_member && !self.local.has_left() && record.state().is_live() {
-            let to = Peer::named(record.node.addr, record.node.id.clone());
-            answers.old_leave = Some((to, record.incarnation()));
-        }
-    }
-
-    /// Sends a member its incarnation in this node's table, so that it repeats its leave message at that incarnation.
-    pub(crate) fn answer_old_leave_message(&mut self, answers: &mut Answers, now: Instant) {
-        let Some((to, incarnation)) = answers.old_leave.take() else { return };
-        if self.allows_answer_to_packet(answers, now) {
-            self.send_later(Outgoing::Suspicion { to, incarnation, from: self.local.id.clone() });
-        }
-    }
-
     /// Repeats the leave message at a higher incarnation, which another member has reported.
-    pub(crate) fn repeat_leave_message(&mut self, suspect: &Suspect<'_>, now: Instant) {
-        let incarnation = suspect.incarnation;
-        if !self.local.has_left()
-            || !self.is_self(suspect.node)
-            || incarnation <= self.local.incarnation
-        {
-            return;
-        }
+    pub(crate) fn repeat_leave_message(&mut self, incarnation: u32, now: Instant) {
         let in_reach =
             check_range(incarnation).and_then(|()| self.local.check_jump(incarnation, now));
         if let Err(reason) = in_reach {

@@ -17,12 +17,8 @@
 use std::time::{Duration, Instant};
 
 use super::LocalNode;
-use crate::membership::io::answers::Answers;
-use crate::membership::io::outgoing::Outgoing;
-use crate::membership::rate::Rate;
 use crate::membership::{Event, MAX_INCARNATION, MAX_INCARNATION_JUMP, Membership};
-use crate::message::Suspect;
-use crate::node::{NodeId, NodeState, Peer};
+use crate::node::{NodeId, NodeState};
 use crate::observe::HealthCause;
 use crate::stats::DropReason;
 use crate::wire::stream::RemoteRecord;
@@ -34,11 +30,7 @@ const RENEWAL_INTERVAL: Duration = Duration::from_secs(600);
 /// The number of announcements of an earlier run that a peer may have missed.
 const MISSED_ANNOUNCEMENTS: u32 = 16;
 
-/// The maximum number of answers to outdated information per second. This covers suspicions, leave messages, and pings
-/// from members that this node lists as dead or left.
-const MAX_ANSWERS_PER_SECOND: u32 = 32;
-
-/// The limits for refutations, and for answers to outdated information.
+/// The limits for refutations.
 #[derive(Debug)]
 pub(crate) struct RefutationState {
     /// The stored incarnation. The limit for jumps of this node's incarnation starts there.
@@ -49,8 +41,6 @@ pub(crate) struct RefutationState {
     exception_used: bool,
     /// The number of incarnations that the next refutation skips.
     incarnations_to_skip: u32,
-    /// The rate of answers to outdated information.
-    answers: Rate,
 }
 
 impl RefutationState {
@@ -60,7 +50,6 @@ impl RefutationState {
             renewed_at: now,
             exception_used: false,
             incarnations_to_skip: 0,
-            answers: Rate::new(Duration::from_secs(1), now),
         }
     }
 
@@ -127,27 +116,6 @@ impl LocalNode {
 }
 
 impl Membership {
-    /// Returns whether an answer to outdated information may be sent now. If not, counts a drop.
-    ///
-    /// The rate is limited, because the answer is longer than the received message and the sender's address can be
-    /// forged.
-    pub(crate) fn allows_answer(&mut self, now: Instant) -> bool {
-        let is_allowed = self.local.refutations.answers.allows(MAX_ANSWERS_PER_SECOND, now);
-        if !is_allowed {
-            self.count_drop(DropReason::TooManyAnswers);
-        }
-        is_allowed
-    }
-
-    /// Works like [`allows_answer`](Self::allows_answer), but allows only one answer for each packet.
-    pub(crate) fn allows_answer_to_packet(&mut self, answers: &mut Answers, now: Instant) -> bool {
-        if std::mem::take(&mut answers.may_answer_old_update) {
-            return self.allows_answer(now);
-        }
-        self.count_drop(DropReason::TooManyAnswers);
-        false
-    }
-
     /// Raises this node's incarnation above `reported`, and announces it.
     ///
     /// `claimed` is the state that the refuted update claims for this node. `by` is the member that claimed it, if
@@ -191,28 +159,6 @@ impl Membership {
         if self.prober.end_overload(now) {
             self.restart_eager(now);
             self.restart_gossip(now);
-        }
-    }
-
-    /// Answers an outdated suspicion of this node. Its sender has missed the refutation, so this node sends its current
-    /// announcement directly.
-    pub(crate) fn answer_old_suspicion(
-        &mut self,
-        from: &Peer,
-        suspect: &Suspect<'_>,
-        answers: &mut Answers,
-        now: Instant,
-    ) {
-        let is_outdated =
-            self.is_self(suspect.node) && suspect.incarnation < self.local.incarnation;
-        let is_answered =
-            self.config.lifeguard.buddy_system && !self.local.has_left() || self.verifies_deaths();
-        if !is_outdated || !is_answered {
-            return;
-        }
-        if self.allows_answer_to_packet(answers, now) {
-            let (to, dialect) = (from.clone(), answers.dialect);
-            self.send_later(Outgoing::OwnAlive { to, dialect });
         }
     }
 }

@@ -12,6 +12,7 @@ use super::hints::{Comparison, Hint, Hints, Wanted};
 use super::store::Digest;
 use super::{Effect, MAX_RETIRED};
 use crate::membership::io::exchange::Purpose;
+use crate::membership::rate::{Budget, Doubling};
 use crate::membership::scale::gossip_time;
 use crate::membership::timer::{Timer, TimerKey};
 use crate::membership::{Event, Membership, OperationId, StreamRequestKind, StreamResponse};
@@ -24,7 +25,7 @@ const MAX_RUNNING: usize = 4;
 const BURST: u32 = 8;
 /// The number of pulls in a row without effect before the backoff starts. A few are normal while changes spread.
 const FREE_ATTEMPTS: u32 = 3;
-const MAX_DOUBLINGS: u32 = 6;
+const BACKOFF: Doubling = Doubling(6);
 /// How long a hint waits for the records of its members, in multiples of `w`.
 const HINT_GOSSIP_TIMES: u32 = 4;
 /// After a join, this many comparisons start without a delay. Afterwards the node counts as up to date even if digests
@@ -45,8 +46,7 @@ pub(super) struct Pulls {
     hints: Hints,
     running: Vec<Running>,
     timer: Option<TimerKey>,
-    /// The budget for pulls is spent up to this time.
-    spent_until: Option<Instant>,
+    budget: Budget,
     /// No pull starts before this time, because the last ones had no effect.
     backoff_until: Option<Instant>,
     /// The number of pulls in a row without effect.
@@ -64,7 +64,7 @@ impl Pulls {
 
     /// Returns the earliest start of the next pull, or `None` if a running one must end first.
     fn next_start(&self, gossip_time: Duration, now: Instant) -> Option<Instant> {
-        let paid = self.spent_until.and_then(|until| until.checked_sub(gossip_time / 3 * BURST));
+        let paid = Some(self.budget.available_at(gossip_time / 3 * BURST, now));
         let beside = self.running.last().map(|running| running.began + gossip_time);
         let start = paid.max(beside).max(self.backoff_until);
         (self.running.len() < MAX_RUNNING).then(|| start.unwrap_or(now))
@@ -82,8 +82,9 @@ impl Pulls {
             return self.end_backoff();
         }
         self.ineffective = self.ineffective.saturating_add(1);
-        let doublings = self.ineffective.checked_sub(FREE_ATTEMPTS).map(|n| n.min(MAX_DOUBLINGS));
-        self.backoff_until = doublings.map(|doublings| now + gossip_time / 3 * (1 << doublings));
+        let doublings = self.ineffective.checked_sub(FREE_ATTEMPTS);
+        self.backoff_until =
+            doublings.map(|doublings| now + BACKOFF.delay(gossip_time / 3, doublings));
     }
 }
 
@@ -204,9 +205,7 @@ impl Membership {
         let kind = StreamRequestKind::MemberState { body: body.into() };
         let id = self.start_exchange(self.peer_at(position), kind, Purpose::MemberState);
         self.stats.member_state_pulls += 1;
-        let spent = self.maps.pulls.spent_until.map_or(now, |until| until.max(now));
-        self.maps.pulls.spent_until =
-            Some(spent + gossip_time(&self.config, self.members.len()) / 3);
+        self.maps.pulls.budget.spend(gossip_time(&self.config, self.members.len()) / 3, now);
         self.maps.pulls.running.push(Running {
             id,
             source: hint.source,
@@ -239,12 +238,10 @@ impl Membership {
         let next = match answer {
             Some((true, _)) if effects.contains(&Effect::Applied) => {
                 // The parts of one large answer count as one pull.
-                pulls.spent_until = None;
+                pulls.budget = Budget::default();
                 Some(Comparison::Rest)
             }
-            Some((true, _))
-                if !pulls.is_full && pulls.ineffective <= FREE_ATTEMPTS + MAX_DOUBLINGS =>
-            {
+            Some((true, _)) if !pulls.is_full && pulls.ineffective <= FREE_ATTEMPTS + BACKOFF.0 => {
                 Some(Comparison::Rest)
             }
             // After the first comparison, the digest in a later ping replaces a failed pull.

@@ -13,6 +13,7 @@ use super::{Effect, shares_state};
 use crate::membership::Membership;
 use crate::membership::io::answers::Answers;
 use crate::membership::io::outgoing::Outgoing;
+use crate::membership::rate::Budget;
 use crate::membership::timer::{Timer, TimerKey};
 use crate::message::{Message, MessageKind};
 use crate::node::{NodeId, Peer};
@@ -33,7 +34,7 @@ pub(super) struct Pushes {
     /// For each changed map, its version at the last round.
     changed: BTreeMap<NodeId, u64>,
     timer: Option<TimerKey>,
-    not_before: Option<Instant>,
+    budget: Budget,
     salt: u8,
     /// The number of packets that could not carry the digest.
     skipped_digests: u32,
@@ -50,7 +51,7 @@ impl Membership {
     pub(super) fn queue_push(&mut self, member: &NodeId, since: u64, now: Instant) {
         let pushes = &mut self.maps.pushes;
         pushes.changed.entry(member.clone()).or_insert(since);
-        let at = pushes.not_before.map_or(now, |at| at.max(now));
+        let at = pushes.budget.available_at(Duration::ZERO, now);
         self.timers.advance(&mut pushes.timer, at, Timer::MapsPush);
     }
 
@@ -74,7 +75,7 @@ impl Membership {
             false => self.round_spacing(),
         };
         let earned_in = Duration::from_secs(bytes as u64) / BYTES_PER_SECOND;
-        self.maps.pushes.not_before = Some(now + spacing.max(earned_in));
+        self.maps.pushes.budget.spend(spacing.max(earned_in), now);
     }
 
     /// Returns the deltas and notices that fit one packet, and whether each changed map has one.

@@ -43,7 +43,8 @@ impl Selector<'_> {
     /// Chooses the receivers of a round of broadcasts that members forward.
     pub(crate) fn broadcast(&mut self) -> Vec<usize> {
         let Self { id, zone, config, .. } = *self;
-        let reads = |record: &Record| config.wire_format == WireFormat::Native || record.native;
+        let reads =
+            |record: &Record| config.wire_format == WireFormat::Native || record.reads_native();
         let successors = match self.has_mesh() {
             true => self.next_partners(SUCCESSORS),
             false => self.successors(),

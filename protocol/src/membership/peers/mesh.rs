@@ -29,6 +29,7 @@ use rand::seq::IndexedRandom;
 use super::Selector;
 use super::probes::Reap;
 use super::ring::{distance_from, nearest};
+use crate::membership::rate::Quiet;
 use crate::membership::table::digest::{self, ViewDigest};
 use crate::membership::table::members::Record;
 use crate::membership::table::zones::ZoneId;
@@ -254,12 +255,12 @@ impl Selector<'_> {
             Some(seen) if seen.0 == view => seen,
             _ => *self.topology.mesh.seen.insert((view, self.now)),
         };
-        let waited = |since: Instant| self.now.saturating_duration_since(since);
         let began = *self.topology.mesh.began.get_or_insert(self.now);
-        let last = self.topology.mesh.computed.map_or(began, |(_, at)| at);
+        let first = self.topology.mesh.computed.map_or(began, |(_, at)| at);
         // An overloaded host may have missed the changes of the last seconds.
-        let is_quiet = waited(changed_at) >= SETTLING && !self.is_overloaded;
-        let is_settled = is_quiet || waited(last) >= MAX_SETTLING;
+        let pause = if self.is_overloaded { MAX_SETTLING } else { SETTLING };
+        let is_settled =
+            Quiet { first, last: changed_at }.reached_at(pause, MAX_SETTLING) <= self.now;
         let live = self.topology.mesh.partners.iter().filter(|name| self.is_live(name)).count();
         if is_settled {
             self.topology.mesh.computed = Some((view, self.now));

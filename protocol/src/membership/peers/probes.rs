@@ -46,7 +46,7 @@ impl Selector<'_> {
         let mut successor = None;
         let mut alive = 0;
         for position in ring.iter().filter_map(|name| self.members.position(name.as_str())) {
-            match &self.members.at(position).suspicion {
+            match self.members.at(position).suspicion() {
                 _ if alive == reach => break,
                 None => {
                     successor.get_or_insert(position);

@@ -36,7 +36,7 @@ use rand::RngExt;
 
 use super::delta::Running;
 use crate::membership::io::outgoing::Outgoing;
-use crate::membership::rate::Rate;
+use crate::membership::rate::{Doubling, Rate};
 use crate::membership::scale::gossip_time;
 use crate::membership::table::digest::ViewDigest;
 use crate::membership::timer::{Timer, TimerKey, Timers};
@@ -47,7 +47,7 @@ use crate::wire::{Dialect, WireFormat};
 /// The maximum number of syncs that a node starts within this time.
 const MAX_STARTED: (u32, Duration) = (20, Duration::from_secs(10));
 /// The longest backoff between two attempts is the gossip time, doubled this many times.
-const MAX_DOUBLINGS: u32 = 4;
+const BACKOFF: Doubling = Doubling(4);
 /// The number of members whose views are requested at the same time.
 const VIEW_REQUESTS: usize = 2;
 /// The same after at least [`BURST_CHANGES`] changes of the view.
@@ -290,11 +290,10 @@ impl DeltaSync {
         recent.views = views;
         recent.unanswered = !answered;
         // A sync that helps is often followed by another one at once, so the first repetition does not wait.
-        let wait = match recent.count {
-            1 => 0,
-            count => 1 << (count - 1).min(MAX_DOUBLINGS),
+        recent.wait_until = match recent.count {
+            1 => now,
+            count => now + BACKOFF.delay(gossip_time, count - 1),
         };
-        recent.wait_until = now + gossip_time.saturating_mul(wait);
         self.syncs_at_that_view = match self.last_synced_view == views.0 {
             true => self.syncs_at_that_view.saturating_add(1),
             false => 1,
@@ -461,7 +460,7 @@ impl Membership {
     /// Schedules the next attempt after the current backoff, and doubles the backoff after that one.
     fn back_off_sync(&mut self, now: Instant) {
         self.arm_sync(self.sync.delta.backoff, now);
-        let longest = self.gossip_time().saturating_mul(1 << MAX_DOUBLINGS);
+        let longest = BACKOFF.delay(self.gossip_time(), u32::MAX);
         self.sync.delta.backoff = self.sync.delta.backoff.saturating_mul(2).min(longest);
     }
 
@@ -483,7 +482,7 @@ impl Membership {
         let chosen = self.select(now).gossip(count, |record| {
             record.state() == NodeState::Alive
                 && record.sends_digest != Some(false)
-                && (record.native || !is_mixed)
+                && (record.reads_native() || !is_mixed)
         });
         if chosen.is_empty() {
             // No member can show its view. If one joins later, its digest starts a new check.

@@ -97,7 +97,8 @@ impl Membership {
         let is_mixed = self.config.wire_format == WireFormat::Mixed;
         let mut is_expected = false;
         let is_wanted = |record: &Record| {
-            let can_answer = record.state() == NodeState::Alive && (record.native || !is_mixed);
+            let can_answer =
+                record.state() == NodeState::Alive && (record.reads_native() || !is_mixed);
             can_answer && !confirming.contains(&record.id)
         };
         let mut asked = self.select(now).gossip(CONFIRMATIONS, is_wanted);

@@ -6,10 +6,9 @@
 use std::collections::VecDeque;
 use std::time::Instant;
 
-use crate::membership::probe::pings::Purpose;
 use crate::membership::{MAX_INCARNATION_JUMP, Membership};
 use crate::message::{Alive, Dead};
-use crate::node::{NodeId, Peer, canonical};
+use crate::node::NodeId;
 
 /// The maximum number of stored leave messages. The oldest is dropped first.
 const MAX_LEAVES: usize = 256;
@@ -56,14 +55,5 @@ impl Membership {
         let Some(early) = self.members.early_leaves.0.iter().rfind(beats) else { return false };
         self.ask_to_refute_leave(alive, early.incarnation, now);
         true
-    }
-
-    /// Sends the process at an announced address the incarnation at which its name has left.
-    pub(super) fn ask_to_refute_leave(&mut self, alive: &Alive<'_>, left_at: u32, now: Instant) {
-        let Ok(name) = NodeId::new(alive.node) else { return };
-        if !self.local.has_left() && self.allows_answer(now) {
-            let peer = Peer::named(canonical(alive.addr), name);
-            self.ask_whether_back(peer, left_at, Purpose::AskToRefute, now);
-        }
     }
 }

@@ -40,14 +40,14 @@ pub(crate) struct Record {
     state: NodeState,
     /// When the member entered its state.
     pub(crate) since: Instant,
-    pub(crate) suspicion: Option<Box<Suspicion>>,
+    pub(super) suspicion: Option<Box<Suspicion>>,
     pub(crate) death: Option<Arc<Death>>,
     /// Whether the member has shown that it reads the native format.
-    pub(crate) native: bool,
+    pub(super) native: bool,
     /// Whether the member shows the digest of its view. `None` if unknown.
     pub(crate) sends_digest: Option<bool>,
     /// How often the member was asked for the extensions of this incarnation.
-    pub(super) extension_requests: u8,
+    pub(crate) extension_requests: u8,
     /// The result of the last check of the member's address. The check starts when another node claims the name.
     pub(crate) tenancy: Tenancy,
     /// Whether the application has ended the reconnects to this dead member.
@@ -88,6 +88,19 @@ impl Record {
     /// Returns whether the member is in this zone. Members without a zone count as members of every zone.
     pub(crate) fn is_near(&self, zone: ZoneId) -> bool {
         self.zone == zone || self.zone == ZoneId::NONE || zone == ZoneId::NONE
+    }
+
+    pub(crate) fn suspicion(&self) -> Option<&Suspicion> {
+        self.suspicion.as_deref()
+    }
+
+    /// Returns whether the member has shown that it reads the native format.
+    pub(crate) fn reads_native(&self) -> bool {
+        self.native
+    }
+
+    pub(crate) fn set_reads_native(&mut self, reads_native: bool) {
+        self.native = reads_native;
     }
 
     /// Returns the last round trip.
@@ -229,6 +242,10 @@ impl Members {
 
     pub(crate) fn tombstones(&self) -> &Tombstones {
         &self.tombstones
+    }
+
+    pub(crate) fn tombstone_mut(&mut self, name: &str) -> Option<&mut Tombstone> {
+        self.tombstones.get_mut(name)
     }
 
     /// Returns the zones of the members.

@@ -6,9 +6,8 @@
 use std::time::Instant;
 
 use super::members::Record;
-use crate::membership::probe::pings::Purpose;
 use crate::membership::{Event, Membership, Tombstone};
-use crate::node::{NodeId, Peer};
+use crate::node::NodeId;
 
 impl Membership {
     /// Returns the condition that a member has been dead or left long enough.
@@ -37,22 +36,5 @@ impl Membership {
     /// Returns the tombstones of reaped members, oldest first.
     pub fn tombstones(&self) -> impl Iterator<Item = &Tombstone> {
         self.members.tombstones.iter()
-    }
-
-    /// Asks a reaped member to refute, at most once per probe interval. The reason is an outdated update about the
-    /// member, which may come from a restarted process.
-    pub(super) fn ask_to_refute(&mut self, name: &str, now: Instant) {
-        let spacing = self.config.probe_interval.max(self.config.probe_timeout);
-        let Some(tombstone) = self.members.tombstones.get_mut(name) else {
-            return;
-        };
-        let recently = |at: Instant| now.saturating_duration_since(at) < spacing;
-        if self.local.has_left() || tombstone.asked_at.is_some_and(recently) {
-            return;
-        }
-        tombstone.asked_at = Some(now);
-        let peer = Peer::named(tombstone.node.addr, tombstone.node.id.clone());
-        let incarnation = tombstone.incarnation;
-        self.ask_whether_back(peer, incarnation, Purpose::AskToRefute, now);
     }
 }

@@ -19,12 +19,11 @@ use std::time::{Duration, Instant};
 
 use super::verify::Verification;
 use crate::membership::event::FailedProbe;
-use crate::membership::io::outgoing::Outgoing;
 use crate::membership::scale::{ln, log10};
 use crate::membership::timer::{Timer, TimerKey};
 use crate::membership::{Event, Membership};
 use crate::message::{Message, Suspect};
-use crate::node::{NodeId, NodeState, Peer};
+use crate::node::{NodeId, NodeState};
 use crate::stats::DropReason;
 
 /// The longest timeout, whatever the settings. It prevents overflows in the arithmetic of clocks.
@@ -217,19 +216,9 @@ impl Membership {
             return;
         }
         let (incarnation, own) = (record.incarnation(), self.local.id().clone());
-        let to = Peer::named(record.node.addr, id.clone());
         self.stats.suspicions += 1;
-        self.begin_suspicion(position, incarnation, own.clone(), None, now);
-        self.send_later(Outgoing::Suspicion { to, incarnation, from: own });
-    }
-
-    /// Sends a suspicion to the suspected member at once. This extends the buddy system of Lifeguard.
-    pub(crate) fn send_suspicion_to_member(&mut self, position: usize) {
-        let record = self.members.at(position);
-        let Some(suspicion) = &record.suspicion else { return };
-        let to = Peer::named(record.node.addr, record.node.id.clone());
-        let (incarnation, from) = (record.incarnation(), suspicion.suspecting[0].clone());
-        self.send_later(Outgoing::Suspicion { to, incarnation, from });
+        self.begin_suspicion(position, incarnation, own, None, now);
+        self.send_suspicion_to_member(position);
     }
 
     fn suspicion_plan(&self) -> SuspicionPlan {

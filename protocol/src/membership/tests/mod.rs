@@ -228,7 +228,7 @@ fn check_invariants(machine: &Membership) {
         let name = record.node.id.as_str();
         assert_eq!(members.position(name), Some(at));
         assert!(members.at_addr(record.node.addr).any(|found| found.node.id == record.node.id));
-        assert_eq!(record.suspicion.is_some(), record.state() == NodeState::Suspect, "{name}");
+        assert_eq!(record.suspicion().is_some(), record.state() == NodeState::Suspect, "{name}");
         assert_eq!(record.death.is_some(), record.state().is_gone(), "{name}");
         assert!(machine.tombstone(name).is_none(), "{name} is both a member and reaped");
     }

@@ -335,7 +335,7 @@ impl Membership {
             return;
         }
         let mut others = self.members.iter().filter(|record| record.id != *self.local.id());
-        if !others.any(|record| record.native && record.state().is_live()) {
+        if !others.any(|record| record.reads_native() && record.state().is_live()) {
             self.user.drop_all_only_in(Dialect::Native);
         }
     }

@@ -32,6 +32,7 @@ use std::time::{Duration, Instant};
 use crate::membership::gossip::queue::{BroadcastQueue, Encoded, Part};
 use crate::membership::io::outgoing::{Outgoing, Sendable};
 use crate::membership::peers::SUCCESSORS;
+use crate::membership::rate::Budget;
 use crate::membership::table::members::Record;
 use crate::membership::timer::{Timer, TimerKey};
 use crate::membership::{Membership, scale};
@@ -82,8 +83,7 @@ struct ForJoiners {
 pub(crate) struct UserRounds {
     timer: Option<TimerKey>,
     last: Option<Instant>,
-    /// The budget is spent up to this time.
-    spent_until: Option<Instant>,
+    budget: Budget,
     running: VecDeque<Round>,
     for_joiners: Option<ForJoiners>,
 }
@@ -179,9 +179,8 @@ impl Membership {
         };
         let waiting = self.user.fresh_bytes() + self.user.fresh() * OVERHEAD_BYTES;
         let unsent = waiting.saturating_mul(members).saturating_add(self.user.rounds.bytes());
-        let spent = self.user.rounds.spent_until;
-        let delay = spent.map_or(Duration::ZERO, |until| until.saturating_duration_since(now))
-            + self.time_to_send(unsent);
+        let owed = self.user.rounds.budget.available_at(Duration::ZERO, now) - now;
+        let delay = owed + self.time_to_send(unsent);
         let is_full = self.user.fresh() >= self.config.max_user_broadcasts;
         let over = delay.saturating_sub(MAX_DELAY);
         (is_full || !over.is_zero()).then(|| over.max(self.round_spacing()).min(MAX_DELAY))
@@ -209,7 +208,7 @@ impl Membership {
     pub(crate) fn arm_user_round(&mut self, now: Instant) {
         let rounds = &self.user.rounds;
         let next = if !rounds.running.is_empty() {
-            rounds.spent_until.map_or(now, |until| until.checked_sub(BURST).unwrap_or(now))
+            rounds.budget.available_at(BURST, now)
         } else if self.user.fresh() > 0 && self.has_alive_peers() {
             rounds.last.map_or(now, |last| last + self.round_spacing())
         } else if rounds.for_joiners.is_some() {
@@ -315,7 +314,7 @@ impl Membership {
 
     /// Sends as much of the running rounds as the budget allows.
     fn send_user_rounds(&mut self, now: Instant) {
-        while self.user.rounds.spent_until.is_none_or(|until| until <= now + BURST) {
+        while self.user.rounds.budget.available_at(BURST, now) <= now {
             let Some(round) = self.user.rounds.running.front_mut() else { return };
             let broadcasts = Arc::clone(&round.broadcasts);
             let bytes = round.bytes;
@@ -324,8 +323,8 @@ impl Membership {
                 self.user.rounds.running.pop_front();
             }
             let Some(to) = to else { continue };
-            let spent = self.user.rounds.spent_until.map_or(now, |until| until.max(now));
-            self.user.rounds.spent_until = Some(spent + self.time_to_send(bytes));
+            let cost = self.time_to_send(bytes);
+            self.user.rounds.budget.spend(cost, now);
             self.send_later(Outgoing::Broadcasts { to, broadcasts, next: 0 });
         }
     }

@@ -1,0 +1,227 @@
+//! Records that only their member can correct.
+//!
+//! Only a member raises its own incarnation. So a node with a doubtful record *shows* it to the member, and the member
+//! *answers the claim* with a refutation, its announcement or its leave message.
+//!
+//! | doubt | the member's answer |
+//! |---|---|
+//! | It is suspect, dead, left or reaped here. | a refutation, or the announcement if it has refuted already |
+//! | Its leave message is older than its record. | the leave message at the record's incarnation |
+//! | Its record has no extensions. | the complete announcement |
+//! | Two records have one incarnation, but different run ids. | a higher incarnation |
+//!
+//! A node that has left shows no records. Whatever a received packet causes here has a limited rate, because the answer
+//! is longer than the packet, and the sender's address can be forged.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use super::Membership;
+use super::io::answers::Answers;
+use super::io::outgoing::Outgoing;
+use super::probe::pings::Purpose;
+use crate::message::{Alive, Dead, PingSource, Suspect};
+use crate::node::{Node, NodeId, NodeState, Peer, canonical};
+use crate::stats::DropReason;
+use crate::wire::Dialect;
+
+/// The maximum number of answers to outdated information per second.
+const MAX_ANSWERS_PER_SECOND: u32 = 32;
+/// How often a member is asked for the extensions of one incarnation. Release 0.1.0 never sends any.
+const MAX_EXTENSION_REQUESTS: u8 = 3;
+
+/// The record that this node shows to its member. Each number is an incarnation.
+pub(crate) enum Doubt {
+    /// The named member has raised a suspicion.
+    Suspect(u32, NodeId),
+    /// The member is dead or has left. The record comes with a ping, whose ack has this purpose.
+    Gone(u32, Purpose),
+    /// This announcement may be incomplete, or may come from another process.
+    Announcement(u32, Arc<Node>),
+}
+
+/// An update from a peer that may be about this node.
+pub(crate) enum Claim<'a> {
+    Suspect(&'a Suspect<'a>),
+    WithoutExtensions(&'a Alive<'a>),
+}
+
+impl Membership {
+    /// Sends a member a record of itself.
+    pub(crate) fn show_record(&mut self, to: Peer, doubt: Doubt, now: Instant) {
+        if self.local.has_left() {
+            return;
+        }
+        match doubt {
+            Doubt::Suspect(incarnation, from) => {
+                self.send_later(Outgoing::Suspicion { to, incarnation, from });
+            }
+            Doubt::Gone(incarnation, purpose) => {
+                self.send_ping(to, Some(incarnation), now + self.config.probe_timeout, purpose);
+            }
+            Doubt::Announcement(incarnation, node) => {
+                self.send_later(Outgoing::Record { to, node, incarnation });
+            }
+        }
+    }
+
+    /// Answers a peer whose record of this node is outdated. The rules in `table` refute claims that are not outdated.
+    pub(crate) fn answer_claim(
+        &mut self,
+        from: &Peer,
+        claim: Claim<'_>,
+        answers: &mut Answers,
+        now: Instant,
+    ) {
+        let own = self.local.incarnation();
+        let has_left = self.local.has_left();
+        let lacks_announcement = match claim {
+            Claim::Suspect(suspect) if self.is_self(suspect.node) => {
+                if has_left && suspect.incarnation > own {
+                    self.repeat_leave_message(suspect.incarnation, now);
+                }
+                let answers_directly = self.config.lifeguard.buddy_system || self.verifies_deaths();
+                suspect.incarnation < own && answers_directly
+            }
+            Claim::WithoutExtensions(alive) if self.is_self(alive.node) => {
+                alive.incarnation == own && answers.dialect == Dialect::Native
+            }
+            _ => false,
+        };
+        if lacks_announcement && !has_left && self.allows_answer_to_packet(answers, now) {
+            self.send_later(Outgoing::OwnAlive { to: from.clone(), dialect: answers.dialect });
+        }
+    }
+
+    /// Returns whether an answer to outdated information may be sent now. If not, counts a drop.
+    pub(crate) fn allows_answer(&mut self, now: Instant) -> bool {
+        let is_allowed = self.corrections.allows(MAX_ANSWERS_PER_SECOND, now);
+        if !is_allowed {
+            self.count_drop(DropReason::TooManyAnswers);
+        }
+        is_allowed
+    }
+
+    /// Works like [`allows_answer`](Self::allows_answer), but allows only one answer for each packet.
+    fn allows_answer_to_packet(&mut self, answers: &mut Answers, now: Instant) -> bool {
+        if std::mem::take(&mut answers.may_answer_old_update) {
+            return self.allows_answer(now);
+        }
+        self.count_drop(DropReason::TooManyAnswers);
+        false
+    }
+
+    // ---- the occasions ------------------------------------------------------------------------
+
+    /// Sends a suspicion to the suspected member at once. This extends the buddy system of Lifeguard.
+    pub(crate) fn send_suspicion_to_member(&mut self, position: usize) {
+        let record = self.members.at(position);
+        let Some(suspicion) = record.suspicion() else { return };
+        let doubt = Doubt::Suspect(record.incarnation(), suspicion.suspecting[0].clone());
+        self.show_record(self.peer_at(position), doubt, self.clock);
+    }
+
+    /// Sends a pinging member the update that it is dead or has left, so that it can refute.
+    ///
+    /// The member may have been cut off alone, or its leave message was forged. A member that really left does not
+    /// ping, and would repeat its leave message.
+    pub(crate) fn answer_dead_member(
+        &mut self,
+        from: &Peer,
+        source: PingSource<'_>,
+        answers: &mut Answers,
+        now: Instant,
+    ) {
+        let known = self.members.known(source.node);
+        if let Some(known) = known.filter(|it| it.state.is_gone() && it.node.addr == from.addr) {
+            let to = Peer::named(known.node.addr, known.node.id.clone());
+            self.show_incarnation(to, known.incarnation, answers, now);
+        }
+    }
+
+    /// Notes an outdated leave message that a live member has sent itself. The answer follows after the whole packet
+    /// was read, since a later message in it may show that the member has only moved.
+    pub(crate) fn note_old_leave_message(
+        &self,
+        from: &Peer,
+        dead: &Dead<'_>,
+        answers: &mut Answers,
+    ) {
+        let Some(record) = self.members.get(dead.node) else { return };
+        let is_outdated = dead.node == dead.from && dead.incarnation < record.incarnation();
+        let is_from_member = from.addr == record.node.addr && !self.is_self(dead.node);
+        if is_outdated && is_from_member && record.state().is_live() {
+            let to = Peer::named(record.node.addr, record.node.id.clone());
+            answers.old_leave = Some((to, record.incarnation()));
+        }
+    }
+
+    /// Sends a member its incarnation in this node's table, so that it repeats its leave message at that incarnation.
+    pub(crate) fn answer_old_leave_message(&mut self, answers: &mut Answers, now: Instant) {
+        if let Some((to, incarnation)) = answers.old_leave.take() {
+            self.show_incarnation(to, incarnation, answers, now);
+        }
+    }
+
+    fn show_incarnation(
+        &mut self,
+        to: Peer,
+        incarnation: u32,
+        answers: &mut Answers,
+        now: Instant,
+    ) {
+        if self.allows_answer_to_packet(answers, now) {
+            self.show_record(to, Doubt::Suspect(incarnation, self.local.id().clone()), now);
+        }
+    }
+
+    /// Asks a reaped member to refute, at most once per probe interval. The reason is an outdated update about the
+    /// member, which may come from a restarted process.
+    pub(crate) fn ask_to_refute(&mut self, name: &str, now: Instant) {
+        let spacing = self.config.probe_interval.max(self.config.probe_timeout);
+        let Some(tombstone) = self.members.tombstone_mut(name) else { return };
+        if tombstone.asked_at.is_none_or(|at| now.saturating_duration_since(at) >= spacing) {
+            tombstone.asked_at = Some(now);
+            let to = Peer::named(tombstone.node.addr, tombstone.node.id.clone());
+            let doubt = Doubt::Gone(tombstone.incarnation, Purpose::AskToRefute);
+            self.show_record(to, doubt, now);
+        }
+    }
+
+    /// Sends the process at an announced address the incarnation at which its name has left.
+    pub(crate) fn ask_to_refute_leave(&mut self, alive: &Alive<'_>, left_at: u32, now: Instant) {
+        let Ok(name) = NodeId::new(alive.node) else { return };
+        if self.allows_answer(now) {
+            let to = Peer::named(canonical(alive.addr), name);
+            self.show_record(to, Doubt::Gone(left_at, Purpose::AskToRefute), now);
+        }
+    }
+
+    /// Sends a member the records of both its runs, since this node cannot see which one is the current run.
+    pub(crate) fn show_both_runs(&mut self, alive: &Alive<'_>, extensions: &[u8], now: Instant) {
+        let (Some(position), Some(node)) = (self.members.position(alive.node), alive.to_node())
+        else {
+            return;
+        };
+        let stored = Arc::clone(&self.members.at(position).node);
+        let received = Arc::new(Node { extensions: self.read_extensions(extensions), ..node });
+        if self.allows_answer(now) {
+            for node in [stored, received] {
+                let doubt = Doubt::Announcement(alive.incarnation, node);
+                self.show_record(self.peer_at(position), doubt, now);
+            }
+        }
+    }
+
+    /// Asks a member that reads the native format for its extensions, if its record has none.
+    pub(crate) fn request_extensions(&mut self, member: &str) {
+        let Some(position) = self.members.position(member) else { return };
+        let record = self.members.at_mut(position);
+        let is_incomplete = record.node.extensions.is_empty() && record.state() == NodeState::Alive;
+        if is_incomplete && record.extension_requests < MAX_EXTENSION_REQUESTS {
+            record.extension_requests += 1;
+            let doubt = Doubt::Announcement(record.incarnation(), Arc::clone(&record.node));
+            self.show_record(self.peer_at(position), doubt, self.clock);
+        }
+    }
+}
