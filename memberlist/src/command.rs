@@ -162,6 +162,10 @@ pub(crate) enum Command {
         reply: oneshot::Sender<()>,
     },
 
+    /// Asks whether members reach this node at its address.
+    IsReached {
+        reply: oneshot::Sender<Option<bool>>,
+    },
     /// Reports the current address of this node, as the transport has found it.
     OwnAddress {
         found: io::Result<SocketAddr>,

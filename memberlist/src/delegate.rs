@@ -166,6 +166,7 @@ pub trait Delegate: Send + Sync + 'static {
             Event::Updated(member) => self.notify_update(member),
             Event::Suspected(member) | Event::Cleared(member) => self.notify_state(member),
             Event::Conflict { existing, other } => self.notify_conflict(existing, other),
+            Event::NameLost { .. } => {}
             Event::Forgotten(id) => self.notify_forgotten(id),
             Event::HealthChanged(_) | Event::Refuted { .. } => {}
         }

@@ -25,7 +25,10 @@ const CAPABILITIES: u8 = 1;
 /// The capabilities that every node of this release has.
 const OWN_CAPABILITIES: u8 = 1 << Capability::KeepsExtensions as u8
     | 1 << Capability::AcceptsMoves as u8
-    | 1 << Capability::SharesState as u8;
+    | 1 << Capability::SharesState as u8
+    | 1 << Capability::YieldsName as u8;
+/// The bit among the capabilities by which a node marks itself as not steady. A full field has no room for another type.
+const UNSTEADY_BIT: usize = 7;
 /// The type whose value is the list of former addresses, the latest first.
 const FORMER_ADDRS: u8 = 2;
 /// The maximum number of former addresses. Without a zone, they fit the field even if all of them are IPv6.
@@ -51,6 +54,8 @@ pub enum Capability {
     ChecksStamps = 3,
     /// The node stores and forwards [member state](crate::MemberState).
     SharesState = 4,
+    /// If another running process has its name, the node agrees with it on which of them keeps the name.
+    YieldsName = 5,
 }
 
 /// The extensions of a member's record, in ascending order of their types.
@@ -137,6 +142,15 @@ impl Extensions {
         whole.or_else(|| with(1, &run.0)).unwrap_or_default()
     }
 
+    /// Returns the extensions of [`own`](Self::own), with or without the mark of a node that is not steady.
+    pub(crate) fn marked(self, is_unsteady: bool) -> Self {
+        let mut bytes = self.as_bytes().to_vec();
+        if let [CAPABILITIES, _, set, ..] = &mut bytes[..] {
+            *set |= u8::from(is_unsteady) << UNSTEADY_BIT;
+        }
+        Self::from_bytes(&bytes).unwrap_or(self)
+    }
+
     pub(crate) fn run_id(&self) -> Option<RunId> {
         self.get(RUN)?.first_chunk().copied().map(RunId)
     }
@@ -192,7 +206,14 @@ impl Extensions {
 
     /// Returns whether the capabilities include this one.
     pub(crate) fn has_capability(&self, capability: Capability) -> bool {
-        let bit = capability as usize;
+        self.has_bit(capability as usize)
+    }
+
+    pub(crate) fn is_unsteady(&self) -> bool {
+        self.has_bit(UNSTEADY_BIT)
+    }
+
+    fn has_bit(&self, bit: usize) -> bool {
         let byte = self.get(CAPABILITIES).and_then(|set| set.get(bit / 8));
         byte.is_some_and(|byte| byte >> (bit % 8) & 1 == 1)
     }
@@ -354,11 +375,11 @@ mod tests {
         );
         assert_eq!(
             Extensions::own(&[], false, "", RUN_ID, None).as_bytes(),
-            [1, 1, 19, 4, 4, 9, 8, 7, 6]
+            [1, 1, 51, 4, 4, 9, 8, 7, 6]
         );
         assert_eq!(
             Extensions::own(&[], true, "", RUN_ID, None).as_bytes(),
-            [1, 1, 23, 4, 4, 9, 8, 7, 6]
+            [1, 1, 55, 4, 4, 9, 8, 7, 6]
         );
         assert!(!Extensions::default().has_capability(Capability::KeepsExtensions));
     }

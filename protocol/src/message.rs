@@ -16,6 +16,7 @@ use crate::extensions::Extensions;
 use crate::names::{self, named_enum};
 use crate::node::{Node, NodeId, NodeState, Versions, canonical};
 use crate::packet_kind::PacketKind;
+use crate::run_id::RunId;
 
 /// Declares the messages. Each line has:
 ///
@@ -23,12 +24,12 @@ use crate::packet_kind::PacketKind;
 /// - the number of the kind in the native format,
 /// - the name of the kind for metrics and logs,
 /// - the [`PacketKind`] of a packet that starts with this message,
-/// - after `or`, another variant of the same kind.
+/// - after `or`, further variants of the same kind.
 macro_rules! messages {
     ($(
         $(#[$doc:meta])*
         $variant:ident($content:ty) = $number:literal, $name:literal, $packet:ident
-        $( or $(#[$other_doc:meta])* $other:ident($other_content:ty) )?;
+        $( or $(#[$other_doc:meta])* $other:ident($other_content:ty) )*;
     )*) => {
         /// One message of a packet.
         #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -37,7 +38,7 @@ macro_rules! messages {
             $(
                 $(#[$doc])*
                 $variant($content),
-                $( $(#[$other_doc])* $other($other_content), )?
+                $( $(#[$other_doc])* $other($other_content), )*
             )*
         }
 
@@ -45,7 +46,7 @@ macro_rules! messages {
             /// Returns the kind of the message.
             pub fn kind(&self) -> MessageKind {
                 match self {
-                    $( Self::$variant(_) $( | Self::$other(_) )? => MessageKind::$variant, )*
+                    $( Self::$variant(_) $( | Self::$other(_) )* => MessageKind::$variant, )*
                 }
             }
         }
@@ -109,7 +110,11 @@ messages! {
         or
         /// Declares a node dead whose process is proven to have exited. Readers return it only if
         /// [requested](crate::wire::PacketMessages::with_extensions).
-        ProvenDead(Dead<'a>);
+        ProvenDead(Dead<'a>)
+        or
+        /// Forwards the leave message of one run of a node. Readers return it only if
+        /// [requested](crate::wire::PacketMessages::with_extensions).
+        LeaveOfRun(LeaveOfRun<'a>);
     /// Bytes of the application, for the receiver alone.
     User(&'a [u8]) = 8, "user", User;
     /// Bytes of the application, for all members.
@@ -255,6 +260,16 @@ pub struct ExtendedAlive<'a> {
     pub alive: Alive<'a>,
     /// The received bytes of the field, which may be malformed. [`Extensions::from_bytes`] reads them.
     pub extensions: &'a [u8],
+}
+
+/// A forwarded leave message. Go's format carries it without the run id.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct LeaveOfRun<'a> {
+    /// The leave message.
+    pub leave: Dead<'a>,
+    /// The run id in the sender's record of the node.
+    pub run: RunId,
 }
 
 /// Declares a node dead. It is a leave message if it comes from the node itself.

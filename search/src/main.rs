@@ -151,13 +151,13 @@ fn shrink(seed: u64, known: Option<String>) -> Result<bool> {
 }
 
 fn plant() -> bool {
-    let scenario = Plant::scenario();
-    let violations = |plant| run(&scenario, Options { plant, ..Options::default() }).violations;
-    let unplanted = violations(None);
+    let violations =
+        |of: Plant, plant| run(&of.scenario(), Options { plant, ..Options::default() }).violations;
+    let unplanted = [Plant::Panic, Plant::SeparateTwins].map(|of| violations(of, None)).concat();
     unplanted.iter().for_each(print_violation);
     let mut passed = unplanted.is_empty();
     for (plant, promises) in Plant::ALL {
-        let violations = violations(Some(plant));
+        let violations = violations(plant, Some(plant));
         for promise in promises {
             let is_found = violations.iter().any(|it| it.promise == *promise && it.known.is_none());
             print(format_args!(

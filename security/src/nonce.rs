@@ -4,11 +4,17 @@
 //! would take as long as sealing a small one. So each thread has its own ChaCha generator, which is cryptographically
 //! secure. The operating system provides a new seed after [`NONCES_PER_SEED`] nonces. This limits what an attacker
 //! with access to the process's memory learns.
+//!
+//! A virtual machine that returns to a memory snapshot restores the generator, and may restore that of the operating
+//! system too. So the generator gives only a key, and the nonce is the keyed hash of the system's time and the message.
 
 use std::cell::RefCell;
+use std::hash::Hasher;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
+use siphasher::sip128::{Hasher128, SipHasher13};
 
 use crate::key::{RandomnessError, fill_random};
 
@@ -17,6 +23,9 @@ pub(crate) const NONCE: usize = 12;
 
 /// The number of nonces from one seed.
 const NONCES_PER_SEED: u32 = 4096;
+
+/// The bytes of a message that its nonce depends on. They cover a packet, and cost a long frame little time.
+const HASHED_BYTES: usize = 2048;
 
 struct Source {
     generator: StdRng,
@@ -27,8 +36,22 @@ thread_local! {
     static SOURCE: RefCell<Option<Source>> = const { RefCell::new(None) };
 }
 
-/// Returns the next nonce of this thread.
-pub(crate) fn next_nonce() -> Result<[u8; NONCE], RandomnessError> {
+/// Returns a nonce for this message.
+pub(crate) fn next_nonce(message: &[u8]) -> Result<[u8; NONCE], RandomnessError> {
+    Ok(derive(next_key()?, SystemTime::now(), message))
+}
+
+fn derive((k0, k1): (u64, u64), time: SystemTime, message: &[u8]) -> [u8; NONCE] {
+    let mut hasher = SipHasher13::new_with_keys(k0, k1);
+    hasher.write_u128(
+        time.duration_since(UNIX_EPOCH).unwrap_or_else(|before| before.duration()).as_nanos(),
+    );
+    hasher.write(&message[..message.len().min(HASHED_BYTES)]);
+    let [nonce @ .., _, _, _, _] = hasher.finish128().as_bytes();
+    nonce
+}
+
+fn next_key() -> Result<(u64, u64), RandomnessError> {
     SOURCE.with_borrow_mut(|slot| match slot {
         Some(source) if source.left > 0 => Ok(source.take()),
         _ => {
@@ -46,13 +69,9 @@ impl Source {
         Ok(Self { generator: StdRng::from_seed(seed), left: NONCES_PER_SEED })
     }
 
-    fn take(&mut self) -> [u8; NONCE] {
+    fn take(&mut self) -> (u64, u64) {
         self.left -= 1;
-        let (high, low) = (self.generator.next_u64(), self.generator.next_u32());
-        let mut nonce = [0; NONCE];
-        nonce[..8].copy_from_slice(&high.to_le_bytes());
-        nonce[8..].copy_from_slice(&low.to_le_bytes());
-        nonce
+        (self.generator.next_u64(), self.generator.next_u64())
     }
 }
 
@@ -68,7 +87,7 @@ mod tests {
         let threads: Vec<_> = (0..4)
             .map(|_| {
                 std::thread::spawn(move || {
-                    (0..count).map(|_| next_nonce().unwrap()).collect::<Vec<_>>()
+                    (0..count).map(|_| next_nonce(b"").unwrap()).collect::<Vec<_>>()
                 })
             })
             .collect();
@@ -85,15 +104,29 @@ mod tests {
     }
 
     #[test]
+    fn a_restored_generator_repeats_no_nonce() {
+        let now = SystemTime::now();
+        let nonce = |time, message: &[u8]| derive((1, 2), time, message);
+        assert_ne!(nonce(now, b"ping"), nonce(now, b"pong"));
+        assert_ne!(nonce(now, b"ping"), nonce(now + std::time::Duration::from_micros(1), b"ping"));
+
+        let after_snapshot = || {
+            SOURCE.set(Some(Source { generator: StdRng::seed_from_u64(1), left: 1 }));
+            next_nonce
+        };
+        assert_ne!(after_snapshot()(b"ping").unwrap(), after_snapshot()(b"pong").unwrap());
+    }
+
+    #[test]
     fn seeds_are_renewed() {
         let left = || SOURCE.with_borrow(|source| source.as_ref().unwrap().left);
-        next_nonce().unwrap();
+        next_nonce(b"").unwrap();
         assert_eq!(left(), NONCES_PER_SEED - 1);
         for _ in 1..NONCES_PER_SEED {
-            next_nonce().unwrap();
+            next_nonce(b"").unwrap();
         }
         assert_eq!(left(), 0);
-        next_nonce().unwrap();
+        next_nonce(b"").unwrap();
         assert_eq!(left(), NONCES_PER_SEED - 1);
     }
 }

@@ -161,7 +161,7 @@ impl<W: Watch> World<W> {
         &mut self.rng
     }
 
-    fn instant(&self) -> Instant {
+    pub(crate) fn instant(&self) -> Instant {
         self.epoch + self.now.since_start()
     }
 

@@ -260,6 +260,10 @@ impl Transport for TestTransport {
         dispatch!(&self.inner, |inner| inner.advertise_addr())
     }
 
+    fn set_reached(&self, is_reached: Option<bool>) {
+        dispatch!(&self.inner, |inner| inner.set_reached(is_reached))
+    }
+
     fn renew_advertise_addr(&self) -> io::Result<SocketAddr> {
         dispatch!(&self.inner, |inner| inner.renew_advertise_addr())
     }

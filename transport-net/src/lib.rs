@@ -20,6 +20,7 @@ mod acceptor;
 mod config;
 mod error;
 mod sockets;
+mod source;
 mod stats;
 mod tcp;
 mod transport;

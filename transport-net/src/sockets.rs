@@ -81,10 +81,10 @@ impl Sockets {
     }
 
     /// Returns the socket for a destination, and the destination in the form that the socket accepts.
-    pub(crate) fn towards(&self, to: SocketAddr) -> Option<(&UdpSocket, SocketAddr)> {
+    pub(crate) fn towards(&self, to: SocketAddr) -> Option<(&Udp, SocketAddr)> {
         let at = choose(self.udp.iter().map(|udp| udp.local), to)?;
         let udp = &self.udp[at];
-        Some((&udp.socket, native_form(udp.local, to)))
+        Some((udp, native_form(udp.local, to)))
     }
 }
 

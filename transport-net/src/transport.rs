@@ -139,6 +139,10 @@ impl Transport for NetTransport {
         self.shared.advertised.get()
     }
 
+    fn set_reached(&self, is_reached: Option<bool>) {
+        self.shared.advertised.set_reached(is_reached);
+    }
+
     fn renew_advertise_addr(&self) -> io::Result<SocketAddr> {
         self.shared.advertised.renew()
     }
@@ -205,7 +209,7 @@ impl Transport for NetTransport {
 /// across an await. So `close` can take the sockets at any time.
 pub(crate) struct Shared {
     pub(crate) config: NetConfig,
-    advertised: AdvertisedAddr,
+    pub(crate) advertised: AdvertisedAddr,
     local_addrs: Vec<SocketAddr>,
     udp_recv_buffer_bytes: usize,
     /// `None` once closed.

@@ -14,6 +14,8 @@ use tokio::io::ReadBuf;
 use tokio::net::UdpSocket;
 use tokio::time::timeout;
 
+use crate::sockets::Udp;
+use crate::source::try_send;
 use crate::transport::{Shared, keep_waker, read};
 
 /// How long a packet waits for room in the socket's buffer. A burst takes less, unless the machine is overloaded.
@@ -35,7 +37,9 @@ impl Shared {
             self.counters.packets_dropped_empty.add_one();
             return Ok(());
         }
-        match self.with_socket(to, |socket, to| socket.try_send_to(packet, to))? {
+        match self
+            .with_socket(to, |udp, to| try_send(udp, self.advertised.source_ip(), packet, to))?
+        {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                 self.send_when_room(to, packet).await
             }
@@ -48,9 +52,11 @@ impl Shared {
             // One sender waits at a time, since each socket keeps one waker only. The semaphore is never closed, so
             // there is no error.
             let _turn = self.send_turn.acquire().await;
-            poll_fn(|cx| match self.with_socket(to, |s, to| s.poll_send_to(cx, packet, to)) {
-                Ok(polled) => polled.map(|outcome| self.account(to, outcome)),
-                Err(error) => Poll::Ready(Err(error)),
+            poll_fn(|cx| {
+                match self.with_socket(to, |udp, to| self.poll_send(cx, udp, packet, to)) {
+                    Ok(polled) => polled.map(|outcome| self.account(to, outcome)),
+                    Err(error) => Poll::Ready(Err(error)),
+                }
             })
             .await
         };
@@ -64,10 +70,26 @@ impl Shared {
         }
     }
 
+    fn poll_send(
+        &self,
+        cx: &mut Context<'_>,
+        udp: &Udp,
+        packet: &[u8],
+        to: SocketAddr,
+    ) -> Poll<io::Result<usize>> {
+        loop {
+            std::task::ready!(udp.socket.poll_send_ready(cx))?;
+            match try_send(udp, self.advertised.source_ip(), packet, to) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                outcome => return Poll::Ready(outcome),
+            }
+        }
+    }
+
     fn with_socket<R>(
         &self,
         to: SocketAddr,
-        using: impl FnOnce(&UdpSocket, SocketAddr) -> R,
+        using: impl FnOnce(&Udp, SocketAddr) -> R,
     ) -> Result<R, SendError> {
         let sockets = read(&self.sockets);
         let Some(sockets) = &*sockets else {

@@ -116,6 +116,14 @@ pub trait Transport: Send + Sync + 'static {
         Ok(self.advertise_addr())
     }
 
+    /// Reports whether members reach this node at its address. It is `None` if the node has no members.
+    ///
+    /// A node calls this method before each [`renew_advertise_addr`](Self::renew_advertise_addr). A transport with
+    /// several addresses should keep one that members reach. The default does nothing.
+    fn set_reached(&self, is_reached: Option<bool>) {
+        let _ = is_reached;
+    }
+
     /// Waits until the addresses of this machine change. The default never returns.
     fn interfaces_changed(&self) -> impl Future<Output = ()> + Send {
         std::future::pending()

@@ -65,9 +65,10 @@ function rowOf(name) {
   if (name === own) cells[0].append(element("span", "own", "this node"));
   const state = element("span"), word = element("span", "sign");
   state.append(word);
-  cells[1].append(state);
+  const steadiness = element("span", "own suspect");
+  cells[1].append(state, steadiness);
   row.addEventListener("click", () => toggle(name));
-  return { row, button, state, word, cells, why: null };
+  return { row, button, state, word, steadiness, cells, why: null };
 }
 
 // Returns the index of a name in the sorted list, or the index at which to insert it.
@@ -99,6 +100,8 @@ function show(entry) {
   const { member, cells } = entry;
   entry.state.className = member.state;
   setText(entry.word, member.state);
+  setText(entry.steadiness, member.steady ? "" : "not steady");
+  entry.steadiness.hidden = member.steady;
   setText(cells[2], span((performance.now() - entry.since) / 1000));
   setText(cells[3], member.addr);
   setText(cells[4], entry.rtt === undefined ? "" : entry.rtt.toFixed(2) + " ms");
@@ -152,31 +155,43 @@ async function explain(name) {
 
 const STATES = { join: "alive", alive: "alive", suspect: "suspect", dead: "dead", leave: "left" };
 
-function note(word, name, rest, state) {
-  const item = element("li"), time = element("time", "", new Date().toLocaleTimeString([], { hour12: false }));
+function note(at, word, name, rest, state) {
+  const date = at.toDateString() === new Date().toDateString() ? "" : at.toLocaleDateString() + " ";
+  const item = element("li"), time = element("time", "", date + at.toLocaleTimeString([], { hour12: false }));
   item.append(time, element("span", "word " + (state || ""), word), " ", element("span", "", name));
   if (rest) item.append(element("small", "", rest));
   $("events").prepend(item);
   while ($("events").childElementCount > MAX_EVENTS) $("events").lastChild.remove();
 }
 
-function changed(change) {
-  if (change.addr && change.state && change.name) {
-    put(change);
-    note(change.event, change.name, change.reason || (change.event === "update" ? metaOf(change) : ""),
+const isAboutMember = (change) => change.addr && change.state && change.name;
+
+function list(change, at) {
+  if (isAboutMember(change)) {
+    note(at, change.event, change.name, change.reason || (change.event === "update" ? metaOf(change) : ""),
       STATES[change.event]);
+  } else if (change.event === "forgotten") {
+    note(at, "forgotten", change.name);
+  } else if (change.event === "conflict") {
+    const claim = "the member at " + change.addr + " has this name; " + change.other + " uses it too";
+    note(at, "conflict", change.name, claim, "dead");
+  } else if (change.event === "name_lost") {
+    note(at, "name lost", change.name, "the process at " + change.owner + " keeps this name", "dead");
+  } else if (change.event === "refuted") {
+    note(at, "refuted", change.by || "a member", "reported this node as " + change.accusation, "suspect");
+  } else if (change.event === "awareness") {
+    note(at, "health score", String(change.score), "", change.score > 0 ? "suspect" : "alive");
+  }
+}
+
+function changed(change) {
+  if (isAboutMember(change)) {
+    put(change);
     if (members.get(change.name).why) explain(change.name);
   } else if (change.event === "forgotten") {
     forget(change.name);
-    note("forgotten", change.name);
-  } else if (change.event === "conflict") {
-    const claim = "the member at " + change.addr + " has this name; " + change.other + " uses it too";
-    note("conflict", change.name, claim, "dead");
-  } else if (change.event === "refuted") {
-    note("refuted", change.by || "a member", "reported this node as " + change.accusation, "suspect");
-  } else if (change.event === "awareness") {
-    note("health score", String(change.score), "", change.score > 0 ? "suspect" : "alive");
   }
+  list(change, new Date());
 }
 
 // ---- traffic
@@ -247,6 +262,7 @@ function counted(stats) {
     const entry = members.get(name);
     if (entry) entry.rtt = rtt;
   }
+  members.forEach((entry, name) => { entry.member.steady = !stats.unsteady.includes(name); });
   members.forEach(show);
   if (!document.hidden) members.forEach((entry, name) => { if (entry.why) explain(name); });
   const seconds = last ? stats.at_seconds - last.at_seconds : 0;
@@ -272,7 +288,11 @@ function everything(state) {
   for (const name of [...members.keys()]) if (!present.has(name)) forget(name);
   state.members.forEach(put);
   counted(state.stats);
-  if (state.missed > 0) note("snapshot", "", state.missed + " messages were missed; the page shows the present state");
+  $("events").replaceChildren();
+  for (const change of state.recent) list(change, new Date(Date.now() - 1000 * change.ago_seconds));
+  if (state.missed > 0) {
+    note(new Date(), "snapshot", "", state.missed + " messages were missed; the page shows the present state");
+  }
 }
 
 function connected(yes) {

@@ -34,6 +34,9 @@ impl Readiness {
         if node.local_member().is_none_or(|own| own.state == NodeState::Left) {
             return Err("this node has left the cluster".to_owned());
         }
+        if let Some(finding) = findings.iter().find(|it| matches!(it, Finding::NameLost { .. })) {
+            return Err(finding.to_string());
+        }
         let members = node.member_count();
         // Any peer can cause a finding about keys or certificates. So it counts only if this node has lost its members.
         let is_cut_off =

@@ -4,14 +4,15 @@
 //! it reads the counters of the node every second. A slow viewer loses messages and then receives the whole state
 //! again. It does not delay other viewers.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use axum::response::sse;
 use memberlist::{AnyTransport, Closed, Event, Member, Memberlist, NodeId, NodeState};
 use serde::Serialize;
+use serde_json::Value;
 use tokio::sync::broadcast;
 use tokio::time::{MissedTickBehavior, interval};
 
@@ -22,6 +23,8 @@ use crate::output::report::{MemberReport, Report};
 
 /// The number of messages that can wait for a viewer. A slower viewer loses the oldest ones.
 pub(crate) const BACKLOG: usize = 256;
+/// The number of past changes that a new viewer receives.
+const RECENT_CHANGES: usize = 200;
 /// The interval between two messages with counters.
 const STATS_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay after which a browser connects again when it has lost the connection.
@@ -33,6 +36,8 @@ pub(crate) struct Snapshot {
     node: About,
     members: Vec<MemberView>,
     stats: StatsView,
+    /// The last changes, the oldest first.
+    recent: Vec<PastChange>,
     /// The number of messages that the viewer has lost.
     missed: u64,
 }
@@ -75,6 +80,8 @@ struct StatsView {
     drops_total: u64,
     /// The last round trip to each member that has answered this node. A list of pairs, because a name can be any text.
     rtt_ms: Vec<(NodeName, f64)>,
+    /// The members that are not steady. The end of that mark is no event.
+    unsteady: Vec<NodeName>,
 }
 
 #[derive(Serialize)]
@@ -103,6 +110,13 @@ struct Change {
     report: Report,
 }
 
+#[derive(Serialize)]
+struct PastChange {
+    ago_seconds: f64,
+    #[serde(flatten)]
+    report: Value,
+}
+
 type NodeName = String;
 
 /// Produces the data of the status page for a node.
@@ -111,11 +125,12 @@ pub(crate) struct PageData {
     /// The label of the cluster.
     label: String,
     started: Instant,
+    recent: Mutex<VecDeque<(Instant, Value)>>,
 }
 
 impl PageData {
     pub(crate) fn new(node: Memberlist<AnyTransport>, label: String) -> Self {
-        Self { node, label, started: Instant::now() }
+        Self { node, label, started: Instant::now(), recent: Mutex::default() }
     }
 
     /// Returns the present state of the node. `missed` is the number of messages that the viewer has lost.
@@ -137,7 +152,23 @@ impl PageData {
             version: env!("CARGO_PKG_VERSION"),
         };
         let members = members.iter().map(view).collect();
-        Ok(Snapshot { node, members, stats: self.stats().await?, missed })
+        Ok(Snapshot { node, members, stats: self.stats().await?, recent: self.recent(), missed })
+    }
+
+    fn recent(&self) -> Vec<PastChange> {
+        let past = |(at, report): &(Instant, Value)| PastChange {
+            ago_seconds: at.elapsed().as_secs_f64(),
+            report: report.clone(),
+        };
+        self.recent.lock().unwrap_or_else(PoisonError::into_inner).iter().map(past).collect()
+    }
+
+    fn store(&self, report: Value) {
+        let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
+        if recent.len() == RECENT_CHANGES {
+            recent.pop_front();
+        }
+        recent.push_back((Instant::now(), report));
     }
 
     async fn stats(&self) -> Result<StatsView, Closed> {
@@ -145,7 +176,9 @@ impl PageData {
         let drops = counts(&self.node).await?.drops;
         let mut members: BTreeMap<String, usize> =
             NodeState::ALL.map(|state| (state.to_string(), 0)).into_iter().collect();
+        let mut unsteady = Vec::new();
         for member in self.node.known_members().iter() {
+            unsteady.extend((!member.is_steady()).then(|| member.id().to_string()));
             *members.entry(member.state.to_string()).or_default() += 1;
         }
         let rtts = self.node.round_trips().await?.into_iter();
@@ -164,6 +197,7 @@ impl PageData {
             drops_total: drops.values().sum(),
             drops,
             rtt_ms: rtts.map(|(id, rtt)| (id.to_string(), millis(rtt))).collect(),
+            unsteady,
         })
     }
 
@@ -213,7 +247,9 @@ impl PageData {
             | Event::Cleared(member) => Some(member.since.elapsed().as_secs_f64()),
             _ => None,
         };
-        message("change", &Change { since_seconds, report: event_report(event)? })
+        let report = event_report(event)?;
+        self.store(serde_json::to_value(&report).ok()?);
+        message("change", &Change { since_seconds, report })
     }
 }
 

@@ -90,6 +90,9 @@ pub(crate) fn event_report(event: Event) -> Option<Report> {
             addr: existing.addr,
             other: other.addr,
         },
+        Event::NameLost { owner } => {
+            Report::NameLost { name: owner.id.to_string(), owner: owner.addr }
+        }
         Event::HealthChanged(score) => Report::Awareness { score },
         Event::Refuted { accusation, by, incarnation } => Report::Refuted {
             accusation: accusation.to_string(),

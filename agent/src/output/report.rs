@@ -61,6 +61,11 @@ pub(crate) enum Report {
         addr: SocketAddr,
         other: SocketAddr,
     },
+    /// The process at `owner` keeps the name of this node, which is silent from now on.
+    NameLost {
+        name: String,
+        owner: SocketAddr,
+    },
     /// This node has refuted a wrong or outdated state that member `by` sent about it.
     Refuted {
         accusation: String,
@@ -276,6 +281,8 @@ pub(crate) struct MemberReport {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) zone: Option<String>,
     pub(super) incarnation: u32,
+    /// `false` if the member is suspected again and again.
+    pub(super) steady: bool,
     /// Changes when the member restarts. Go nodes and releases before 0.1.2 have none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) run_id: Option<String>,
@@ -324,6 +331,7 @@ impl From<&Member> for MemberReport {
             tags: tags::decode(&member.node.meta),
             zone: member.zone().map(str::to_owned),
             incarnation: member.incarnation,
+            steady: member.is_steady(),
             run_id: member.run_id().map(|id| id.to_string()),
             reason: death.map(ToString::to_string),
         }
@@ -341,6 +349,7 @@ impl MemberReport {
             tags: Some(member.tags),
             zone: None,
             incarnation: 0,
+            steady: true,
             run_id: None,
             reason: None,
         }
@@ -470,6 +479,7 @@ impl Report {
                 | Update(_)
                 | Forgotten { .. }
                 | Conflict { .. }
+                | NameLost { .. }
                 | Refuted { .. }
                 | Awareness { .. }
                 | Snapshot { .. }

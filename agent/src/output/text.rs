@@ -49,6 +49,11 @@ impl Report {
             Self::Alive(member) => member.text("alive"),
             Self::Update(member) => member.text("update"),
             Self::Forgotten { name } => line("forgotten", name, ""),
+            Self::NameLost { name, owner } => line(
+                "name_lost",
+                name,
+                &format!("the process at {owner} keeps this name; this node is silent"),
+            ),
             Self::Conflict { name, addr, other } => {
                 let claim = format!("the member at {addr} has this name; {other} uses it too");
                 line("conflict", name, &claim)
@@ -210,10 +215,15 @@ impl Diagnosis {
     }
 }
 
+const UNSTEADY: &str = "  (not steady)";
+
 impl MemberReport {
     fn text(&self, word: &str) -> String {
         let rest = with_zone(format!("{:<21}", self.addr), self.zone.as_deref());
         let mut rest = with_tags_or_meta(rest, self.tags.as_ref(), &self.meta);
+        if !self.steady {
+            rest.push_str(UNSTEADY);
+        }
         if let Some(reason) = &self.reason {
             rest.push_str(&format!("  {reason}"));
         }
@@ -257,6 +267,9 @@ fn table(title: String, members: &[MemberReport], gone: &[MemberReport]) -> Stri
             format!("  {name:<names$}  {addr:<addrs$}  {:<7}  {zone:<zones$}{meta}", member.state);
         text.push('\n');
         text.push_str(row.trim_end());
+        if !member.steady {
+            text.push_str(UNSTEADY);
+        }
     }
     text
 }

@@ -217,6 +217,10 @@ impl Transport for AnyTransport {
         dispatch!(self, |inner| inner.advertise_addr())
     }
 
+    fn set_reached(&self, is_reached: Option<bool>) {
+        dispatch!(self, |inner| inner.set_reached(is_reached))
+    }
+
     fn renew_advertise_addr(&self) -> io::Result<SocketAddr> {
         dispatch!(self, |inner| inner.renew_advertise_addr())
     }

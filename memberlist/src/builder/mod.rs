@@ -395,16 +395,24 @@ struct Decisions {
     idle_streams: bool,
     /// Whether each peer costs a connection.
     needs_connections: bool,
-    has_keys: bool,
+    layers: Arc<Layers>,
+    has_certificates: bool,
+    /// Whether the seed of an in-memory network decides the node's random choices.
+    is_repeatable: bool,
     panics: RateLimit,
 }
 
 impl Decisions {
-    fn new(delegate: Arc<dyn Delegate>, transport: &impl Transport, layers: &Layers) -> Self {
-        let has_keys = layers.sealing.has_keys();
-        let idle_streams = transport.shows_crashes();
-        let needs_connections = transport.needs_connections();
-        Self { delegate, idle_streams, needs_connections, has_keys, panics: RateLimit::default() }
+    fn new(delegate: Arc<dyn Delegate>, transport: &impl Transport, layers: &Arc<Layers>) -> Self {
+        Self {
+            delegate,
+            idle_streams: transport.shows_crashes(),
+            needs_connections: transport.needs_connections(),
+            layers: Arc::clone(layers),
+            has_certificates: transport.certificate_status().is_some(),
+            is_repeatable: transport.memory_process().is_some(),
+            panics: RateLimit::default(),
+        }
     }
 
     fn ask<R>(&mut self, of: &str, decide: impl FnOnce(&dyn Delegate) -> R) -> Option<R> {
@@ -430,7 +438,13 @@ impl Application for Decisions {
         self.needs_connections
     }
     fn has_keys(&self) -> bool {
-        self.has_keys
+        self.layers.sealing.has_keys()
+    }
+    fn identifies_cluster(&self) -> bool {
+        self.has_certificates || self.layers.identify_cluster()
+    }
+    fn fresh_seed(&mut self) -> Option<u64> {
+        (!self.is_repeatable).then(|| rand::TryRng::try_next_u64(&mut SysRng).ok())?
     }
     fn admit_alive(&mut self, node: &Node) -> Result<(), Refusal> {
         self.ask("admit_alive", |app| app.admit_alive(node)).unwrap_or_else(|| Err(panicked()))

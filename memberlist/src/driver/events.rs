@@ -11,7 +11,7 @@ use crate::clock::now;
 use crate::command::Answered;
 use crate::delegate::UserMessage;
 use crate::events::{Event, Notice, StateSource};
-use crate::log::macros::debug;
+use crate::log::macros::{debug, error, warn};
 use crate::messages::Delivery;
 
 impl<T: Transport> Driver<T> {
@@ -82,6 +82,11 @@ impl<T: Transport> Driver<T> {
             MembershipEvent::MemberStateRejected(member) => self.log.state_rejected(&member),
             MembershipEvent::StopWatching(id) => drop(self.watches.remove(&id)),
             MembershipEvent::AddressFault(error) => self.log.address_error(&error),
+            MembershipEvent::Restored => {
+                warn!(
+                    "the memory of this process was restored from a snapshot; the node begins a new run"
+                );
+            }
             other => self.publish(other),
         }
     }
@@ -107,6 +112,12 @@ impl<T: Transport> Driver<T> {
             MembershipEvent::Conflict { existing, other } => {
                 self.log.conflict(&existing, &other);
                 Event::Conflict { existing, other }
+            }
+            MembershipEvent::NameLost { owner } => {
+                error!(owner = %owner.addr,
+                    "another process keeps this node's name; this node is silent until that process is gone");
+                self.shared.watchers.close();
+                Event::NameLost { owner }
             }
             MembershipEvent::HealthChanged(score) => {
                 self.shared.health.store(score, Ordering::Relaxed);

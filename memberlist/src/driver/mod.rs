@@ -337,6 +337,7 @@ impl<T: Transport> Driver<T> {
                 drop(reply.send(self.machine.round_trips().collect()));
             }
             Command::Shutdown { reply } => return Flow::Shutdown(Some(reply)),
+            Command::IsReached { reply } => _ = reply.send(self.machine.is_reached(now)),
             Command::OwnAddress { found } => self.take_own_address(found, now),
             #[cfg(feature = "encryption")]
             Command::SendPrimaryKey(newcomer) => self.send_primary_key(newcomer),

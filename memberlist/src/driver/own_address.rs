@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use memberlist_transport::Transport;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
 use crate::command::Command;
@@ -38,6 +38,10 @@ pub(crate) async fn check_address<T: Transport>(
     transport: &T,
     commands: &mpsc::Sender<Box<Command>>,
 ) -> Result<(), mpsc::error::SendError<Box<Command>>> {
+    let (reply, is_reached) = oneshot::channel();
+    commands.send(Command::IsReached { reply }.into()).await?;
+    // Without a reply, the node is shut down, and the next command fails.
+    transport.set_reached(is_reached.await.unwrap_or_default());
     let found: io::Result<SocketAddr> = transport.renew_advertise_addr();
     commands.send(Command::OwnAddress { found }.into()).await
 }

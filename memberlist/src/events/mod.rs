@@ -48,6 +48,14 @@ pub enum Event {
         /// The other node that claims it.
         other: Box<Node>,
     },
+    /// Another running process has this node's name, and keeps it.
+    ///
+    /// From now on, this node is silent and not healthy, and its member list is outdated. It joins again by itself when
+    /// that process is gone. Most applications should stop their work, or exit.
+    NameLost {
+        /// The other process.
+        owner: Arc<Node>,
+    },
     /// The health score of this node changed: 0 is healthy, above 0 is degraded.
     HealthChanged(u32),
     /// This node refuted an update about itself: other members listed it in a wrong state or with outdated data.

@@ -68,6 +68,7 @@ impl View {
             }
             Event::Snapshot { .. }
             | Event::Conflict { .. }
+            | Event::NameLost { .. }
             | Event::HealthChanged(_)
             | Event::Refuted { .. } => None,
         }

@@ -199,6 +199,12 @@ impl Layers {
         Reserved { label: self.label.header_len(), sealing: head + tail }
     }
 
+    /// Returns whether the node accepts only data with its label or one of its keys.
+    pub(crate) fn identify_cluster(&self) -> bool {
+        let enforces_label = self.label.header_len() > 0 && self.inbound != InboundLabel::Optional;
+        enforces_label || self.sealing.allow_plain().is_err()
+    }
+
     /// Wraps a packet in place. Its content begins after the head.
     pub(crate) fn wrap(&self, packet: &mut Vec<u8>, how: Wrapping) -> Result<(), LayerError> {
         if how.sealed {

@@ -29,6 +29,8 @@ pub const CATALOGUE: &[Metric] = &{
 pub(super) const ROWS: &[Row] = &[
     // ---- members
     MEMBERS,
+    gauge("memberlist.members.unsteady", |s| s.gauges.unsteady_members as f64)
+        .help("live members that are suspected again and again, including this node"),
     gauge("memberlist.has_left", |s| f64::from(s.has_left))
         .help("1 if this node has left its cluster"),
     counter("memberlist.members.lost", |s| s.members_lost).help(

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use memberlist_protocol::{NodeId, Peer, Shown};
 use memberlist_transport::lock;
@@ -70,7 +71,15 @@ impl Reliable {
     /// Returns an identifier that no other node can guess.
     pub(crate) fn new_id(&self) -> MessageId {
         let number = self.sent.fetch_add(1, Ordering::Relaxed).to_le_bytes();
-        MessageId(SipHasher13::new_with_key(&self.secret).hash(&number).as_bytes())
+        // A process that returns to a memory snapshot uses its numbers again.
+        let time = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default()
+            .as_nanos()
+            .to_le_bytes();
+        MessageId(
+            SipHasher13::new_with_key(&self.secret).hash(&[&number[..], &time].concat()).as_bytes(),
+        )
     }
 
     /// Returns the number of repeated messages that were not delivered again.

@@ -81,6 +81,21 @@ pub trait Application {
         false
     }
 
+    /// Returns whether only nodes of this cluster can answer, because the caller enforces a label, a key or certificates.
+    ///
+    /// Then [`check_seeds`](crate::Membership::check_seeds) also joins a seed that was replaced under another name.
+    fn identifies_cluster(&self) -> bool {
+        false
+    }
+
+    /// Returns a number from the system's random generator.
+    ///
+    /// A node whose memory was restored from a snapshot needs it for a new run id, since its own generator was restored
+    /// too. With `None`, the node uses that generator.
+    fn fresh_seed(&mut self) -> Option<u64> {
+        None
+    }
+
     /// Returns whether this node may ping a member over a stream if its packets are lost. Go has the opposite setting,
     /// `DisableTcpPingsForNode`.
     fn allows_stream_ping(&mut self, node: &Node) -> bool {

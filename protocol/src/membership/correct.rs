@@ -8,7 +8,7 @@
 //! | It is suspect, dead, left or reaped here. | a refutation, or the announcement if it has refuted already |
 //! | Its leave message is older than its record. | the leave message at the record's incarnation |
 //! | Its record has no extensions. | the complete announcement |
-//! | Two records have one incarnation, but different run ids. | a higher incarnation |
+//! | Another record, or a map, has another run id. | a higher incarnation |
 //!
 //! A node that has left shows no records. Whatever a received packet causes here has a limited rate, because the answer
 //! is longer than the packet, and the sender's address can be forged.
@@ -210,6 +210,17 @@ impl Membership {
                 let doubt = Doubt::Announcement(alive.incarnation, node);
                 self.show_record(self.peer_at(position), doubt, now);
             }
+        }
+    }
+
+    /// Sends a live member its record, because a peer has a map of another run. Go's format can hide a restart.
+    pub(crate) fn show_other_run(&mut self, member: &str, now: Instant) {
+        let is_live = |at: &usize| self.members.at(*at).state().is_live();
+        let Some(position) = self.members.position(member).filter(is_live) else { return };
+        if self.allows_answer(now) {
+            let record = self.members.at(position);
+            let doubt = Doubt::Announcement(record.incarnation(), Arc::clone(&record.node));
+            self.show_record(self.peer_at(position), doubt, now);
         }
     }
 

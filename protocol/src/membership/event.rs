@@ -54,6 +54,15 @@ impl Member {
     pub fn run_id(&self) -> Option<RunId> {
         self.node.run_id()
     }
+
+    /// Returns `false` if the member is suspected again and again, as on a lossy or flapping link.
+    ///
+    /// A member marks itself at its third refutation within five minutes. It clears the mark after five minutes without
+    /// a refutation. The mark is part of its announcement, so all members agree on it. Go nodes and releases up to 0.1.2
+    /// are always steady.
+    pub fn is_steady(&self) -> bool {
+        !self.node.extensions.is_unsteady()
+    }
 }
 
 /// Why a member is gone.
@@ -229,6 +238,14 @@ pub enum Event {
         /// The node that claims the name.
         other: Box<Node>,
     },
+    /// Another running process keeps this node's name. This node is silent from now on, and joins again when that process
+    /// is gone.
+    NameLost {
+        /// The other process.
+        owner: Arc<Node>,
+    },
+    /// The memory of this process was restored from a snapshot, so the node has begun a new run.
+    Restored,
     /// An address that cannot work was detected.
     AddressFault(AddressFault),
     /// A user message or broadcast arrived in a packet.

@@ -82,7 +82,8 @@ impl Membership {
 
     /// Returns whether this node has left and not joined again.
     pub fn has_left(&self) -> bool {
-        self.local.has_left()
+        // A node that has only lost its name is alive in its own table.
+        self.local.has_left() && self.own_record().state().is_gone()
     }
 
     /// Returns the counters.

@@ -13,6 +13,7 @@ use super::address_fault::AddressFault;
 use super::explain::Explanation;
 use super::finding::Finding;
 use super::history::{ProbeOutcome, ProbeRecord};
+use crate::membership::table::members::Record;
 use crate::membership::{Event, Member, Membership};
 use crate::node::{Node, NodeId, NodeState};
 
@@ -191,6 +192,14 @@ impl Membership {
             .same
             .iter()
             .filter_map(|(id, ..)| self.same_address(id, now));
-        members.chain(same).take(MAX_NAMED).map(Finding::Address).collect()
+        let marked = self.members.iter().filter(|it| it.shares_address && it.state().is_live());
+        let shared = marked.filter_map(|record| {
+            let addr = record.node.addr;
+            let is_second =
+                |it: &&Record| it.shares_address && it.state().is_live() && it.id > record.id;
+            let other = self.members.at_addr(addr).find(is_second)?;
+            Some(AddressFault::Shared { addr, members: [record.id.clone(), other.id.clone()] })
+        });
+        members.chain(same).chain(shared).take(MAX_NAMED).map(Finding::Address).collect()
     }
 }

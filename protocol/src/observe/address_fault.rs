@@ -58,6 +58,20 @@ pub enum AddressFault {
         /// The port from which the answers come.
         from: u16,
     },
+    /// Two running members advertise one address, and packets reach either of them.
+    Shared {
+        /// The address.
+        addr: SocketAddr,
+        /// The members.
+        members: [NodeId; 2],
+    },
+    /// Another node answers at the address of a seed, and nothing shows that it belongs to this cluster.
+    ReplacedSeed {
+        /// The address of the seed.
+        addr: SocketAddr,
+        /// The member that had this address.
+        former: NodeId,
+    },
 }
 
 impl fmt::Display for AddressFault {
@@ -101,6 +115,18 @@ impl fmt::Display for AddressFault {
                 f,
                 "its packets come from {from}, but it advertises {addr} and does not answer there: it is behind \
                  NAT or a port mapping. Set its advertise address to the address that is mapped to it"
+            ),
+            Self::Shared { addr, members: [one, other] } => write!(
+                f,
+                "{} and {} both run at {addr}: two hosts have one IP address. Give each host an address of its own",
+                Shown(one.as_str()),
+                Shown(other.as_str())
+            ),
+            Self::ReplacedSeed { addr, former } => write!(
+                f,
+                "the seed {addr} was {}, and is now another node, which may belong to another cluster: join it \
+                 by command, or set a label or key so that the clusters merge by themselves",
+                Shown(former.as_str())
             ),
             Self::Port { addr, from } => write!(
                 f,

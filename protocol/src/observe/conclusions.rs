@@ -29,19 +29,41 @@ const STALL_MATTERS: Duration = Duration::from_secs(60);
 /// The number of probes in a row without a direct answer that one lost packet cannot explain.
 const IN_A_ROW: usize = 2;
 
-/// This number of refutations within [`REFUTATIONS_MATTER`] is no single incident.
-const MANY_REFUTATIONS: usize = 3;
-const REFUTATIONS_MATTER: Duration = Duration::from_secs(300);
+/// A failed stream counts as a finding of this node's health for this long.
+const STREAM_MATTERS: Duration = Duration::from_secs(60);
+/// The maximum number of members that `health` names for each blocked protocol.
+const MAX_BLOCKED: usize = 3;
 
 impl Membership {
     /// Returns the reasons why this node is no working member, whatever its health score is.
     pub(super) fn membership_findings(&self, now: Instant) -> impl Iterator<Item = Finding> {
         let isolated = self.isolated_for_at_most(now).map(|left| Finding::Isolated { left });
-        let times = self.diagnostics.history.refutations_within(REFUTATIONS_MATTER, now);
-        let suspected = Finding::OftenSuspected { times, within: REFUTATIONS_MATTER };
-        [isolated, self.lost_all_members(), (times >= MANY_REFUTATIONS).then_some(suspected)]
+        [self.twin_finding(), isolated, self.lost_all_members(), self.steady_finding(now)]
             .into_iter()
             .flatten()
+    }
+
+    /// Returns the live members that only packets reach, or only streams.
+    pub(super) fn blocked_findings(&self, now: Instant) -> Vec<Finding> {
+        let history = &self.diagnostics.history;
+        let is_alive = |name: &&NodeId| {
+            self.members.get(name).is_some_and(|it| it.state() == NodeState::Alive)
+        };
+        let by_stream =
+            |probe: &ProbeRecord| probe.outcome == ProbeOutcome::StreamOnly { stray_ack: None };
+        let probed: BTreeSet<&NodeId> =
+            history.probes().filter(|(_, probe)| by_stream(probe)).map(|(name, _)| name).collect();
+        let without_packets = probed.into_iter().filter(is_alive).filter(|name| {
+            history.probes_of(name).iter().take_while(|probe| by_stream(probe)).count() >= IN_A_ROW
+        });
+        let without_streams = history
+            .failed_streams(STREAM_MATTERS, now)
+            .filter(is_alive)
+            .filter(|name| self.explain(name, now).as_ref().and_then(packets_only).is_some());
+        let packets = without_packets.take(MAX_BLOCKED).cloned().map(Finding::PacketsBlocked);
+        packets
+            .chain(without_streams.take(MAX_BLOCKED).cloned().map(Finding::StreamsBlocked))
+            .collect()
     }
 
     fn lost_all_members(&self) -> Option<Finding> {
@@ -127,6 +149,11 @@ impl Membership {
         let addresses = self.address_faults(of);
         if let Some(probe) = unanswered.filter(|_| addresses.is_empty()) {
             findings.extend(explain_unanswered(probe, of, own_fault));
+        }
+        if let Some(ProbeOutcome::Late(after)) = newest.map(|probe| &probe.outcome) {
+            // Only the longer interval of a degraded node has let this probe succeed.
+            let is_slow = *after >= self.config.probe_interval;
+            findings.extend(is_slow.then_some(Finding::AnswersLate { after: *after }));
         }
         findings.extend(addresses);
         findings.extend(packets_only(of));

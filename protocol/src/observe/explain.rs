@@ -216,6 +216,7 @@ impl Health {
                     | LostAllMembers { .. }
                     | NothingArrives { .. }
                     | OftenSuspected { .. }
+                    | Finding::NameLost { .. }
                     | Finding::WrongKey(_)
                     | Finding::Certificate(_)
             )
@@ -294,6 +295,7 @@ impl Membership {
         findings.extend(self.membership_findings(now));
         findings.extend(self.own_address_fault());
         findings.extend(self.other_address_faults(now));
+        findings.extend(self.blocked_findings(now));
         findings.extend(self.zone_finding());
         Health {
             asked_at: now,

@@ -39,7 +39,7 @@ pub enum Finding {
         /// How long ago its last packet arrived.
         heard: Duration,
     },
-    /// The member answers, but only after the probe has ended.
+    /// The member answers, but only after the normal probe interval.
     AnswersLate {
         /// How long the answer took.
         after: Duration,
@@ -101,7 +101,7 @@ pub enum Finding {
         /// The number of failed members that are still stored.
         failed: usize,
     },
-    /// Other members keep suspecting this node, or declaring it dead.
+    /// Other members keep suspecting this node, or declaring it dead. So it is not [steady](crate::Member::is_steady).
     OftenSuspected {
         /// The number of refutations. At most 16 are counted.
         times: usize,
@@ -112,6 +112,15 @@ pub enum Finding {
     WrongKey(Box<str>),
     /// A certificate is invalid or was rejected. The text has the reason.
     Certificate(Box<str>),
+    /// This member answers over streams, but no packets pass between it and this node.
+    PacketsBlocked(NodeId),
+    /// This member answers packets, but this node's streams to it fail.
+    StreamsBlocked(NodeId),
+    /// Another running process has this node's name, and keeps it. This node is silent until that process is gone.
+    NameLost {
+        /// The address of that process.
+        owner: SocketAddr,
+    },
 }
 
 impl Finding {
@@ -125,6 +134,8 @@ impl Finding {
                 | Self::OnlyThroughRelays { .. }
                 | Self::StreamsOnly
                 | Self::PacketsOnly { .. }
+                | Self::PacketsBlocked(_)
+                | Self::StreamsBlocked(_)
                 | Self::CannotSend
                 | Self::Unreachable { .. }
                 | Self::Isolated { .. }
@@ -249,10 +260,26 @@ impl fmt::Display for Finding {
                 f,
                 "this node has lost all other members ({failed} failed): they are down, or this node is cut off"
             ),
+            Self::PacketsBlocked(node) => write!(
+                f,
+                "{} answers over streams (TCP), but no packets (UDP) pass: check the firewalls of both hosts",
+                Shown(node.as_str())
+            ),
+            Self::StreamsBlocked(node) => write!(
+                f,
+                "{} answers packets (UDP), but streams (TCP) to it fail: check the firewalls of both hosts",
+                Shown(node.as_str())
+            ),
+            Self::NameLost { owner } => write!(
+                f,
+                "another process with this name is a member, at {owner}. This node is silent until that process is \
+                 gone: stop one of them, or choose another name"
+            ),
             Self::OftenSuspected { times, within } => write!(
                 f,
-                "other members have reported this node as suspect or dead {times} times in {}: check its \
-                 network and its CPU time",
+                "other members have reported this node as suspect or dead {times} time{} in {}, so it is not steady: \
+                 check its network and its CPU time",
+                if *times == 1 { "" } else { "s" },
                 Span(*within)
             ),
         }

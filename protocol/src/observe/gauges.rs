@@ -26,6 +26,8 @@ pub struct QueueGauge {
 pub struct Gauges {
     /// Members in each state, in the order of [`NodeState::ALL`], this node included.
     pub members: [usize; NodeState::ALL.len()],
+    /// Live members that are not [steady](crate::Member::is_steady), this node included.
+    pub unsteady_members: usize,
     /// The health score: 0 is healthy.
     pub health_score: u32,
     /// Updates about members that still have transmissions left.
@@ -44,8 +46,11 @@ impl Membership {
     /// Returns the current sizes and counts.
     pub fn gauges(&self, now: Instant) -> Gauges {
         let mut members = [0; NodeState::ALL.len()];
+        let mut unsteady_members = 0;
         for record in self.members.iter() {
             members[record.state() as usize] += 1;
+            unsteady_members +=
+                usize::from(record.state().is_live() && record.node.extensions.is_unsteady());
         }
         let age = |oldest: Option<Instant>| {
             oldest.map_or(Duration::ZERO, |at| now.saturating_duration_since(at))
@@ -53,6 +58,7 @@ impl Membership {
         let oldest = self.gossip.oldest();
         Gauges {
             members,
+            unsteady_members,
             health_score: self.health_score(),
             news: QueueGauge {
                 items: self.gossip.updates().len(),

@@ -130,7 +130,7 @@ pub struct HealthChange {
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum HealthCause {
-    /// A probed member answered. The score falls by 1.
+    /// A probed member answered. The score falls by 1, unless the answer was too slow for the lower score.
     Answered(NodeId),
     /// A probed member did not answer. The score rises by 1 for each relay that sent neither an ack nor a nack, or
     /// by 1 if no relay supports nacks.
@@ -149,12 +149,15 @@ pub enum HealthCause {
     },
     /// A member answered after a time in which none did.
     Reconnected,
+    /// A member needed this time to answer a degraded node. The score rises until a probe leaves time for such answers.
+    SlowNetwork(Duration),
 }
 
 impl fmt::Display for HealthCause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Reconnected => f.write_str("members answer again"),
+            Self::SlowNetwork(rtt) => write!(f, "a round trip took {}", Span(*rtt)),
             Self::Answered(node) => write!(f, "{} answered a probe", Shown(node.as_str())),
             Self::Unanswered { node, silent_relays } => {
                 write!(f, "{} did not answer a probe", Shown(node.as_str()))?;
@@ -200,8 +203,6 @@ pub(crate) struct History {
     streams: VecDeque<(NodeId, StreamRecord)>,
     health: VecDeque<HealthChange>,
     stalls: VecDeque<Stall>,
-    /// When this node last refuted suspicions or deaths.
-    refutations: VecDeque<Instant>,
     /// When the last readable packet arrived, from any sender.
     pub(super) last_packet: Option<Instant>,
 }
@@ -218,11 +219,6 @@ impl History {
     pub(crate) fn note_stream(&mut self, node: &NodeId, record: StreamRecord) {
         self.streams.retain(|(other, _)| other != node);
         push(&mut self.streams, (node.clone(), record), STREAMS);
-    }
-
-    /// Returns the number of stored refutations within this time.
-    pub(crate) fn refutations_within(&self, time: Duration, now: Instant) -> usize {
-        self.refutations.iter().filter(|at| now.saturating_duration_since(**at) <= time).count()
     }
 
     /// Returns the probes of a member, newest first.
@@ -244,6 +240,16 @@ impl History {
         self.streams.iter().find(|(node, _)| node.as_str() == name).map(|(_, record)| record)
     }
 
+    /// Returns the members whose last stream has failed within this time.
+    pub(crate) fn failed_streams(
+        &self,
+        within: Duration,
+        now: Instant,
+    ) -> impl Iterator<Item = &NodeId> {
+        let has_failed = move |it: &StreamRecord| it.error.is_some() && now <= it.at + within;
+        self.streams.iter().filter(move |(_, record)| has_failed(record)).map(|(node, _)| node)
+    }
+
     /// Returns the last changes of the health score, newest first.
     pub(crate) fn health_changes(&self) -> Vec<HealthChange> {
         self.health.iter().rev().cloned().collect()
@@ -262,10 +268,6 @@ impl Diagnostics {
 
     pub(crate) fn note_health(&mut self, change: HealthChange) {
         push(&mut self.history.health, change, HEALTH_CHANGES);
-    }
-
-    pub(crate) fn note_refutation(&mut self, now: Instant) {
-        push(&mut self.history.refutations, now, HEALTH_CHANGES);
     }
 
     /// Stores that a readable packet has arrived.

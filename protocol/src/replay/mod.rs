@@ -18,6 +18,8 @@ use self::window::Window;
 use crate::run_id::RunId;
 
 const SESSION_BYTES: usize = 5;
+/// The distance from the highest counter at which a repeated stamp gets an answer.
+const FAR_BEHIND: u32 = 8;
 /// The kind and the length of the part that holds a stamp.
 const STAMP_HEADER: [u8; 2] = [13, Stamp::BYTES as u8 - 2];
 
@@ -163,6 +165,19 @@ impl ReplayGuard {
         } else {
             Freshness::Fresh
         }
+    }
+
+    /// Returns the highest stamp of the sender, if this repeated stamp is far behind it. Unlike a duplicate of the
+    /// network, such a stamp may come from a process whose memory was restored from a snapshot.
+    pub(crate) fn far_ahead_of(&self, stamp: Stamp) -> Option<Stamp> {
+        let counter = self.links.get(&stamp.sender)?.received.highest;
+        (counter.saturating_sub(stamp.counter) >= FAR_BEHIND).then_some(Stamp { counter, ..stamp })
+    }
+
+    /// Returns whether the stamp is one of this session, with a counter that it has not reached yet.
+    pub(crate) fn is_unwritten(&self, stamp: Stamp) -> bool {
+        stamp.sender == self.own
+            && stamp.counter > self.links.get(&stamp.receiver).map_or(0, |link| link.sent)
     }
 
     /// Returns whether the guard must be replaced: it has more sessions or addresses than this, or a counter has ended.

@@ -10,7 +10,7 @@ const MAX_GAPS: usize = 256;
 /// The highest counter, and the gaps below it. A sender without loss needs no heap memory.
 #[derive(Debug, Default)]
 pub(super) struct Window {
-    highest: u32,
+    pub(super) highest: u32,
     /// The missing counters in ascending order, with the time at which they were overtaken.
     gaps: Vec<(Range<u32>, Instant)>,
 }

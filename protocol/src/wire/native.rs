@@ -25,10 +25,11 @@ pub use packet::{PacketMessages, inflate, read_packet};
 pub(super) use packet::{finish, overhead, read_part, write_header};
 
 use crate::message::{
-    Ack, Alive, Broadcast, CrashCheck, CrashStep, Dead, ExtendedAlive, IndirectPing, Message,
-    MessageKind, Nack, Ping, PingSource, RemoteNode, Suspect, View,
+    Ack, Alive, Broadcast, CrashCheck, CrashStep, Dead, ExtendedAlive, IndirectPing, LeaveOfRun,
+    Message, MessageKind, Nack, Ping, PingSource, RemoteNode, Suspect, View,
 };
 use crate::node::{Node, NodeState, Versions};
+use crate::run_id::RunId;
 
 /// The first byte of each packet, and of each direction of a stream. It differs from Go's message types (0 to 13) and
 /// from the label header (244).
@@ -66,6 +67,8 @@ const WIDE_IPV4: u8 = 1;
 const ASKS: u8 = 1;
 /// Bit 0 of the optional flags of a suspect or dead message: its author has more evidence than a timeout.
 const HAS_EVIDENCE: u8 = 1;
+/// Bit 1 of these flags in a leave message: a run id follows.
+const HAS_RUN: u8 = 2;
 /// Bit 0 of the flags of a push/pull: the sender joins.
 const JOIN: u8 = 1;
 
@@ -238,6 +241,11 @@ fn write_body(message: &Message<'_>, out: &mut impl Sink) {
             SuspectOrDeadBody { incarnation: *incarnation, node, from }.write(out);
             HAS_EVIDENCE.write(out);
         }
+        Message::LeaveOfRun(LeaveOfRun { leave: Dead { incarnation, node, from }, run }) => {
+            SuspectOrDeadBody { incarnation: *incarnation, node, from }.write(out);
+            HAS_RUN.write(out);
+            out.put(&run.0);
+        }
         Message::Alive(alive) => write_alive(alive, &[], out),
         Message::ExtendedAlive(ExtendedAlive { alive, extensions }) => {
             write_alive(alive, extensions, out);
@@ -384,6 +392,10 @@ fn decode_with_evidence(kind: MessageKind, body: &[u8]) -> Result<Message<'_>, B
     let SuspectOrDeadBody { incarnation, node, from } = SuspectOrDeadBody::read(fields)?;
     let node = name(node)?;
     let from = name(from)?;
+    if let (MessageKind::Dead, &[HAS_RUN, a, b, c, d, ..]) = (kind, fields.0) {
+        let leave = Dead { incarnation, node, from };
+        return Ok(Message::LeaveOfRun(LeaveOfRun { leave, run: RunId([a, b, c, d]) }));
+    }
     let has_evidence = fields.0.first().is_some_and(|flags| flags & HAS_EVIDENCE != 0);
     Ok(match (kind, has_evidence) {
         (MessageKind::Suspect, false) => Message::Suspect(Suspect { incarnation, node, from }),

@@ -13,7 +13,7 @@ use super::health::FAULT_EFFECT_TIME;
 use super::limits::MINUTE;
 use super::{Parties, Promise};
 use crate::run::{Process, World};
-use crate::scenario::{Action, CallKind, Effect, Handler, Period, Reach, Step};
+use crate::scenario::{Action, CallKind, Handler, Period, Reach, Step};
 
 pub(crate) struct KnownBug {
     pub(crate) name: &'static str,
@@ -23,57 +23,6 @@ pub(crate) struct KnownBug {
 }
 
 pub(crate) const KNOWN_BUGS: &[KnownBug] = &[
-    // ---- partial network failures ----
-    KnownBug {
-        name: "slow-network",
-        description: "No stopped member is removed while round trips exceed the probe timeout.",
-        breaks: &[StoppedIsRemoved, WrongViewIsUnhealthy],
-        when: |case| case.is_slow() && case.says("still lists"),
-    },
-    KnownBug {
-        name: "half-blocked-state",
-        description: "Member state needs both packets and streams, and health ignores its lack.",
-        breaks: &[MapsAgree, WrongViewIsUnhealthy],
-        when: |case| case.is_half_blocked() && case.says("map"),
-    },
-    KnownBug {
-        name: "half-blocked-updates",
-        description: "A node without packets receives a change only by a rare push/pull.",
-        breaks: &[NewIsListed],
-        when: |case| case.is_half_blocked(),
-    },
-    KnownBug {
-        name: "half-blocked-death",
-        description: "A reported death is verified with packets alone.",
-        breaks: &[NoWrongDeath],
-        when: |case| case.is_half_blocked(),
-    },
-    KnownBug {
-        name: "old-leave-message",
-        description: "The leave message of an earlier run removes a running process.",
-        breaks: &[NoWrongDeath],
-        when: |case| {
-            case.says("as left") && case.parties.is_some_and(|(_, it)| case.has_left_before(it))
-        },
-    },
-    KnownBug {
-        name: "seed-replaced",
-        description: "Members do not join a seed whose address had another name before.",
-        breaks: &[OneCluster, WrongViewIsUnhealthy],
-        when: |case| case.has_only_renamed_seeds() && case.says("does not list"),
-    },
-    KnownBug {
-        name: "survivor",
-        description: "The last survivor stays isolated although new processes reach it.",
-        breaks: &[StoppedIsRemoved, OneCluster, WrongViewIsUnhealthy, FaultlessIsHealthy],
-        when: |case| case.has_survivor(),
-    },
-    KnownBug {
-        name: "twins",
-        description: "Two processes with one name both stay healthy members.",
-        breaks: &[OneProcessPerName],
-        when: |_| true,
-    },
     // ---- keys ----
     KnownBug {
         name: "removed-key-returns",
@@ -188,54 +137,6 @@ impl Case<'_> {
         self.world.scenario.settings.format == WireFormat::Mixed
     }
 
-    fn is_slow(&self) -> bool {
-        let round_trip = self.world.scenario.round_trip(&self.period(Duration::ZERO));
-        round_trip > self.world.checks.limits.protocol.probe_timeout
-    }
-
-    /// Returns whether only packets or only streams are blocked on a link of the two processes.
-    fn is_half_blocked(&self) -> bool {
-        let Some((one, other)) = self.parties else { return false };
-        self.has_step(Duration::ZERO, |step| match step.action {
-            Action::Link(fault)
-                if matches!(fault.effect, Effect::NoPackets | Effect::NoStreams) =>
-            {
-                fault.affects(one.slot, other.slot) || fault.affects(other.slot, one.slot)
-            }
-            _ => false,
-        })
-    }
-
-    /// Returns whether each seed that both processes reach has another name than its predecessor.
-    fn has_only_renamed_seeds(&self) -> bool {
-        let Some((one, other)) = self.parties else { return false };
-        let (world, period) = (self.world, self.period(Duration::ZERO));
-        let reaches = |it: &Process, seed: &Process| {
-            it.id == seed.id || world.scenario.reach(it.slot, seed.slot, &period) >= Reach::Full
-        };
-        let mut seeds = world.running();
-        seeds.retain(|it| {
-            world.is_seed(it) && it.started <= self.since && !world.has_twin(it, self.since)
-        });
-        seeds.retain(|it| reaches(one, it) && reaches(other, it));
-        let has_renamed = world.running().iter().any(|it| world.is_renamed_seed(it));
-        has_renamed && seeds.iter().all(|it| world.is_renamed_seed(it))
-    }
-
-    /// Returns whether one of the two processes has lost all its members at once, and at least three of them.
-    fn has_survivor(&self) -> bool {
-        let Some((one, other)) = self.parties else { return false };
-        let processes = self.world.processes();
-        let survives = |survivor: &Process, at: Duration| {
-            let others = processes.iter().filter(|it| it.id != survivor.id);
-            let members: Vec<_> = others.filter(|it| it.started < at && it.ran_since(at)).collect();
-            let are_lost = members.iter().all(|it| !it.ran_since(at + MINUTE / 4));
-            survivor.started < at && members.len() >= 3 && are_lost
-        };
-        let mut stops = processes.iter().filter_map(|it| it.stopped.get());
-        stops.any(|(at, _)| survives(one, at) || survives(other, at))
-    }
-
     /// Returns whether the observer does not fully reach some processes, or they have just stopped.
     fn misses_some_members(&self) -> bool {
         let Some((observer, _)) = self.parties else { return false };
@@ -255,10 +156,6 @@ impl Case<'_> {
         let Some(period) = first.map(|step| step.at..=self.world.now()) else { return false };
         self.since < scenario.end() + FAULT_EFFECT_TIME
             && (period.contains(&process.started) || self.is_out_of_reach(&period))
-    }
-
-    fn has_left_before(&self, process: &Process) -> bool {
-        self.world.processes().iter().any(|it| it.name == process.name && it.has_left())
     }
 
     /// Returns whether the link of the two processes has had a fault that suspends promises.

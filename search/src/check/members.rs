@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use memberlist::Member;
+use memberlist::{Member, WireFormat};
 
 use super::limits::MINUTE;
 use super::sample::{Sample, View};
@@ -68,8 +68,11 @@ fn check_stopped(sample: &Sample<'_>, observer: &View, stopped: &Process) {
     let limit = |since| {
         let removal = limits.removal(sample.round_trip(since));
         let start = sample.now.saturating_sub(removal);
-        let had_peer =
-            peers().any(|it| sample.reach_since(process, &it.process, start) >= Reach::Full);
+        let reach = |peer: &Process| match sample.world.is_seed(process) {
+            true => sample.reach_since(process, peer, start),
+            false => sample.members_since(process, peer, start),
+        };
+        let had_peer = peers().any(|it| reach(&it.process) >= Reach::Full);
         if had_peer { removal } else { removal + limits.isolation() }
     };
     health::note_wrong_view(sample, observer, stopped, limit, detail);
@@ -145,7 +148,10 @@ fn check_twins(sample: &Sample<'_>, one: &View, other: &View) {
         let is_member = |twin: &View| twin.lists(via) && sample.reach(twin, via) >= Reach::Full;
         !via.has_twin && is_member(one) && is_member(other)
     });
-    if have_common_member && one.is_healthy() && other.is_healthy() {
+    // The twins decide between themselves, by their run ids. Go's format has none.
+    let can_decide = sample.reach(one, other) >= Reach::Full
+        && sample.world.scenario.settings.format != WireFormat::Hashicorp;
+    if have_common_member && can_decide && one.is_healthy() && other.is_healthy() {
         let pair = (&*one.process, &*other.process);
         let detail = || format!("{} and {} are both healthy members", pair.0, pair.1);
         sample.report_after(Promise::OneProcessPerName, pair, |_| MINUTE, detail);

@@ -48,6 +48,10 @@ async fn log_events(world: Rc<World>, process: Rc<Process>, mut events: Subscrip
                 world.log(format_args!("{process}: conflict about {}", existing.id));
                 continue;
             }
+            Event::NameLost { owner } => {
+                world.log(format_args!("{process}: loses its name to {}", owner.addr));
+                continue;
+            }
             Event::HealthChanged(_) | Event::Refuted { .. } | Event::Forgotten(_) => {
                 world.log(format_args!("{process}: {event:?}"));
                 continue;

@@ -15,7 +15,8 @@ use super::keys::key;
 use super::{Node, World};
 use crate::check::Promise;
 use crate::scenario::{
-    Action, CallKind, Calls, Ending, Handler, KeyCommand, Preset, Scenario, Settings, Slots, Step,
+    Action, CallKind, Calls, Effect, Ending, Handler, KeyCommand, LinkFault, Preset, Scenario,
+    Settings, Slots, Step,
 };
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -51,11 +52,13 @@ pub(crate) enum Plant {
     /// A member keeps tasks, streams and memory, and sends for ever.
     Leak,
     Panic,
+    /// Two processes with one name cannot reach each other.
+    SeparateTwins,
 }
 
 impl Plant {
     /// Each plant, with the promises that it must break.
-    pub(crate) const ALL: [(Self, &[Promise]); 12] = {
+    pub(crate) const ALL: [(Self, &[Promise]); 13] = {
         use Promise::*;
         [
             (Self::Survival, &[StoppedIsRemoved, WrongViewIsUnhealthy]),
@@ -70,11 +73,32 @@ impl Plant {
             (Self::RestoredKey, &[RemovedKeyStaysAway]),
             (Self::Leak, &[IdleTasks, IdleStreams, IdleMemory, IdleTraffic]),
             (Self::Panic, &[NoPanic]),
+            (Self::SeparateTwins, &[OneProcessPerName]),
         ]
     };
 
-    /// Returns a scenario in which each plant has an effect. Without a plant, it breaks no promise.
-    pub(crate) fn scenario() -> Scenario {
+    /// Returns a scenario in which this plant has an effect. Without the plant, it breaks no promise.
+    pub(crate) fn scenario(self) -> Scenario {
+        let mut scenario = Self::common_scenario();
+        if self == Self::SeparateTwins {
+            // The twin joins the seed while the first process is cut off with one member.
+            let from = Slots::from_iter([VICTIM, 2]);
+            let cut = LinkFault { effect: Effect::Cut, from, to: from.others(), both_ways: true };
+            let step = |number, at, lasts, action| Step {
+                number,
+                at: SECOND * at,
+                lasts: SECOND * lasts,
+                action,
+            };
+            scenario.steps = vec![
+                step(0, 30, 60, Action::Link(cut)),
+                step(1, 70, 200, Action::Twin { slot: JOINER, of: VICTIM }),
+            ];
+        }
+        scenario
+    }
+
+    fn common_scenario() -> Scenario {
         let settings = Settings {
             members: JOINER,
             seeds: 1,
@@ -141,6 +165,9 @@ pub(super) async fn introduce(world: Rc<World>) {
     let others = (0..=JOINER).filter(|slot| *slot != VICTIM).map(Settings::address);
     match plant {
         Plant::Cut => world.network.partition(&[node.addr()], &others.collect::<Vec<_>>()),
+        Plant::SeparateTwins => {
+            world.network.partition(&[node.addr()], &[Settings::address(JOINER)])
+        }
         Plant::NoStreams => {
             let link = LinkConfig { streams_ok: false, ..LinkConfig::default() };
             others.for_each(|other| world.network.set_link(node.addr(), other, link));

@@ -163,9 +163,14 @@ impl Scenario {
         let links = [self.worst_link(a, b, period), self.worst_link(b, a, period)];
         let is_lossy = links.iter().any(|link| link.loss > TOLERATED_LOSS + f64::EPSILON);
         // No exchange fits into its time limit on such a link. The settings would have to change.
-        let is_too_slow =
-            (links[0].delay + links[1].delay) * 2 > self.settings.protocol().stream_timeout;
+        let protocol = self.settings.protocol();
         let packets_pass = links.iter().all(|link| link.packets_ok);
+        let limit = match packets_pass {
+            true => protocol.stream_timeout,
+            // Only a ping over a stream shows that the member is alive, and it must end within its probe.
+            false => protocol.probe_interval - protocol.probe_timeout,
+        };
+        let is_too_slow = (links[0].delay + links[1].delay) * 2 > limit;
         let streams_pass = links.iter().all(|link| link.streams_ok);
         match (packets_pass, streams_pass) {
             _ if has_slow_host || is_lossy || is_too_slow => Reach::None,

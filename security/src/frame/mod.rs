@@ -205,7 +205,7 @@ pub fn seal_frame_at(
     check_room(buffer, start, FRAME_HEAD)?;
     let ring = keyring.snapshot();
     let entry = with.and_then(|with| ring.find(with)).unwrap_or(ring.primary());
-    seal_frame_checked(entry, version, &next_nonce()?, label, place, buffer, start)
+    seal_frame_checked(entry, version, &next_nonce(&buffer[start..])?, label, place, buffer, start)
 }
 
 /// Seals a frame. The caller has checked the room before it.

@@ -2,7 +2,9 @@
 
 pub mod convergence;
 pub mod dissemination;
+pub mod gray;
 pub mod lifeguard;
+mod limits;
 pub mod outages;
 pub mod scale;
 pub mod swim;

@@ -120,6 +120,40 @@ fn an_agent_over_tcp_follows_the_address_of_its_host() {
 
 #[test]
 #[ignore = "needs root, to make network namespaces"]
+fn an_agent_keeps_an_address_that_members_reach_when_a_tunnel_appears() {
+    let hosts = Namespaces::new(2);
+    hosts.link((0, "v0"), (1, "v0"));
+    for (host, addr) in [(0, "198.51.100.1/24"), (1, "198.51.100.2/24")] {
+        hosts.ip(host, &["link", "set", "v0", "up"]);
+        hosts.ip(host, &["addr", "add", addr, "dev", "v0"]);
+    }
+    let mut a = hosts.start(0, "a", &["--bind", "198.51.100.1:7946"]);
+    let mut b = hosts.start(1, "b", &["--bind", ANY, "--join", "198.51.100.1:7946"]);
+    lists(&mut a, "b", "198.51.100.2:7946");
+    hosts.ip(1, &["addr", "add", "10.8.0.6/24", "dev", "v0"]);
+    // A join checks the address first.
+    b.ask("join 198.51.100.1:7946", "joined");
+    lists(&mut b, "b", "198.51.100.2:7946");
+}
+
+#[test]
+#[ignore = "needs root, to make network namespaces"]
+fn packets_leave_from_the_advertised_address() {
+    for any in [ANY, "[::]:7946"] {
+        let hosts = two_hosts();
+        for addr in ["10.99.0.2/24", "10.99.0.22/24"] {
+            hosts.ip(1, &["addr", "add", addr, "dev", "v0"]);
+        }
+        let mut a = hosts.start(0, "a", &["--bind", ANY]);
+        let flags = ["--bind", any, "--advertise", "10.99.0.22:7946", "--join", "10.99.0.1:7946"];
+        let _b = hosts.start(1, "b", &flags);
+        lists(&mut a, "b", "10.99.0.22:7946");
+        until_answer_contains(&mut a, "explain b", "answered after");
+    }
+}
+
+#[test]
+#[ignore = "needs root, to make network namespaces"]
 fn a_lost_address_is_reported() {
     let hosts = two_hosts();
     let mut a = hosts.start(0, "a", &["--bind", "10.99.0.1:7946"]);

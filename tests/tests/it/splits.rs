@@ -87,6 +87,27 @@ async fn another_node_at_the_address_of_a_former_seed_stays_apart() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_seed_that_is_replaced_under_another_name_merges_if_a_label_is_enforced() {
+    for setup in FORMATS {
+        let cluster = Cluster::new(setup);
+        let start = async |i, name: &str| {
+            let mut config = config(name, &[0]);
+            config.label = "blue".parse().unwrap();
+            cluster.start_at(addr(i), Builder::new(config)).await
+        };
+        let [seed, b, c] = [start(0, "old").await, start(1, "b").await, start(2, "c").await];
+        agree(&[&seed, &b, &c]).await;
+        seed.leave(MAX_WAIT).await.unwrap();
+        sleep(LONG).await;
+        assert_eq!((state(&seed, "old"), b.member_count()), (Some(NodeState::Left), 2));
+        seed.shutdown().await;
+        let new = start(0, "new").await;
+        sleep(Duration::from_secs(60)).await;
+        assert_eq!([&new, &b, &c].map(|node| node.member_count()), [3; 3], "{setup:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn set_seeds_replaces_the_list() {
     let cluster = Cluster::new(Setup::Memory);
     let [a, b, c] = three(&cluster).await;

@@ -249,6 +249,10 @@ impl Transport for QuicTransport {
         self.shared.advertised.get()
     }
 
+    fn set_reached(&self, is_reached: Option<bool>) {
+        self.shared.advertised.set_reached(is_reached);
+    }
+
     fn renew_advertise_addr(&self) -> io::Result<SocketAddr> {
         let before = self.advertise_addr();
         let addr = self.shared.advertised.renew()?;

@@ -29,7 +29,7 @@ use super::interfaces::{Interface, interfaces};
 pub fn advertise_addr(wanted: Option<SocketAddr>, bound: Local) -> io::Result<SocketAddr> {
     match fixed_addr(wanted, bound) {
         Some(addr) => Ok(addr),
-        None => Ok(SocketAddr::new(choose_now(bound, None)?.ip, bound.addr.port())),
+        None => Ok(SocketAddr::new(choose_now(bound, Past::default())?.ip, bound.addr.port())),
     }
 }
 
@@ -73,20 +73,25 @@ impl fmt::Display for Choice {
     }
 }
 
-/// Chooses among the machine's interfaces. `current` stays unless there is a better kind of address.
-pub(super) fn choose_now(bound: Local, current: Option<IpAddr>) -> io::Result<Choice> {
+/// The earlier choices of a running transport.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Past {
+    pub(super) current: Option<IpAddr>,
+    /// The address before the current one.
+    pub(super) former: Option<IpAddr>,
+    /// Whether members reach the current address. `None` if the node has no members.
+    pub(super) is_reached: Option<bool>,
+}
+
+/// Chooses among the machine's interfaces, by the rules of [`AdvertisedAddr::renew`](super::AdvertisedAddr::renew).
+pub(super) fn choose_now(bound: Local, past: Past) -> io::Result<Choice> {
     let routes = [default_route_v4(), default_route_v6()].map(|route| route.ok());
-    Ok(choose(bound, &interfaces()?, &routes, current))
+    Ok(choose(bound, &interfaces()?, &routes, past))
 }
 
 /// Returns the best of `interfaces` for a wildcard. `routes` are the source addresses of the default routes, if
 /// known.
-fn choose(
-    bound: Local,
-    interfaces: &[Interface],
-    routes: &[Option<IpAddr>],
-    current: Option<IpAddr>,
-) -> Choice {
+fn choose(bound: Local, interfaces: &[Interface], routes: &[Option<IpAddr>], past: Past) -> Choice {
     let candidate = |interface: &Interface| {
         let is_default_route = routes.contains(&Some(interface.ip));
         let reach = reach(interface, is_default_route)?;
@@ -94,8 +99,18 @@ fn choose(
         Some(Choice { ip: interface.ip, interface: name, reach, is_default_route })
     };
     let rank = |choice: &Choice| {
-        let is_other = current != Some(choice.ip);
-        (choice.reach, is_other, choice.ip.is_ipv6(), !choice.is_default_route)
+        let is_current = past.current == Some(choice.ip);
+        let is_former = past.former == Some(choice.ip);
+        let is_usable = choice.reach <= Reach::Public;
+        // What members reach decides before the kind of an address does.
+        let proof = match past.is_reached {
+            Some(true) if is_current && choice.reach != Reach::Loopback => 0,
+            Some(false) if is_former && is_usable => 0,
+            Some(false) if is_current && is_usable => 1,
+            _ => 2,
+        };
+        let returns = is_former && past.is_reached.is_none();
+        (proof, choice.reach, !returns, !is_current, choice.ip.is_ipv6(), !choice.is_default_route)
     };
     interfaces
         .iter()
@@ -190,19 +205,13 @@ mod tests {
     }
 
     fn chosen(bound: Local, interfaces: &[&str], routes: &[&str]) -> String {
-        chosen_after(bound, interfaces, routes, None)
+        chosen_after(bound, interfaces, routes, Past::default())
     }
 
-    fn chosen_after(
-        bound: Local,
-        interfaces: &[&str],
-        routes: &[&str],
-        current: Option<&str>,
-    ) -> String {
+    fn chosen_after(bound: Local, interfaces: &[&str], routes: &[&str], past: Past) -> String {
         let interfaces: Vec<_> = interfaces.iter().map(|written| interface(written)).collect();
         let routes: Vec<_> = routes.iter().map(|ip| ip.parse().ok()).collect();
-        let current = current.map(|ip| ip.parse().unwrap());
-        choose(bound, &interfaces, &routes, current).ip.to_string()
+        choose(bound, &interfaces, &routes, past).ip.to_string()
     }
 
     #[test]
@@ -272,9 +281,43 @@ mod tests {
     fn the_current_address_stays_while_it_is_as_good_as_others() {
         let v4 = bound("0.0.0.0:7946");
         let all = ["127.0.0.1", "10.0.0.5", "192.168.0.5"];
-        let current = Some("192.168.0.5");
+        let current = past("192.168.0.5", "", None);
         assert_eq!(chosen_after(v4, &all, &["10.0.0.5"], current), "192.168.0.5");
         assert_eq!(chosen_after(v4, &all[..2], &[], current), "10.0.0.5");
-        assert_eq!(chosen_after(v4, &all, &[], Some("127.0.0.1")), "10.0.0.5");
+        assert_eq!(chosen_after(v4, &all, &[], past("127.0.0.1", "", None)), "10.0.0.5");
+    }
+
+    fn past(current: &str, former: &str, is_reached: Option<bool>) -> Past {
+        Past { current: current.parse().ok(), former: former.parse().ok(), is_reached }
+    }
+
+    #[test]
+    fn an_address_that_members_reach_stays_through_a_flap_and_beside_a_tunnel() {
+        let after = |all, past| chosen_after(bound("0.0.0.0:7946"), all, &[], past);
+        let flap = ["down|10.0.0.5", "192.168.0.5"];
+        assert_eq!(after(&flap, past("10.0.0.5", "", Some(true))), "10.0.0.5");
+        assert_eq!(after(&flap, past("10.0.0.5", "", Some(false))), "192.168.0.5");
+        let tunnel = ["198.51.100.7", "10.8.0.6"];
+        for is_reached in [true, false] {
+            assert_eq!(after(&tunnel, past("198.51.100.7", "", Some(is_reached))), "198.51.100.7");
+        }
+        assert_eq!(after(&tunnel, past("198.51.100.7", "", None)), "10.8.0.6");
+    }
+
+    #[test]
+    fn a_node_returns_from_an_address_that_no_member_reaches() {
+        let after = |all, is_reached| {
+            chosen_after(
+                bound("0.0.0.0:7946"),
+                all,
+                &[],
+                past("192.168.0.5", "10.0.0.5", is_reached),
+            )
+        };
+        let both = ["192.168.0.5", "10.0.0.5"];
+        assert_eq!(after(&both, Some(false)), "10.0.0.5");
+        assert_eq!(after(&both, None), "10.0.0.5");
+        assert_eq!(after(&both, Some(true)), "192.168.0.5");
+        assert_eq!(after(&["192.168.0.5", "down|10.0.0.5"], Some(false)), "192.168.0.5");
     }
 }

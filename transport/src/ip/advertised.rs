@@ -1,15 +1,19 @@
 //! The advertised address of a running transport.
 
 use std::io;
-use std::net::SocketAddr;
-use std::sync::{PoisonError, RwLock};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{PoisonError, RwLock, RwLockWriteGuard};
+use std::time::{Duration, Instant};
 
 use tracing::{info, warn};
 
 use super::Local;
-use super::advertise::{Choice, Reach, choose_now, fixed_addr};
+use super::advertise::{Choice, Past, Reach, choose_now, fixed_addr};
 use super::interfaces::interfaces;
 use super::watch::InterfaceWatch;
+
+/// The time that members get to reach an address to which the node has returned.
+const RETURN_GRACE: Duration = Duration::from_secs(20);
 
 /// The address that a transport advertises, chosen by the rules of [`advertise_addr`](super::advertise_addr).
 ///
@@ -20,8 +24,19 @@ pub struct AdvertisedAddr {
     bound: Local,
     /// Whether the settings give the address, for example because the node is behind NAT.
     is_given: bool,
-    current: RwLock<SocketAddr>,
+    state: RwLock<State>,
     watch: InterfaceWatch,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct State {
+    addr: SocketAddr,
+    /// Whether an interface of this machine has the address. Behind NAT, none has.
+    is_local: bool,
+    former: Option<IpAddr>,
+    is_reached: Option<bool>,
+    /// When the node returned to the address, if it had it before.
+    returned_at: Option<Instant>,
 }
 
 impl AdvertisedAddr {
@@ -33,39 +48,84 @@ impl AdvertisedAddr {
         let addr = match fixed_addr(wanted, bound) {
             Some(addr) => addr,
             None => {
-                let choice = choose_now(bound, None)?;
+                let choice = choose_now(bound, Past::default())?;
                 let addr = SocketAddr::new(choice.ip, bound.addr.port());
                 log(&choice, addr, None);
                 addr
             }
         };
         let watch = InterfaceWatch::default();
-        Ok(Self { bound, is_given: wanted.is_some(), current: RwLock::new(addr), watch })
+        let is_local = wanted.is_none() || has_address(addr.ip());
+        let state = RwLock::new(State {
+            addr,
+            is_local,
+            former: None,
+            is_reached: None,
+            returned_at: None,
+        });
+        Ok(Self { bound, is_given: wanted.is_some(), state, watch })
     }
 
     /// Returns the current address.
     pub fn get(&self) -> SocketAddr {
-        *self.current.read().unwrap_or_else(PoisonError::into_inner)
+        self.read().addr
+    }
+
+    /// Returns the current IP address if packets can be sent from it.
+    pub fn source_ip(&self) -> Option<IpAddr> {
+        let state = self.read();
+        state.is_local.then(|| state.addr.ip())
+    }
+
+    /// Stores whether members reach the current address, for the next [`renew`](Self::renew).
+    pub fn set_reached(&self, is_reached: Option<bool>) {
+        let mut state = self.write();
+        state.is_reached = is_reached;
+        // A return is final unless it fails. Otherwise each partition would move the node to the other address.
+        if is_reached != Some(false) && state.returned_at.take().is_some() {
+            state.former = None;
+        }
+    }
+
+    fn read(&self) -> State {
+        *self.state.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn write(&self) -> RwLockWriteGuard<'_, State> {
+        self.state.write().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Chooses the address again, if the settings leave the choice, and returns it.
     ///
-    /// The current address stays while the machine has it and has no better kind of address.
+    /// - The current address stays while the machine has it and members reach it.
+    /// - If no member reaches it, the former address returns as soon as its interface has a carrier. Without a former
+    ///   one, the current address stays while its own interface has a carrier.
+    /// - A node without members takes the best kind of address, and prefers the former one, then the current one.
     ///
     /// # Errors
     /// Fails if the machine no longer has the address to which the transport is bound, or does not list its interfaces.
     pub fn renew(&self) -> io::Result<SocketAddr> {
-        let current = self.get();
+        let State { addr: current, former, is_reached, returned_at, .. } = self.read();
+        let former = former.filter(|_| returned_at.is_none_or(|at| at.elapsed() >= RETURN_GRACE));
         if self.is_given {
+            self.write().is_local = has_address(current.ip());
             return Ok(current);
         }
         if !self.bound.addr.ip().is_unspecified() {
             return self.check_bound();
         }
-        let choice = choose_now(self.bound, Some(current.ip()))?;
+        let choice =
+            choose_now(self.bound, Past { current: Some(current.ip()), former, is_reached })?;
         let addr = SocketAddr::new(choice.ip, self.bound.addr.port());
         if addr != current {
-            *self.current.write().unwrap_or_else(PoisonError::into_inner) = addr;
+            let returned_at = (former == Some(choice.ip)).then(Instant::now);
+            *self.write() = State {
+                addr,
+                is_local: true,
+                former: Some(current.ip()),
+                is_reached: None,
+                returned_at,
+            };
             log(&choice, addr, Some(current));
         }
         Ok(addr)
@@ -91,6 +151,11 @@ impl AdvertisedAddr {
             false => self.watch.changed().await,
         }
     }
+}
+
+/// Returns `false` also if the system does not list its interfaces. The system then chooses the source of packets.
+fn has_address(ip: IpAddr) -> bool {
+    interfaces().is_ok_and(|all| all.iter().any(|interface| interface.ip == ip))
 }
 
 fn log(choice: &Choice, addr: SocketAddr, before: Option<SocketAddr>) {
@@ -136,11 +201,25 @@ mod tests {
     }
 
     #[test]
+    fn a_return_is_final_once_members_reach_the_address() {
+        let advertised = advertised(None, "0.0.0.0:7946");
+        let home = advertised.get();
+        let elsewhere: SocketAddr = "203.0.113.9:7946".parse().unwrap();
+        let state = State { addr: elsewhere, former: Some(home.ip()), ..advertised.read() };
+        *advertised.write() = state;
+        assert_eq!(advertised.renew().unwrap(), home);
+        advertised.set_reached(Some(false));
+        assert_eq!(advertised.read().former, Some(elsewhere.ip()));
+        advertised.set_reached(Some(true));
+        assert_eq!(advertised.read().former, None);
+    }
+
+    #[test]
     fn renewal_replaces_an_address_that_the_machine_lacks() {
         let advertised = advertised(None, "0.0.0.0:7946");
         let addr = advertised.get();
         assert_eq!(advertised.renew().unwrap(), addr);
-        *advertised.current.write().unwrap() = "203.0.113.9:7946".parse().unwrap();
+        advertised.write().addr = "203.0.113.9:7946".parse().unwrap();
         assert_eq!(advertised.renew().unwrap(), addr);
     }
 }

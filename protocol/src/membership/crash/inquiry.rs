@@ -16,7 +16,7 @@ const ASKED: usize = 4;
 const WANTED: usize = 2;
 /// The time after which further witnesses are asked, if too few have answered.
 const ASK_AGAIN: Duration = Duration::from_millis(150);
-/// How long an inquiry waits for witnesses after its window. Then ordinary probes decide.
+/// How long an inquiry waits for witnesses after its window. Then a suspicion decides.
 const WITNESS_TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of repeated connection attempts at the start. A process closes its sockets one after the other, so its
 /// port may be open for a moment longer than the idle stream.
@@ -126,6 +126,10 @@ impl Membership {
         let wanted = self.wanted_witnesses(name);
         let Some(inquiry) = self.crash.inquiries.get_mut(name) else { return };
         if now >= end + WITNESS_TIMEOUT {
+            // The witnesses may have crashed too.
+            if let Some(position) = self.members.position(name) {
+                self.suspect_on_evidence(position, now);
+            }
             return self.end_inquiry(name.as_str());
         }
         let is_over = now >= end;

@@ -10,7 +10,8 @@
 //!   witnesses.
 //! - The member answers none of their pings within [`crash_window`](crate::Config::crash_window).
 //!
-//! In all other cases, ordinary probes decide. A live member whose stream has closed also reports at once that it is
+//! If only the witnesses are missing, the member becomes suspect. In all other cases, ordinary probes decide.
+//! A live member whose stream has closed also reports at once that it is
 //! alive. This report passes firewalls that let nothing in.
 //!
 //! Only members with [`Capability::ShowsCrashes`] take part. The others receive an ordinary death.
@@ -44,7 +45,7 @@ use crate::wire::Dialect;
 /// The time limit for a connection attempt. On a network of milliseconds, a refusal arrives much sooner.
 const DIAL_TIMEOUT: Duration = Duration::from_millis(500);
 /// How often a life sign is sent or requested. Packets can be lost.
-const LIFE_SIGNS: u32 = 3;
+const LIFE_SIGNS: u32 = 5;
 /// The time between two life signs.
 const LIFE_SIGN_SPACING: Duration = Duration::from_millis(50);
 
@@ -59,8 +60,8 @@ pub(crate) struct CrashDetection {
     watch_timer: Option<TimerKey>,
     /// The digest of the members at the last check for changes.
     view: ViewDigest,
-    /// Changes of the members that the ring does not include yet.
-    changes: Option<Quiet>,
+    /// Changes of the members that the ring does not include yet, and their number.
+    changes: Option<(Quiet, u32)>,
     /// The running inquiries, by the name of the member.
     inquiries: BTreeMap<NodeId, Inquiry>,
     /// Connection attempts of this node, for its own inquiries and as a witness.

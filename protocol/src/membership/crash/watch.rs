@@ -1,8 +1,8 @@
 //! Which members a node watches, and the idle streams to them.
 //!
 //! The names of all members form a ring, in the order of their hashes. A node keeps a stream to each of the next three
-//! members, so three others keep one to it, and six members see each crash. After changes, the ring is computed once
-//! the members have been the same for a second. So a join burst opens few unneeded streams.
+//! members, so three others keep one to it, and six members see each crash. The ring is computed 400 ms after a change. In
+//! a join burst, it waits until the members have been the same for a second, so that few unneeded streams are opened.
 
 use std::time::{Duration, Instant};
 
@@ -19,6 +19,10 @@ use crate::node::{NodeId, Peer};
 const SETTLING: Duration = Duration::from_secs(1);
 /// The longest delay of the ring, if the members change all the time.
 const MAX_SETTLING: Duration = Duration::from_secs(30);
+/// The delay of the ring after a few changes. Under continuous churn, the members are never the same for long.
+const SHORT_SETTLING: Duration = Duration::from_millis(400);
+/// The number of changes that counts as a join burst.
+const BURST_CHANGES: u32 = 8;
 /// The backoff after a stream has ended. It doubles with each further stream that ends early.
 const FIRST_BACKOFF: Duration = Duration::from_secs(1);
 const BACKOFF: Doubling = Doubling(8);
@@ -39,13 +43,18 @@ pub(super) struct Watch {
 impl CrashDetection {
     /// Schedules a new ring.
     pub(crate) fn members_changed(&mut self, timers: &mut Timers, now: Instant) {
-        let changes = self.changes.get_or_insert(Quiet { first: now, last: now });
-        changes.last = now;
+        let (quiet, count) = self.changes.get_or_insert((Quiet { first: now, last: now }, 0));
+        quiet.last = now;
+        *count = count.saturating_add(1);
         self.arm_watch_timer(timers, now);
     }
 
     fn ring_due_at(&self) -> Option<Instant> {
-        Some(self.changes?.reached_at(SETTLING, MAX_SETTLING))
+        let (quiet, count) = self.changes?;
+        Some(quiet.reached_at(
+            SETTLING,
+            if count < BURST_CHANGES { SHORT_SETTLING } else { MAX_SETTLING },
+        ))
     }
 
     /// Sets the timer to the next time at which a stream or the ring is due.

@@ -132,9 +132,14 @@ pub(crate) enum Purpose {
     Periodic,
     Reconnect,
     ProbePing,
+    VerifyPing,
+    /// This node has lost its name, and checks whether the other process still runs.
+    WinnerPing,
     Sync,
     UserState,
     MemberState,
+    /// This node sends its map to a member that cannot pull it.
+    Delivery,
 }
 
 impl Io {
@@ -152,6 +157,10 @@ impl Io {
 
     pub(crate) fn is_exchanging(&self, purpose: Purpose) -> bool {
         self.exchanges.values().any(|exchange| exchange.purpose == purpose)
+    }
+
+    pub(crate) fn count_exchanges(&self, purpose: Purpose) -> usize {
+        self.exchanges.values().filter(|exchange| exchange.purpose == purpose).count()
     }
 
     /// Returns whether a join with a seed at this address is running.
@@ -235,11 +244,18 @@ impl Membership {
             StreamResponse::Failed(error) => Some(error),
             _ => None,
         };
-        if error.is_some() {
-            self.reset_dialect(&peer);
-        }
-        self.note_stream(&peer, error, now);
+        self.note_outcome(&peer, error, now);
         match response {
+            response
+                if matches!(
+                    purpose,
+                    Purpose::ProbePing | Purpose::VerifyPing | Purpose::WinnerPing
+                ) =>
+            {
+                self.stream_ping_ended(id, peer, purpose, &response, now);
+            }
+            // If the delivery has failed, the member asks again.
+            _ if purpose == Purpose::Delivery => {}
             response if purpose == Purpose::MemberState => {
                 self.pull_answered(id, peer, response, now)
             }
@@ -256,7 +272,7 @@ impl Membership {
                 self.user_state_failed(error);
             }
             _ if purpose == Purpose::UserState => self.user_state_failed(of_another_kind(peer)),
-            StreamResponse::PushPull(state) if purpose != Purpose::ProbePing => {
+            StreamResponse::PushPull(state) => {
                 if purpose == Purpose::Reconnect {
                     self.stats.reconnects_succeeded += 1;
                 }
@@ -270,12 +286,6 @@ impl Membership {
                     Err(error) => self.attempt_failed(peer, join, retry, error, now),
                 }
             }
-            StreamResponse::Ack { sequence } if purpose == Purpose::ProbePing => {
-                self.prober.note_stream_result(id, Some(sequence));
-            }
-            StreamResponse::Failed(_) if purpose == Purpose::ProbePing => {
-                self.prober.note_stream_result(id, None);
-            }
             StreamResponse::Busy(busy) if purpose == Purpose::Join => {
                 self.defer_join(id, peer, retry, busy, now);
             }
@@ -285,7 +295,6 @@ impl Membership {
             }
             StreamResponse::Failed(error) => self.attempt_failed(peer, join, retry, error, now),
             StreamResponse::Ack { .. }
-            | StreamResponse::PushPull(_)
             | StreamResponse::Sync(_)
             | StreamResponse::MemberState(_)
             | StreamResponse::Connected
@@ -294,6 +303,38 @@ impl Membership {
                 let error = of_another_kind(peer.clone());
                 self.attempt_failed(peer, join, retry, error, now);
             }
+        }
+    }
+
+    /// Records what the end of an exchange shows about the peer and the network.
+    fn note_outcome(&mut self, peer: &Peer, error: Option<&ExchangeError>, now: Instant) {
+        if error.is_some() {
+            self.reset_dialect(peer);
+        }
+        self.note_stream(peer, error, now);
+        // A seed without a name may be this node itself.
+        if error.is_none() && peer.name.as_ref().is_some_and(|name| !self.is_self(name)) {
+            self.note_exchange(now);
+        }
+    }
+
+    fn stream_ping_ended(
+        &mut self,
+        id: OperationId,
+        peer: Peer,
+        purpose: Purpose,
+        response: &StreamResponse,
+        now: Instant,
+    ) {
+        let acked = match response {
+            StreamResponse::Ack { sequence } => Some(*sequence),
+            _ => None,
+        };
+        match (purpose, acked) {
+            (Purpose::ProbePing, _) => self.prober.note_stream_result(id, acked),
+            (Purpose::VerifyPing, Some(_)) => self.verified_over_stream(peer),
+            (Purpose::WinnerPing, _) => self.winner_pinged(acked.is_some(), now),
+            _ => {}
         }
     }
 

@@ -9,7 +9,7 @@ use super::answers::Answers;
 use crate::membership::correct::Claim;
 use crate::membership::join::sources;
 use crate::membership::{Event, Membership};
-use crate::message::{Alive, ExtendedAlive, Message, View};
+use crate::message::{Alive, ExtendedAlive, LeaveOfRun, Message, View};
 use crate::node::{NodeId, Peer, canonical};
 use crate::stats::{DropReason, PacketKind};
 use crate::wire::{Dialect, Packet, PacketError};
@@ -43,6 +43,10 @@ impl Membership {
         now: Instant,
     ) -> Result<bool, PacketError> {
         self.clock = now;
+        if self.local.has_lost_name() {
+            self.count_drop(DropReason::WrongNode);
+            return Ok(true);
+        }
         let mut reader = std::mem::take(&mut self.io.reader);
         let read = reader.read(self.config.wire_format, packet);
         let read = read.map(|content| self.handle_messages(from, packet, content, now));
@@ -85,7 +89,10 @@ impl Membership {
         now: Instant,
     ) -> Option<PacketKind> {
         let stamp = packet.take_stamp();
-        let packet = self.check_stamp(from, stamp, packet, now)?;
+        let mut packet = self.check_stamp(from, stamp, packet, now)?;
+        if let Some(echo) = stamp.and_then(|_| packet.take_stamp()) {
+            self.check_echo(echo, now);
+        }
         self.diagnostics.note_packet(now);
         let dialect = packet.dialect();
         self.stats.packets_received_hashicorp += u64::from(dialect == Dialect::Hashicorp);
@@ -119,6 +126,7 @@ impl Membership {
             (Some(sender), Some(digest)) => {
                 self.receive_digest(&sender, digest, now);
                 if is_view_answer {
+                    self.note_listed(now);
                     self.note_view_answer(&sender, digest, now);
                 }
             }
@@ -144,6 +152,7 @@ impl Membership {
         let reported = match message {
             Message::Suspect(suspect) | Message::WitnessedSuspect(suspect) => suspect.node,
             Message::Dead(dead) | Message::ProvenDead(dead) => dead.node,
+            Message::LeaveOfRun(forwarded) => forwarded.leave.node,
             _ => "",
         };
         if self.is_self(reported) {
@@ -153,7 +162,8 @@ impl Membership {
             Message::Ping(ping) => self.handle_ping(from, ping, answers, now),
             Message::IndirectPing(ping) => self.handle_indirect_ping(from, ping, answers, now),
             Message::Ack(ack) => {
-                answers.sender = self.prober.asked_member(from, ack.sequence);
+                answers.sender =
+                    self.prober.asked_member(from, ack.sequence).filter(|name| !self.is_self(name));
                 // The sender has answered a ping that named it.
                 answers.is_accepted |= answers.sender.is_some();
                 self.handle_ack(from, ack, now);
@@ -179,6 +189,9 @@ impl Membership {
             Message::Dead(dead) => {
                 self.note_old_leave_message(from, dead, answers);
                 self.dead(dead, now);
+            }
+            Message::LeaveOfRun(LeaveOfRun { leave, run }) => {
+                self.left_in_run(leave, Some(*run), now)
             }
             Message::ProvenDead(dead) => self.proven_dead(dead, None, now),
             Message::User(payload) => self.deliver(from.addr, self.sender_at(from), payload),

@@ -15,7 +15,7 @@ use crate::message::{
     Suspect, View,
 };
 use crate::node::{Node, NodeId, NodeState, Peer};
-use crate::replay::SessionId;
+use crate::replay::{SessionId, Stamp};
 use crate::stats::{DropReason, PacketKind};
 use crate::wire::{Dialect, PacketWriter, Room};
 
@@ -108,6 +108,11 @@ pub(crate) enum Outgoing {
         receiver: SessionId,
         ack: Option<(u32, Bytes)>,
     },
+    /// The answer to a packet whose counter is far behind: a stamp, and the sender's highest stamp so far.
+    Echo {
+        to: Peer,
+        highest: Stamp,
+    },
     /// A step of crash detection.
     CrashCheck {
         to: Peer,
@@ -142,6 +147,7 @@ impl Outgoing {
             | Self::Sync { to, .. }
             | Self::MemberState { to, .. }
             | Self::Session { to, .. }
+            | Self::Echo { to, .. }
             | Self::CrashCheck { to, .. } => to,
         }
     }
@@ -150,7 +156,7 @@ impl Outgoing {
         match self {
             Self::Ping { .. } => PacketKind::Ping,
             Self::IndirectPing { .. } => PacketKind::IndirectPing,
-            Self::Ack { .. } | Self::Session { .. } => PacketKind::Ack,
+            Self::Ack { .. } | Self::Session { .. } | Self::Echo { .. } => PacketKind::Ack,
             Self::Nack { .. } => PacketKind::Nack,
             Self::Suspicion { .. }
             | Self::OwnAlive { .. }
@@ -192,6 +198,7 @@ impl Outgoing {
             | Self::MemberState { .. }
             | Self::View { .. }
             | Self::Sync { .. }
+            | Self::Echo { .. }
             | Self::CrashCheck { .. } => Some(Dialect::Native),
             _ => None,
         }
@@ -242,6 +249,9 @@ impl Membership {
         buf: &mut Vec<u8>,
         room: &mut dyn FnMut(&Peer) -> Room,
     ) -> Option<Transmit> {
+        if self.local.has_lost_name() {
+            self.io.outbox.clear();
+        }
         loop {
             let outgoing = self.io.outbox.pop_front()?;
             let to = outgoing.to().clone();
@@ -288,7 +298,9 @@ impl Membership {
         if piggyback && recipient != Recipient::NonMember {
             self.fill(&mut writer, out.to(), is_alive, carrier);
         }
-        if writer.parts() == beside && !matches!(out, Outgoing::Session { .. }) {
+        if writer.parts() == beside
+            && !matches!(out, Outgoing::Session { .. } | Outgoing::Echo { .. })
+        {
             return None;
         }
         self.stats.packets_sent_hashicorp += u64::from(dialect == Dialect::Hashicorp);
@@ -380,6 +392,7 @@ impl Membership {
             Outgoing::Session { ack: Some((sequence, payload)), .. } => {
                 self.write_ack(writer, *sequence, payload, false)
             }
+            Outgoing::Echo { highest, .. } => writer.push_stamp(*highest),
             Outgoing::Gossip { .. } | Outgoing::Session { .. } => true,
         }
     }

@@ -67,6 +67,15 @@ impl StreamQuestion {
         }
     }
 
+    /// Returns the name that the sender gives, if any.
+    fn sender(&self) -> Option<&NodeId> {
+        match self {
+            Self::Ping { source: from, .. } | Self::ExcessPushPull { from, .. } => from.as_ref(),
+            Self::PushPull(state) => state.from.as_ref(),
+            Self::Sync(_) | Self::MemberState(_) => None,
+        }
+    }
+
     /// Returns the question that requests a busy answer for this push/pull.
     pub fn excess(state: &RemoteState) -> Self {
         Self::ExcessPushPull { from: state.from.clone(), to: state.to.clone(), join: state.join }
@@ -102,11 +111,22 @@ impl Membership {
         question: StreamQuestion,
         now: Instant,
     ) -> StreamAnswer {
+        if self.local.has_lost_name() {
+            return StreamAnswer::Close;
+        }
+        if !question.sender().is_some_and(|name| self.is_self(name)) {
+            self.note_exchange(now);
+        }
         let respond = |body| StreamAnswer::Send(MessageFrames::response(0, body));
         let answer = match question {
             StreamQuestion::Ping { sequence, node, source } => {
-                if !self.handle_stream_ping(peer, node.as_ref(), source.as_ref()) {
+                // A twin that has lost the name waits for it. After a leave, the name is free.
+                let frees_name = self.local.has_left() && source.as_ref() == Some(self.local.id());
+                if frees_name || !self.handle_stream_ping(peer, node.as_ref(), source.as_ref()) {
                     return StreamAnswer::Close;
+                }
+                if let Some(source) = source {
+                    self.note_pinged_by(&source, now);
                 }
                 let native = self.config.wire_format.announces_native();
                 let ack = Ack { sequence, payload: &[], native };

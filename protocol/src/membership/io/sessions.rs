@@ -17,9 +17,11 @@ use super::outgoing::Outgoing;
 use crate::extensions::Capability;
 use crate::membership::Membership;
 use crate::membership::probe::pings::Purpose;
+use crate::membership::rate::Budget;
 use crate::message::Message;
-use crate::node::{Node, NodeId, NodeState, Peer};
+use crate::node::{NodeId, NodeState, Peer};
 use crate::replay::{Freshness, ReplayGuard, SessionId, Stamp};
+use crate::run_id::RunId;
 use crate::stats::DropReason;
 use crate::wire::Packet;
 
@@ -27,18 +29,25 @@ use crate::wire::Packet;
 const MAX_PEERS: usize = 16_384;
 const MAX_UNDELIVERED: usize = 1024;
 const MAX_UNDELIVERED_TIME: Duration = Duration::from_secs(2);
+/// The minimum time between two answers to repeated stamps. An attacker can replay packets at any rate.
+const ECHO_SPACING: Duration = Duration::from_millis(100);
 
 /// The state of replay protection.
 #[derive(Debug)]
 pub(crate) struct Sessions {
     guard: ReplayGuard,
+    echoes: Budget,
     /// User messages to non-members with an unknown session. They are sent again when the session arrives.
     undelivered: VecDeque<(Peer, Bytes, Instant)>,
 }
 
 impl Sessions {
     pub(crate) fn new(session: SessionId) -> Box<Self> {
-        Box::new(Self { guard: ReplayGuard::new(session), undelivered: VecDeque::new() })
+        Box::new(Self {
+            guard: ReplayGuard::new(session),
+            echoes: Budget::default(),
+            undelivered: VecDeque::new(),
+        })
     }
 
     fn drop_old_messages(&mut self, now: Instant) {
@@ -50,6 +59,13 @@ impl Sessions {
 impl Io {
     pub(crate) fn own_session(&self) -> Option<SessionId> {
         self.sessions.as_ref().map(|sessions| sessions.guard.session())
+    }
+
+    /// Replaces the session by the first one of a new run.
+    pub(crate) fn begin_run(&mut self, run: RunId, random: u8) {
+        if let Some(sessions) = &mut self.sessions {
+            *sessions = Sessions::new(SessionId::first(run, random));
+        }
     }
 
     /// Lets a newer record decide about the session at its address.
@@ -66,6 +82,7 @@ impl Membership {
         let guard = &self.io.sessions.as_ref()?.guard;
         let receiver = match out {
             Outgoing::Session { receiver, .. } => *receiver,
+            Outgoing::Echo { highest, .. } => highest.sender,
             _ => guard.session_at(out.to().addr).or_else(|| self.announced_session(out.to()))?,
         };
         let sessions = self.io.sessions.as_mut()?;
@@ -102,6 +119,13 @@ impl Membership {
             Freshness::Fresh => {}
             Freshness::NewPeer => self.greet_session(from.addr, stamp.sender, now),
             Freshness::Repeated => {
+                let highest = sessions.guard.far_ahead_of(stamp);
+                if let Some(highest) =
+                    highest.filter(|_| sessions.echoes.available_at(Duration::ZERO, now) <= now)
+                {
+                    sessions.echoes.spend(ECHO_SPACING, now);
+                    self.send_later(Outgoing::Echo { to: from.clone(), highest });
+                }
                 self.count_drop(DropReason::Replayed);
                 return None;
             }
@@ -112,6 +136,13 @@ impl Membership {
             }
         }
         Some(packet)
+    }
+
+    /// Begins a new run if a peer has received a stamp that this node has not written yet.
+    pub(super) fn check_echo(&mut self, highest: Stamp, now: Instant) {
+        if self.io.sessions.as_ref().is_some_and(|sessions| sessions.guard.is_unwritten(highest)) {
+            self.begin_new_run(now);
+        }
     }
 
     /// Answers a packet for another session. A stamp alone gets no answer, so two nodes cannot loop.
@@ -167,11 +198,6 @@ impl Membership {
             return;
         }
         self.io.sessions = Some(Sessions::new(SessionId::new(self.rng.random())));
-        let node =
-            Node { extensions: self.own_extensions(), ..Node::clone(&self.own_record().node) };
-        match self.local.has_left() {
-            true => self.set_own_node(node),
-            false => self.announce_self(node, None, now),
-        }
+        self.announce_extensions(now);
     }
 }

@@ -1,8 +1,9 @@
 //! Admission of joining nodes, and names that move to another address.
 //!
 //! A crashed process may return under its name at another address. The name may move if its old address does not
-//! answer. So the seed pings the old address by name, and rejects the join until the result is known. The admitted
-//! process receives the death of its former run and announces a higher incarnation. All members accept that
+//! answer. So the seed pings the old address by name, and rejects the join until the result is known. If the address is
+//! silent, the seed suspects the owner, even while no other member answers. The admitted process
+//! receives the death of its former run and announces a higher incarnation. All members accept that
 //! announcement without pings of their own.
 //!
 //! The name of a live member never moves. A conflict is reported only after the owner has answered.
@@ -10,6 +11,7 @@
 //! Over connections, the address of a live member is checked in the same way. Two nodes behind different NATs can have
 //! the same private address. Each would get packets for the other one, and its answers would prove a death.
 
+use std::sync::Arc;
 use std::time::Instant;
 
 use super::Joins;
@@ -17,11 +19,12 @@ use crate::error::ExchangeError;
 use crate::membership::event::Event;
 use crate::membership::probe::pings::Purpose;
 use crate::membership::table::extension;
-use crate::membership::table::members::Tenancy;
+use crate::membership::table::members::{Record, Tenancy};
 use crate::membership::table::transition::{check_compatible, check_versions};
 use crate::membership::{Membership, Refusal};
 use crate::message::Dead;
 use crate::node::{Node, NodeId, NodeState, Peer};
+use crate::observe::AddressFault;
 use crate::rejection::Rejection;
 use crate::stats::DropReason;
 use crate::wire::stream::{RemoteRecord, RemoteState};
@@ -197,10 +200,9 @@ impl Membership {
         match tenancy {
             // The next claim starts a new check.
             Tenancy::Occupied => record.tenancy = Tenancy::Unchecked,
-            // The address does not answer. A probe decides whether the owner is dead.
-            Tenancy::Vacant => self.prober.prefer(Some(record.id.clone())),
             Tenancy::Unchecked => self.check_owner(position, claim.cloned(), now),
-            Tenancy::Checking => {}
+            // A suspicion decides whether the owner of a vacant address is dead.
+            Tenancy::Checking | Tenancy::Vacant => {}
         }
         tenancy == Tenancy::Occupied
     }
@@ -210,7 +212,9 @@ impl Membership {
         let Some(position) = self.members.position(claim.id.as_str()) else { return };
         if self.is_self(claim.id.as_str()) {
             let existing = self.members.at(position).node.clone();
-            self.io.push_event(Event::Conflict { existing, other: Box::new(claim) });
+            if !self.local.has_met_twin_at(claim.addr, now) {
+                self.io.push_event(Event::Conflict { existing, other: Box::new(claim) });
+            }
         } else if self.members.at(position).tenancy != Tenancy::Checking {
             self.check_owner(position, Some(claim), now);
         }
@@ -256,16 +260,12 @@ impl Membership {
         now: Instant,
     ) {
         match left {
-            0 => self.owner_gone(&owner),
+            0 => {
+                if let Some(position) = self.set_tenancy(&owner, Tenancy::Vacant) {
+                    self.suspect_on_evidence(position, now);
+                }
+            }
             left => self.ping_owner(owner, claim, left, now),
-        }
-    }
-
-    /// Records that the owner of a claimed name does not answer at its address, or that another member answers there.
-    fn owner_gone(&mut self, owner: &Peer) {
-        let position = self.set_tenancy(owner, Tenancy::Vacant);
-        if position.is_some_and(|position| self.members.at(position).state().is_live()) {
-            self.prober.prefer(owner.name.clone());
         }
     }
 
@@ -283,7 +283,7 @@ impl Membership {
 
     /// Declares a member dead, because another one has answered a ping at its address.
     pub(crate) fn replaced(&mut self, member: &Peer, now: Instant) {
-        self.owner_gone(member);
+        self.set_tenancy(member, Tenancy::Vacant);
         let Some(name) = &member.name else { return };
         let Some(record) = self.members.get(name.as_str()) else { return };
         if record.node.addr != member.addr || !record.state().is_live() || self.local.has_left() {
@@ -291,6 +291,32 @@ impl Membership {
         }
         let (incarnation, own) = (record.incarnation(), self.local.id().clone());
         self.proven_dead(&Dead { incarnation, node: name.as_str(), from: own.as_str() }, None, now);
+    }
+
+    /// Marks two members as sharing an address, if one has returned from a death while the other one is listed there.
+    pub(crate) fn check_shared_address(&mut self, position: usize) {
+        let node = Arc::clone(&self.members.at(position).node);
+        let is_other = |record: &&Record| record.id != node.id && record.state() != NodeState::Left;
+        let others = self.members.at_addr(node.addr).filter(is_other);
+        let Some(other) = others.max_by_key(|record| record.since).map(|it| it.id.clone()) else {
+            return;
+        };
+        let members = [node.id.clone(), other];
+        for name in &members {
+            if let Some(record) = self.members.get_mut(name) {
+                record.shares_address = true;
+            }
+        }
+        // A member with this node's own address is reported as that.
+        if !self.is_self(&members[1]) {
+            self.io
+                .push_event(Event::AddressFault(AddressFault::Shared { addr: node.addr, members }));
+        }
+    }
+
+    /// Returns whether two running members have the peer's address. An answer of the other one then proves no death.
+    pub(crate) fn shares_address(&self, peer: &Peer) -> bool {
+        self.members.at_addr(peer.addr).filter(|record| record.shares_address).count() > 1
     }
 
     /// Schedules a probe of a member if a new member announces the same address. One process cannot have two names.

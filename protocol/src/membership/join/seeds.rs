@@ -4,8 +4,8 @@
 //! clusters without any failed member. So nodes check their seeds from time to time. The caller resolves host names.
 //!
 //! - The address of a live member is skipped, so a complete cluster sends nothing.
-//! - The address of a dead or left member is joined only after it has answered a ping with that member's name. So a
-//!   reused address merges no clusters.
+//! - The address of a dead or left member is joined only after it has answered a ping. The ping names that member, so
+//!   that a reused address merges no clusters. It needs no name if a label, key or certificate identifies the cluster.
 //! - A seed that has left rejects the join.
 
 use std::time::{Duration, Instant};
@@ -14,9 +14,9 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 
-use crate::membership::Membership;
 use crate::membership::probe::pings::Purpose;
 use crate::membership::table::members::seeded_rng;
+use crate::membership::{AddressFault, Event, Membership};
 use crate::node::{Peer, canonical};
 
 const FIRST_DELAY: Duration = Duration::from_secs(1);
@@ -59,8 +59,15 @@ impl SeedSchedule {
 impl Membership {
     /// Joins a few of the seeds that are no live members. [`SeedSchedule`] gives the times for this call.
     ///
-    /// Each join ends with an [`Event::JoinDone`](crate::Event::JoinDone). A node that has left does nothing.
+    /// Each join ends with an [`Event::JoinDone`]. A node that has left does nothing.
     pub fn check_seeds(&mut self, mut seeds: Vec<Peer>, now: Instant) {
+        // Such a node receives no packets, and its member table is outdated.
+        if self.local.misses_winner() {
+            seeds.shuffle(&mut self.rng);
+            if let Some(seed) = seeds.pop().filter(|seed| !self.io.is_joining(seed.addr)) {
+                self.join(seed);
+            }
+        }
         if self.local.has_left() {
             return;
         }
@@ -78,8 +85,14 @@ impl Membership {
             {
                 Some(former) if former.is_abandoned => {}
                 Some(former) => {
-                    let former = Peer::named(addr, former.node.id.clone());
-                    self.send_ping(former, None, now + self.config.probe_timeout, Purpose::Seed);
+                    let name =
+                        Some(former.node.id.clone()).filter(|_| !self.app.identifies_cluster());
+                    self.send_ping(
+                        Peer { addr, name },
+                        None,
+                        now + self.config.probe_timeout,
+                        Purpose::Seed,
+                    );
                 }
                 None => self.join_seed(seed),
             }
@@ -89,6 +102,14 @@ impl Membership {
     pub(crate) fn join_seed(&mut self, seed: Peer) {
         if !self.local.has_left() && !self.io.is_joining(seed.addr) {
             self.join(seed);
+        }
+    }
+
+    /// Reports that another node has answered at the address of a seed that was a member.
+    pub(crate) fn report_replaced_seed(&mut self, seed: Peer) {
+        if let Some(former) = seed.name {
+            let fault = AddressFault::ReplacedSeed { addr: seed.addr, former };
+            self.io.push_event(Event::AddressFault(fault));
         }
     }
 }

@@ -171,6 +171,7 @@ impl Membership {
             _ if !is_update(message) => return true,
             // Any sender may report this node as suspect or dead, because this node can refute.
             Message::Suspect(suspect) | Message::WitnessedSuspect(suspect) => suspect.node,
+            Message::LeaveOfRun(forwarded) => forwarded.leave.node,
             Message::Dead(dead) | Message::ProvenDead(dead) => {
                 answers.is_accepted |= dead.incarnation == GREETING && self.is_self(dead.node);
                 dead.node

@@ -51,7 +51,8 @@ impl Membership {
             seed.nodes.iter().map(|record| (&record.node.id, record)).collect();
         for position in 0..self.members.len() {
             let ours = self.members.at(position);
-            if known.get(&ours.node.id).is_some_and(|theirs| has_restarted(ours, theirs)) {
+            let theirs = known.get(&ours.id).filter(|_| !self.is_self(&ours.id));
+            if theirs.is_some_and(|theirs| has_restarted(ours, theirs)) {
                 self.end_former_run(position, now);
             }
         }

@@ -73,6 +73,20 @@ impl Membership {
         }
     }
 
+    /// Announces that this node's extensions have changed. For applications, that is no update.
+    pub(crate) fn announce_extensions(&mut self, now: Instant) {
+        self.store_own_extensions();
+        if !self.local.has_left() {
+            self.renew(self.local.incarnation, now);
+        }
+    }
+
+    pub(super) fn store_own_extensions(&mut self) {
+        let node =
+            Node { extensions: self.own_extensions(), ..Node::clone(&self.own_record().node) };
+        self.set_own_node(node);
+    }
+
     /// Queues this node's announcement for all members. The operation `done` ends when the announcement has been sent.
     pub(super) fn queue_own_alive(&mut self, done: Option<OperationId>, now: Instant) {
         match self.uses_delta_sync() {

@@ -35,7 +35,7 @@ impl LocalNode {
 
     /// Returns whether this node has left, and gossip has sent the leave message.
     pub(crate) fn has_sent_leave_message(&self) -> bool {
-        self.has_left && self.leave_operation.is_none()
+        self.has_left && self.leave_operation.is_none() && !self.has_lost_name()
     }
 
     /// Records that a join has started.
@@ -47,6 +47,7 @@ impl LocalNode {
     pub(crate) fn end_leave(&mut self) {
         self.has_left = false;
         self.is_returning = false;
+        self.twin = None;
         self.leave_operation = None;
     }
 }
@@ -63,16 +64,13 @@ impl Membership {
             return running;
         }
         let done = self.next_operation();
-        if self.local.has_left() {
+        if self.has_left() {
             self.io.push_event(Event::BroadcastDone(done));
             return done;
         }
-        let waiting = self.can_gossip().then_some(done);
+        let waiting = (self.can_gossip() && !self.local.has_lost_name()).then_some(done);
         self.local.begin_leave(done);
-        self.gossip.drop_updates_about_others(&self.local.id, &mut self.io);
-        self.sync.abort_delta();
-        self.end_suspicions(now);
-        self.crash.stop_watching(&mut self.io);
+        self.stop_acting(now);
         // This node's name and incarnation are valid, so the message cannot be rejected.
         let (own, incarnation) = (self.local.id.clone(), self.local.incarnation);
         let leave_message = Dead { incarnation, node: own.as_str(), from: own.as_str() };
@@ -83,6 +81,14 @@ impl Membership {
             self.io.push_event(Event::BroadcastDone(done));
         }
         done
+    }
+
+    /// Ends the work of a member.
+    pub(super) fn stop_acting(&mut self, now: Instant) {
+        self.gossip.drop_updates_about_others(&self.local.id, &mut self.io);
+        self.sync.abort_delta();
+        self.end_suspicions(now);
+        self.crash.stop_watching(&mut self.io);
     }
 
     /// Ends all suspicions. A node that has left receives refutations only by chance, so it could declare live members

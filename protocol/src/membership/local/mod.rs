@@ -9,19 +9,27 @@
 //! | `refute` | refutation of updates about this node |
 //! | `leave` | the leave message |
 //! | `relocate` | a new address of this node |
+//! | `steady` | the mark of a node that is often suspected |
+//! | `twin` | another process with this node's name |
+//! | `new_run` | a new run id after the return to a memory snapshot |
 //! | `confirm` | the confirmation that other members have received an update of this node |
 
 mod announce;
 mod confirm;
 mod leave;
+mod new_run;
 mod refute;
 mod relocate;
+mod steady;
+mod twin;
 
 use std::time::Instant;
 
 use self::confirm::OwnUpdate;
 use self::refute::RefutationState;
 use self::relocate::Relocation;
+use self::steady::Steadiness;
+use self::twin::Twin;
 use super::OperationId;
 use crate::node::NodeId;
 use crate::run_id::RunId;
@@ -33,6 +41,12 @@ pub(crate) struct LocalNode {
     run: RunId,
     incarnation: u32,
     refutations: RefutationState,
+    steadiness: Steadiness,
+    twin: Option<Twin>,
+    /// When a member last pinged this node by its name.
+    pinged_at: Option<Instant>,
+    /// When this node last began a new run.
+    restored_at: Option<Instant>,
     has_left: bool,
     /// Whether this node has left and tries to join again. It is alive again when a join succeeds.
     is_returning: bool,
@@ -51,6 +65,10 @@ impl LocalNode {
             run,
             incarnation: 0,
             refutations: RefutationState::new(now),
+            steadiness: Steadiness::default(),
+            twin: None,
+            pinged_at: None,
+            restored_at: None,
             has_left: false,
             is_returning: false,
             leave_operation: None,
@@ -72,7 +90,7 @@ impl LocalNode {
         self.incarnation
     }
 
-    /// Returns whether this node has left, and no join has succeeded since.
+    /// Returns whether this node has left or has lost its name, and no join has succeeded since.
     pub(crate) fn has_left(&self) -> bool {
         self.has_left
     }

@@ -28,7 +28,7 @@ use crate::wire::stream::RemoteRecord;
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(600);
 
 /// The number of announcements of an earlier run that a peer may have missed.
-const MISSED_ANNOUNCEMENTS: u32 = 16;
+pub(super) const MISSED_ANNOUNCEMENTS: u32 = 16;
 
 /// The limits for refutations.
 #[derive(Debug)]
@@ -134,8 +134,10 @@ impl Membership {
         if claimed != NodeState::Left {
             self.change_health(1, HealthCause::Accused { of: claimed, by: by.clone() }, now);
         }
-        if matches!(claimed, NodeState::Suspect | NodeState::Dead) {
-            self.diagnostics.note_refutation(now);
+        let is_incident = matches!(claimed, NodeState::Suspect | NodeState::Dead);
+        if is_incident && self.local.steadiness.note_refutation(now) {
+            self.store_own_extensions();
+            self.io.push_event(Event::Renewed(self.own()));
         }
         self.end_gossip_delay(now);
         self.queue_own_alive(None, now);

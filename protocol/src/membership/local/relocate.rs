@@ -18,12 +18,15 @@ use crate::membership::io::outgoing::Outgoing;
 use crate::membership::join::sources::GREETING;
 use crate::membership::{Membership, Record};
 use crate::message::{Dead, Message};
-use crate::node::{Node, NodeId, Peer, canonical};
+use crate::node::{Node, NodeId, NodeState, Peer, canonical};
 use crate::wire::stream::RemoteRecord;
 use crate::wire::{Dialect, PacketWriter};
 
 /// How often a move is announced directly to members that do not accept moves.
 const ANNOUNCEMENTS: u32 = 3;
+
+/// The number of probe intervals in which some member pings a node that it can reach.
+const PINGED_WITHIN: u32 = 10;
 
 /// The former addresses of this node.
 #[derive(Debug, Default)]
@@ -32,6 +35,7 @@ pub(crate) struct Relocation {
     former: Vec<SocketAddr>,
     /// Direct announcements that are left.
     announcements: u32,
+    moved_at: Option<Instant>,
 }
 
 impl LocalNode {
@@ -62,6 +66,7 @@ impl Membership {
             return;
         }
         let node = self.moved_to(addr, own.addr);
+        self.local.relocation.moved_at = Some(now);
         if self.local.has_left() {
             // The address applies to a later join.
             return self.set_own_node(node);
@@ -72,6 +77,26 @@ impl Membership {
         self.diagnostics.clear_address_faults();
         self.local.relocation.announcements = ANNOUNCEMENTS;
         self.announce_move();
+    }
+
+    /// Returns whether members reach this node at its address. `None` if it has no members, and has lost none.
+    ///
+    /// Pings shortly after a move do not count, since they may have gone to the former address.
+    pub fn is_reached(&self, now: Instant) -> Option<bool> {
+        let has_members =
+            self.members.live() > 1 || self.members.gone().any(|it| it.state == NodeState::Dead);
+        let period = self.config.probe_interval * PINGED_WITHIN;
+        let counts_from = self.local.relocation.moved_at.map(|at| at + period / 2);
+        let is_recent = |at: Instant| now <= at + period && Some(at) >= counts_from;
+        (has_members && !self.local.has_left()).then(|| self.local.pinged_at.is_some_and(is_recent))
+    }
+
+    /// Records a ping with this node's name.
+    pub(crate) fn note_pinged_by(&mut self, sender: &str, now: Instant) {
+        if !self.is_self(sender) && self.members.known(sender).is_some() {
+            self.local.pinged_at = Some(now);
+            self.note_listed(now);
+        }
     }
 
     /// Adds an address from a forged or outdated move to the former addresses.
@@ -103,6 +128,7 @@ impl Membership {
             self.local.run,
             self.io.own_session(),
         )
+        .marked(!self.local.steadiness.is_steady())
     }
 
     /// Announces a move directly to members that do not accept moves.

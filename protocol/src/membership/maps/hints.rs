@@ -28,7 +28,7 @@ pub(super) struct Wanted {
 pub(super) enum Comparison {
     /// The member has shown this digest.
     Digest(ShortDigest),
-    /// The member has more changes than a hint or an answer can hold.
+    /// The member has more changes than a hint or an answer can hold, or no digest arrives from it.
     Rest,
 }
 

@@ -18,7 +18,9 @@
 //! | `push` | pushes and digests in packets |
 //! | `hints`, `pull` | the reasons to pull; when a pull starts, and its result |
 //! | `serve` | the answer to a pull |
+//! | `deliver` | the way around an owner that accepts no streams |
 
+mod deliver;
 mod follow;
 mod hints;
 mod pull;
@@ -32,7 +34,7 @@ use std::time::Instant;
 use self::pull::Pulls;
 use self::push::Pushes;
 use self::store::Store;
-use super::rate::Rate;
+use super::rate::{Budget, Rate};
 use super::table::members::Record;
 use super::timer::TimerKey;
 use super::{Event, Membership};
@@ -58,6 +60,7 @@ pub(crate) struct Maps {
     pulls: Pulls,
     /// The work for the pulls of other nodes.
     served: Rate,
+    deliveries: Budget,
 }
 
 impl Maps {
@@ -68,6 +71,7 @@ impl Maps {
             pushes: Pushes::default(),
             pulls: Pulls::default(),
             served: Rate::new(serve::PERIOD, now),
+            deliveries: Budget::default(),
         }
     }
 
@@ -126,6 +130,17 @@ impl Membership {
         self.config.wire_format.reads(Dialect::Native) && !self.local.has_left()
     }
 
+    /// Publishes this node's map again, under its new run id.
+    pub(crate) fn move_own_map(&mut self, now: Instant) {
+        let own = self.local.id().clone();
+        let state = self.member_state(&own);
+        if state.version() > 0 {
+            self.maps.store.put(&own, self.local.run(), state);
+            self.maps.pushes.cancel(&own);
+            self.queue_push(&own, 0, now);
+        }
+    }
+
     /// Stores a later version of a map, reports it, and forwards the change.
     fn advance_map(&mut self, member: NodeId, run: RunId, state: MemberState, now: Instant) {
         let since = self.maps.store.put(&member, run, state.clone());
@@ -160,6 +175,12 @@ impl Membership {
 
     fn apply_delta(&mut self, delta: &Delta<'_>, now: Instant) -> Effect {
         let Head { member, run, version } = delta.head;
+        if self.is_self(member)
+            && run == self.local.run()
+            && version > self.member_state(member).version()
+        {
+            self.begin_new_run(now);
+        }
         if self.is_self(member) || version <= self.maps.store.last_version(member, run) {
             return Effect::Known;
         }

@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 
 use super::hints::{Comparison, Hint, Hints, Wanted};
 use super::store::Digest;
-use super::{Effect, MAX_RETIRED};
+use super::{Effect, MAX_RETIRED, shares_state};
+use crate::error::ExchangeError;
 use crate::membership::io::exchange::Purpose;
 use crate::membership::rate::{Budget, Doubling};
 use crate::membership::scale::gossip_time;
@@ -136,6 +137,14 @@ impl Membership {
         true
     }
 
+    /// Plans a pull of all changes from a member whose digest cannot arrive.
+    pub(crate) fn compare_maps_blindly(&mut self, source: &NodeId, now: Instant) {
+        if self.replicates_maps() && self.members.get(source).is_some_and(shares_state) {
+            self.maps.pulls.hints.of(source, now, now).comparison = Some(Comparison::Rest);
+            self.arm_pull(now);
+        }
+    }
+
     fn arm_pull(&mut self, at: Instant) {
         self.timers.advance(&mut self.maps.pulls.timer, at, Timer::MapsPull);
     }
@@ -188,7 +197,7 @@ impl Membership {
 
     fn start_pull(&mut self, hint: Hint, wants_all: bool, now: Instant) {
         let Some(position) = self.members.position(&hint.source) else { return };
-        let pull = Pull { wants_all, server: &hint.source };
+        let pull = Pull { wants_all, delivers: false, server: &hint.source };
         let store = &self.maps.store;
         let body = match wants_all {
             // The version of a retired copy is listed only to keep the map out of the answer.
@@ -255,6 +264,9 @@ impl Membership {
         }
         self.stats.member_state_pulls_failed += u64::from(answer.is_none());
         if let StreamResponse::Failed(error) = response {
+            if matches!(error, ExchangeError::Timeout { .. } | ExchangeError::Io { .. }) {
+                self.request_delivery(&source);
+            }
             self.io.push_event(Event::ExchangeFailed(error));
         }
         self.pull_maps(now);
@@ -273,6 +285,7 @@ impl Membership {
         let mut is_incomplete = false;
         for head in missing {
             if self.is_unwanted(head) {
+                self.show_other_run(head.member, now);
                 self.maps.store.skip(head, MAX_RETIRED + self.members.len(), now);
             } else {
                 is_incomplete |= self.running_member(head.member, head.run).is_none();

@@ -78,10 +78,14 @@ impl Membership {
         self.maps.pushes.budget.spend(spacing.max(earned_in), now);
     }
 
+    /// Returns the room for deltas in one packet.
+    pub(super) fn max_push_bytes(&self) -> usize {
+        self.io.safe_part_bytes().saturating_sub(OVERHEAD_BYTES + self.local.id().len())
+    }
+
     /// Returns the deltas and notices that fit one packet, and whether each changed map has one.
     fn fitting_deltas(&self, changed: &BTreeMap<NodeId, u64>) -> (Vec<u8>, bool) {
-        let limit =
-            self.io.safe_part_bytes().saturating_sub(OVERHEAD_BYTES + self.local.id().len());
+        let limit = self.max_push_bytes();
         let mut out = Vec::new();
         let is_complete = changed.iter().all(|(member, since)| {
             let Some(copy) = self.maps.store.get(member) else { return true };
@@ -113,7 +117,7 @@ impl Membership {
         self.maps.store.digest().short(self.maps.pushes.salt)
     }
 
-    fn push_body(&mut self, compare: Compare, deltas: &[u8]) -> Bytes {
+    pub(super) fn push_body(&mut self, compare: Compare, deltas: &[u8]) -> Bytes {
         Push { digest: self.short_digest(), compare, sender: self.local.id() }.encode(deltas).into()
     }
 
@@ -192,6 +196,9 @@ impl Membership {
         let Some(sender) = NodeId::new(push.sender).ok().filter(is_verified) else {
             return self.count_drop(DropReason::IdentityMismatch);
         };
+        if push.compare == Compare::Deliver {
+            return self.deliver_map(&sender, deltas, now);
+        }
         let mut missing = Vec::new();
         self.apply_deltas(deltas, now, |head, effect| {
             missing.extend((effect == Effect::Missing).then_some(head));

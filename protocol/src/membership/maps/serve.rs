@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use super::MAX_RETIRED;
+use super::{MAX_ENTRIES, MAX_RETIRED};
 use crate::error::ExchangeError;
 use crate::field_error::BodyError;
 use crate::membership::Membership;
@@ -45,7 +45,11 @@ impl Membership {
             self.count_drop(DropReason::TooManyPulls);
             return Err(refused("too many pulls of member state at this node; retry later"));
         }
-        let answer = self.answer_pull(body);
+        if Pull::read(body).is_ok_and(|(pull, _)| pull.delivers) && !self.is_at_a_members(peer) {
+            self.count_drop(DropReason::NotAMember);
+            return Err(refused("only members may deliver member state"));
+        }
+        let answer = self.answer_pull(body, now);
         self.maps.served.add(WORK_PER_PULL + body.len());
         match answer {
             Ok(Some(answer)) => {
@@ -64,13 +68,18 @@ impl Membership {
     }
 
     /// Returns `None` if the pull is for another node.
-    fn answer_pull(&self, body: &[u8]) -> Result<Option<Vec<u8>>, BodyError> {
-        let (pull, heads) = Pull::read(body)?;
+    fn answer_pull(&mut self, body: &[u8], now: Instant) -> Result<Option<Vec<u8>>, BodyError> {
+        let (pull, rest) = Pull::read(body)?;
         if !self.is_self(pull.server) {
             return Ok(None);
         }
+        if pull.delivers {
+            maps::read_deltas(rest, MAX_ENTRIES).try_for_each(|delta| delta.map(drop))?;
+            self.apply_deltas(rest, now, |_, _| {});
+            return Ok(Some(vec![maps::answer_flags(false)]));
+        }
         let store = &self.maps.store;
-        let listed = self.listed_versions(heads)?;
+        let listed = self.listed_versions(maps::read_heads(rest))?;
         // Changes of maps that the client has come first, since it may have no room for further maps.
         let known =
             listed.iter().filter_map(|(member, since)| Some((*member, store.get(member)?, *since)));

@@ -5,6 +5,8 @@
 //!
 //! If a probe ends without any ack or nack, the node is *isolated*. It suspects no member and declares none dead, until
 //! a member answers or `isolation_timeout` has passed. Meanwhile it pings random members, to find other survivors.
+//!
+//! A completed exchange over a stream also shows that the network works, but only for pings over streams.
 
 use std::time::{Duration, Instant};
 
@@ -16,17 +18,34 @@ use crate::observe::HealthCause;
 const SMALL_CLUSTER: usize = 3;
 /// The number of random members that an isolated node pings in each probe interval.
 const SEARCH_PINGS: usize = 3;
+/// The longest round trip of these pings, in probe intervals.
+const CONTACT_INTERVALS: u32 = 3;
+
+/// Unanswered pings to one member.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Pings {
+    pub(crate) first_at: Instant,
+    /// When relays were asked. Without relays, this is the time of the first ping.
+    pub(crate) relayed_at: Instant,
+    /// Whether one of them went over a stream.
+    pub(crate) has_stream: bool,
+}
 
 /// When other members have answered this node.
 #[derive(Debug, Default)]
 pub(crate) struct Isolation {
     /// The time of the last ack or nack.
     answered_at: Option<Instant>,
+    /// When the latest one of the answered requests was sent.
+    answered_from: Option<Instant>,
+    /// When the last exchange over a stream was completed, in either direction.
+    exchanged_at: Option<Instant>,
     /// When the last contact check was sent.
     checked_at: Option<Instant>,
     /// When the last contact check was answered.
     check_answered_at: Option<Instant>,
-    /// The health score before the isolation. `None` if this node is not isolated.
+    is_isolated: bool,
+    /// The health score before the isolation, until a packet answers again.
     score_before: Option<u32>,
     /// When the last isolation ended.
     ended_at: Option<Instant>,
@@ -35,17 +54,22 @@ pub(crate) struct Isolation {
 impl Isolation {
     /// Marks this node as isolated.
     pub(crate) fn begin(&mut self, score: u32) {
+        self.is_isolated = true;
         self.score_before.get_or_insert(score);
     }
 
-    /// Returns whether a contact check was answered at this time or later.
-    pub(crate) fn has_passed_check_since(&self, since: Instant) -> bool {
-        self.check_answered_at >= Some(since)
+    /// Ends an isolation, since the network has worked from this time on. Returns whether there was one.
+    fn end(&mut self, at: Instant) -> bool {
+        if self.is_isolated {
+            self.ended_at = Some(at);
+        }
+        std::mem::take(&mut self.is_isolated)
     }
 
-    pub(crate) fn note_check_answered(&mut self, now: Instant) {
-        self.checked_at = None;
-        self.check_answered_at = Some(now);
+    /// Returns whether a contact check beside these pings was answered.
+    pub(crate) fn has_passed_check(&self, pings: Pings) -> bool {
+        self.check_answered_at >= Some(pings.relayed_at)
+            && self.answered_from >= Some(pings.first_at)
     }
 }
 
@@ -60,14 +84,40 @@ impl Membership {
 
     /// Returns the rest of `isolation_timeout` if this node is isolated.
     pub(crate) fn isolated_for_at_most(&self, now: Instant) -> Option<Duration> {
-        self.prober.isolation.score_before.and_then(|_| self.isolation_time_left(now))
+        self.isolation_time_left(now).filter(|_| self.prober.isolation.is_isolated)
     }
 
-    /// Returns whether it counts against a member that it has not answered a ping of that time.
-    pub(crate) fn trusts_silence_since(&self, sent_at: Instant, now: Instant) -> bool {
+    /// Returns whether any ack or nack has arrived after this time.
+    pub(crate) fn has_answer_after(&self, time: Instant) -> bool {
+        self.prober.isolation.answered_at > Some(time)
+    }
+
+    /// Returns whether acks or nacks have arrived since this time, without an isolation in between.
+    pub(crate) fn has_contact_since(&self, time: Instant) -> bool {
         let Isolation { answered_at, ended_at, .. } = self.prober.isolation;
-        let had_contact = answered_at >= Some(sent_at) && ended_at <= Some(sent_at);
-        had_contact || self.isolation_time_left(now).is_none()
+        answered_at >= Some(time) && ended_at <= Some(time)
+    }
+
+    /// Returns whether the answer to these pings would have arrived by now, however slow the network is.
+    ///
+    /// That holds if another node has answered a request that is not older. If no packets arrive at all, it holds for a
+    /// ping over a stream after a later exchange.
+    pub(super) fn could_have_answer(&self, pings: Pings, now: Instant) -> bool {
+        let Isolation { answered_at, answered_from, exchanged_at, ended_at, .. } =
+            self.prober.isolation;
+        let longest_probe = self.config.probe_interval * self.config.awareness_max_multiplier;
+        let lacks_packets = answered_at.is_none_or(|at| at + longest_probe < now);
+        match pings.has_stream && lacks_packets {
+            true => exchanged_at >= Some(pings.relayed_at) && ended_at <= Some(pings.relayed_at),
+            false => {
+                answered_from >= Some(pings.first_at) && self.has_contact_since(pings.relayed_at)
+            }
+        }
+    }
+
+    /// Returns whether it counts against a member that it has not answered these pings.
+    pub(crate) fn trusts_silence(&self, pings: Pings, now: Instant) -> bool {
+        self.could_have_answer(pings, now) || self.isolation_time_left(now).is_none()
     }
 
     /// Sends a contact check, unless one is running.
@@ -80,7 +130,7 @@ impl Membership {
         let probed = self.prober.targets();
         if let Some(position) = self.select(now).last_sender(&probed) {
             self.prober.isolation.checked_at = Some(now);
-            self.send_ping(self.peer_at(position), None, now + timeout, Purpose::Contact);
+            self.ping_for_contact(position, now);
         }
     }
 
@@ -90,20 +140,50 @@ impl Membership {
             return;
         }
         self.check_contact(now);
-        let expiry = now + self.config.probe_timeout;
         for position in self.select(now).any_alive(SEARCH_PINGS, |_| true) {
-            self.send_ping(self.peer_at(position), None, expiry, Purpose::Contact);
+            self.ping_for_contact(position, now);
         }
     }
 
-    /// Records an ack or a nack for a request of this node, and ends an isolation.
-    pub(super) fn note_answer(&mut self, now: Instant) {
-        self.prober.isolation.answered_at = Some(now);
-        let Some(before) = self.prober.isolation.score_before.take() else { return };
-        self.prober.isolation.ended_at = Some(now);
-        // The network has caused the failed probes, not this node.
-        let raised = self.prober.health_score().saturating_sub(before);
+    /// Sends a ping that waits long enough for the answer of a slow network.
+    fn ping_for_contact(&mut self, position: usize, now: Instant) {
+        let expiry = now + self.config.probe_interval * CONTACT_INTERVALS;
+        self.send_ping(self.peer_at(position), None, expiry, Purpose::Contact);
+    }
+
+    /// Records an ack or a nack for a request of that time, and ends an isolation.
+    pub(super) fn note_answer(&mut self, sent_at: Instant, now: Instant) {
+        let needed = self.score_for(now.saturating_duration_since(sent_at));
+        let isolation = &mut self.prober.isolation;
+        isolation.answered_at = Some(now);
+        isolation.answered_from = isolation.answered_from.max(Some(sent_at));
+        // A slow network was not down.
+        let is_slow = needed > 0;
+        let was_isolated = isolation.end(if is_slow { sent_at } else { now });
+        let Some(before) = isolation.score_before.take() else { return };
+        // The network has caused the failed probes, not this node. On a slow one, probes still need a longer interval.
+        let raised = self.prober.health_score().saturating_sub(before.max(needed));
         self.change_health(-(raised as i32), HealthCause::Reconnected, now);
-        self.prober.abandon_probes(&mut self.timers);
+        if was_isolated && !is_slow {
+            self.prober.abandon_probes(&mut self.timers);
+        }
+    }
+
+    /// Records the ack of a contact check of that time. If it was slow, a degraded node fits its probes to the network.
+    pub(super) fn note_check_answered(&mut self, sent_at: Instant, now: Instant) {
+        self.prober.isolation.checked_at = None;
+        self.prober.isolation.check_answered_at = Some(now);
+        let rtt = now.saturating_duration_since(sent_at);
+        let score = self.prober.health_score();
+        if score > 0 {
+            let missing = self.score_for(rtt).saturating_sub(score);
+            self.change_health(missing as i32, HealthCause::SlowNetwork(rtt), now);
+        }
+    }
+
+    /// Records a completed exchange with another node, and ends an isolation.
+    pub(crate) fn note_exchange(&mut self, now: Instant) {
+        self.prober.isolation.exchanged_at = Some(now);
+        self.prober.isolation.end(now);
     }
 }

@@ -8,15 +8,28 @@
 //! |---|---|
 //! | `schedule` | when probes start, and how many. `peers/probes.rs` has the order of their targets. |
 //! | `running` | one probe: the direct ping, relays, a stream |
-//! | `flapping` | members that pause again and again |
+//! | `judge`, `failures` | the verdict on a probe without an answer, and the earlier failures that it counts |
 //! | `pings` | pings outside of the probes, and all acks and nacks |
 //! | `relay` | answers to pings, and pings for other nodes |
 //! | `isolation` | no suspicion and no death while no member answers |
 //! | `awareness`, `load` | the health score, and signs that this host is overloaded |
+//!
+//! All mechanisms beyond SWIM and Lifeguard serve one rule: *silence counts only if an answer could have arrived*.
+//!
+//! | mechanism | it exists because |
+//! |---|---|
+//! | ring probes | the round robin reaches a given member late |
+//! | quick probes and witnessed suspicions | a lost host should be suspect at all members within about a second |
+//! | repeated probes | a silent relay shows packet loss, and the ring finds every short pause of a member |
+//! | direct suspicions in `repeat_suspicions` | the ring skips a suspect that has already failed its probe |
+//! | probe extension and `end_gossip_delay` | an overloaded host reads answers late |
+//! | isolation and contact checks | an outage fails all probes |
+//! | verification (`table::verify`) | a timeout at another member proves nothing here |
 
 mod awareness;
-mod flapping;
-mod isolation;
+mod failures;
+pub(crate) mod isolation;
+mod judge;
 mod load;
 pub(crate) mod pings;
 mod relay;
@@ -33,6 +46,7 @@ use self::pings::PendingPing;
 use self::running::Probe;
 use self::schedule::Schedule;
 use super::{Event, Membership};
+use crate::config::Config;
 use crate::observe::{HealthCause, HealthChange};
 
 /// The state of failure detection.
@@ -102,6 +116,19 @@ impl Prober {
 }
 
 impl Membership {
+    /// Returns the health score whose probe interval fits a network with this round trip.
+    ///
+    /// The network is slow if the answer to a contact check misses the normal interval. The score then also leaves time
+    /// for the nacks of relays.
+    fn score_for(&self, rtt: Duration) -> u32 {
+        let Config { probe_interval, probe_timeout, .. } = self.config;
+        if rtt + probe_timeout < probe_interval {
+            return 0;
+        }
+        let intervals = (rtt + probe_timeout * 2).as_nanos() / probe_interval.as_nanos().max(1);
+        intervals.min(self.config.awareness_max_multiplier.into()) as u32
+    }
+
     pub(crate) fn change_health(&mut self, delta: i32, cause: HealthCause, now: Instant) {
         // Without health-aware probes, nothing would lower the score again.
         if self.config.lifeguard.health_aware_probe && self.prober.awareness.apply(delta) {

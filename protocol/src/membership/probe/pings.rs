@@ -20,6 +20,7 @@ use crate::wire::Dialect;
 #[derive(Debug)]
 pub(crate) struct PendingPing {
     target: Peer,
+    sent_at: Instant,
     expiry: TimerKey,
     purpose: Purpose,
 }
@@ -39,8 +40,10 @@ pub(crate) enum Purpose {
     Verify,
     /// It checks whether any member answers this node. See `isolation`.
     Contact,
-    /// It checks whether a former member is back at the address of a seed. See `seeds`.
+    /// It checks whether a node runs at the address of a seed that was a member. See `seeds`.
     Seed,
+    /// It checks whether members list another process with this node's name. See `twin`.
+    Twin,
     /// It checks whether a member is alive whose stream was closed. The answer goes to the member that asked, with the
     /// incarnation. `left` is the number of repetitions.
     LifeSign { asker: Option<(Peer, u32)>, left: u32 },
@@ -74,12 +77,12 @@ impl Prober {
         &mut self,
         target: Peer,
         purpose: Purpose,
-        expiry: Instant,
+        (sent_at, expiry): (Instant, Instant),
         timers: &mut Timers,
     ) -> u32 {
         let sequence = self.take_sequence();
         let expiry = timers.arm(expiry, Timer::PingExpiry(sequence));
-        let ping = PendingPing { target, expiry, purpose };
+        let ping = PendingPing { target, sent_at, expiry, purpose };
         self.relays += usize::from(ping.is_relayed());
         self.pending_pings.insert(sequence, ping);
         sequence
@@ -154,9 +157,14 @@ impl Membership {
     ) -> u32 {
         let is_check = matches!(
             purpose,
-            Purpose::Relay { .. } | Purpose::LifeSign { .. } | Purpose::Contact | Purpose::Seed
+            Purpose::Relay { .. }
+                | Purpose::LifeSign { .. }
+                | Purpose::Contact
+                | Purpose::Seed
+                | Purpose::Twin
         );
-        let sequence = self.prober.add_ping(to.clone(), purpose, expiry, &mut self.timers);
+        let sequence =
+            self.prober.add_ping(to.clone(), purpose, (self.clock, expiry), &mut self.timers);
         // Such a ping carries no updates. Otherwise one target could use up many transmissions of an update.
         let piggyback = suspected_at.is_none() && !is_check;
         // A member that may have returned may read either format. A ping is sent in each, since no second attempt
@@ -196,7 +204,7 @@ impl Membership {
             return;
         };
 
-        self.note_answer(now);
+        self.note_answer(pending.sent_at, now);
         self.accept_source(from.addr);
         if let Some(name) = &pending.target.name {
             self.learn_dialect(name.as_str(), from, ack.native);
@@ -214,9 +222,10 @@ impl Membership {
             }
             Purpose::Reconnect { member } => self.reconnect_answered(member, from),
             Purpose::AskToRefute => {}
-            Purpose::Verify => self.verification_answered(&pending.target),
-            Purpose::Contact => self.prober.isolation.note_check_answered(now),
+            Purpose::Verify => _ = self.verification_answered(&pending.target),
+            Purpose::Contact => self.note_check_answered(pending.sent_at, now),
             Purpose::Seed => self.join_seed(pending.target),
+            Purpose::Twin => self.twin_answered(now),
             Purpose::LifeSign { asker, .. } => self.life_sign_received(&pending.target, asker),
             Purpose::Owner { claim, .. } => self.owner_answered(&pending.target, claim),
         }
@@ -224,6 +233,8 @@ impl Membership {
 
     pub(crate) fn handle_nack(&mut self, from: &Peer, nack: Nack, now: Instant) {
         match self.prober.pinged(nack.sequence).filter(|target| target.addr == from.addr) {
+            // Other packets may reach the member.
+            Some(target) if self.shares_address(&target) => {}
             // A relay is never asked to ping itself, so this nack is about the target.
             Some(target) => {
                 self.end_refused_ping(nack.sequence, now);
@@ -243,8 +254,10 @@ impl Membership {
         }
         let Some(pending) = self.prober.remove_ping(sequence, &mut self.timers) else { return };
 
-        if let Purpose::Manual { id, .. } = pending.purpose {
-            self.io.push_event(Event::PingDone { id, rtt: None });
+        match pending.purpose {
+            Purpose::Manual { id, .. } => self.io.push_event(Event::PingDone { id, rtt: None }),
+            Purpose::Seed => self.report_replaced_seed(pending.target),
+            _ => {}
         }
     }
 
@@ -262,6 +275,7 @@ impl Membership {
             | Purpose::Verify
             | Purpose::Contact
             | Purpose::Seed
+            | Purpose::Twin
             | Purpose::LifeSign { .. } => {}
             Purpose::Owner { claim, left } => {
                 self.owner_silent(pending.target, claim, left, now);
@@ -294,8 +308,8 @@ mod tests {
         let nack = Some(timers.arm(now, Timer::RelayNack(u32::MAX)));
         let relay =
             Purpose::Relay { requester: peer.clone(), sequence: 5, nack, dialect: Dialect::Native };
-        let relayed = prober.add_ping(peer.clone(), relay, now, &mut timers);
-        let own = prober.add_ping(peer, Purpose::Verify, now, &mut timers);
+        let relayed = prober.add_ping(peer.clone(), relay, (now, now), &mut timers);
+        let own = prober.add_ping(peer, Purpose::Verify, (now, now), &mut timers);
         assert_eq!((relayed, own, prober.relays(), timers.len()), (u32::MAX, 0, 1, 3));
 
         assert!(prober.remove_ping(relayed, &mut timers).is_some());

@@ -45,8 +45,12 @@ impl Membership {
             answers.is_accepted = true;
             self.accept_source(from.addr);
         }
+        if self.is_from_twin(ping) {
+            return self.answer_twin(from, ping.sequence, answers);
+        }
         if let Some(source) = ping.source {
             if !ping.node.is_empty() {
+                self.note_pinged_by(source.node, now);
                 self.meet(from, source, now);
             }
             self.learn_dialect(source.node, from, ping.native);
@@ -176,7 +180,8 @@ impl Membership {
 
     /// Returns whether a ping is meant for this node, and names its real sender.
     pub(crate) fn may_answer(&self, from: &Peer, ping: &Ping<'_>) -> bool {
-        (ping.node.is_empty() || self.is_self(ping.node)) && !self.impersonates(from, ping.source)
+        let is_for_this_node = ping.node.is_empty() || self.is_self(ping.node);
+        is_for_this_node && !self.impersonates(from, ping.source) && !self.is_from_twin(ping)
     }
 
     /// Returns whether the name in the ping differs from the verified name of the sender.

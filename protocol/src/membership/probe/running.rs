@@ -17,6 +17,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use super::Prober;
+use super::isolation::Pings;
+use super::judge::{Silence, Verdict, judge};
 use super::pings::not_from;
 use crate::config::Config;
 use crate::membership::event::{FailedProbe, OperationId, RelayOutcome, StreamOutcome};
@@ -174,7 +176,7 @@ impl Prober {
     }
 
     /// Ends the running probes without a result.
-    pub(super) fn abandon_probes(&mut self, timers: &mut Timers) {
+    pub(crate) fn abandon_probes(&mut self, timers: &mut Timers) {
         for probe in self.running.drain(..) {
             probe.cancel_timers(timers);
         }
@@ -299,12 +301,13 @@ impl Membership {
         }
     }
 
+    pub(crate) fn allows_stream_ping(&mut self, node: &Node) -> bool {
+        let (_, max, _) = node.versions.protocol();
+        self.config.stream_ping && max >= STREAM_PING_VERSION && self.app.allows_stream_ping(node)
+    }
+
     fn ping_over_stream(&mut self, probe: &mut Probe, now: Instant) {
-        let (_, max, _) = probe.node.versions.protocol();
-        let is_allowed = self.config.stream_ping
-            && max >= STREAM_PING_VERSION
-            && self.app.allows_stream_ping(&probe.node);
-        if !is_allowed {
+        if !self.allows_stream_ping(&probe.node) {
             return;
         }
         let left = (probe.deadline.at()).saturating_duration_since(now);
@@ -370,8 +373,11 @@ impl Membership {
                 }
             }
         };
+        // At a lower score, the next probe would end before its answer.
+        let needs_score = matches!(outcome, ProbeOutcome::Late(_))
+            && self.prober.health_score() <= self.score_for(rtt);
         // A send error shows the state of the network, not the health of this node.
-        let health_delta = if probe.send_failed { 0 } else { -1 };
+        let health_delta = if probe.send_failed || needs_score { 0 } else { -1 };
         self.end_probe(sequence, outcome, health_delta, 0, now);
         true
     }
@@ -398,13 +404,14 @@ impl Membership {
         };
         relay.nacked = true;
         let relay = relay.node.id.clone();
+        let sent_at = probe.relayed_at;
         if probe.is_witnessed() {
             self.timers.cancel(probe.deadline);
             let deadline = now.max(probe.sent_at + self.config.probe_timeout);
             probe.deadline = self.timers.arm(deadline, Timer::ProbeDeadline(sequence));
         }
         self.members.note_received(relay.as_str(), now);
-        self.note_answer(now);
+        self.note_answer(sent_at, now);
     }
 
     /// Ends the probe at its deadline, if no ack has arrived in a packet.
@@ -415,22 +422,25 @@ impl Membership {
         if probe.stream_acked {
             self.stats.probes_acked_stream += 1;
             let (node, stray_ack) = (Arc::clone(&probe.node), probe.stray_ack);
+            self.repair_over_streams(&node.id, now);
             self.io.push_event(Event::PacketsLost { node, stray_ack });
             return self.end_probe(sequence, ProbeOutcome::StreamOnly { stray_ack }, -1, 0, now);
         }
-        let expected_nacks = probe.relays.iter().filter(|relay| relay.wants_nack).count();
-        let nacks = probe.relays.iter().filter(|relay| relay.wants_nack && relay.nacked).count();
-        let silent_relays = (expected_nacks - nacks) as u32;
-        let has_contact = self.prober.isolation.has_passed_check_since(probe.relayed_at);
-        let health_delta = match has_contact {
-            // The silent relays may be lost too.
-            true => -i32::from(self.topology.has_mass_failure(now)),
-            // Healthy relays send a nack, so a missing one is a sign that this node is slow. Without such relays, each
-            // failed probe counts, as in Go.
-            false if expected_nacks > 0 => silent_relays as i32,
-            false => 1,
+        let relays = || probe.relays.iter().filter(|relay| relay.wants_nack);
+        let has_stream = probe.stream_id.is_some();
+        let pings = Pings { first_at: probe.sent_at, relayed_at: probe.relayed_at, has_stream };
+        let silence = Silence {
+            is_trusted: self.trusts_silence(pings, now),
+            had_answer: self.could_have_answer(pings, now),
+            health_score: self.prober.health_score(),
+            has_contact: self.prober.isolation.has_passed_check(pings),
+            relays: relays().count() as u32,
+            silent_relays: relays().filter(|relay| !relay.nacked).count() as u32,
+            has_mass_failure: self.topology.has_mass_failure(now),
+            in_a_row: 1,
+            had_false_alarm: false,
+            can_repeat: false,
         };
-        let counts = self.trusts_silence_since(probe.relayed_at, now);
         let is_witnessed = probe.is_witnessed();
         let failed = Arc::new(FailedProbe {
             sent_at: probe.sent_at,
@@ -442,18 +452,50 @@ impl Membership {
             stream: probe.stream,
             stray_ack: probe.stray_ack,
         });
-        let (id, incarnation) = (probe.node.id.clone(), probe.incarnation);
-        let own = self.local.id().clone();
-        self.stats.probes_failed += 1;
-        self.prober.schedule.failures += usize::from(has_contact);
-        if !counts {
-            self.prober.isolation.begin(self.prober.health_score());
-        } else if !self.excuse_failure(&id, incarnation, now) {
-            self.select(now).note_failed_probe(&id);
-            let suspect = Suspect { incarnation, node: id.as_str(), from: own.as_str() };
-            self.suspect_with(&suspect, Some(Arc::clone(&failed)), is_witnessed, now);
+        let id = probe.node.id.clone();
+        let incarnation = probe.incarnation;
+        let silence = self.count_failure(silence, &id, incarnation, now);
+        let (verdict, health_delta) = judge(&silence);
+        match verdict {
+            Verdict::Isolated => self.prober.isolation.begin(self.prober.health_score()),
+            Verdict::ProbeAgain => {}
+            Verdict::Suspect => {
+                self.select(now).note_failed_probe(&id);
+                let own = self.local.id().clone();
+                let suspect = Suspect { incarnation, node: id.as_str(), from: own.as_str() };
+                self.suspect_with(&suspect, Some(Arc::clone(&failed)), is_witnessed, now);
+            }
         }
-        self.end_probe(sequence, ProbeOutcome::Failed(failed), health_delta, silent_relays, now);
+        let outcome = ProbeOutcome::Failed(failed);
+        self.end_probe(sequence, outcome, health_delta, silence.silent_relays, now);
+    }
+
+    /// Counts a failed probe, and adds the member's earlier failures to its circumstances.
+    fn count_failure(
+        &mut self,
+        silence: Silence,
+        member: &NodeId,
+        incarnation: u32,
+        now: Instant,
+    ) -> Silence {
+        self.stats.probes_failed += 1;
+        self.prober.schedule.failed_in_round += usize::from(silence.has_contact);
+        if !silence.is_trusted || !self.uses_ring(now) {
+            return silence;
+        }
+        let failures = &mut self.prober.schedule.failures;
+        let had_false_alarm = failures.has_recent(member, now) || failures.has_false_alarm(now);
+        let in_a_row =
+            failures.note_failure(member.clone(), incarnation, self.config.probe_interval, now);
+        Silence {
+            in_a_row,
+            had_false_alarm,
+            can_repeat: self
+                .members
+                .get(member.as_str())
+                .is_some_and(|it| it.state() == NodeState::Alive),
+            ..silence
+        }
     }
 
     /// Ends a running probe, records its outcome, and adds `health_delta` to the health score.
@@ -482,7 +524,7 @@ impl Membership {
             self.prober.schedule.note_rtt(&node, *rtt);
         }
         if outcome.is_answered() {
-            self.prober.schedule.flapping.note_answer(&node);
+            self.prober.schedule.failures.note_answer(&node);
         }
         probe.cancel_timers(&mut self.timers);
         let has_ack = outcome.is_by_packet();
@@ -497,7 +539,7 @@ impl Membership {
         });
         self.change_health(health_delta, cause, now);
         if has_ack {
-            self.note_answer(now);
+            self.note_answer(sent_at, now);
         }
         self.start_overdue_round(now);
     }

@@ -4,6 +4,7 @@
 //! a member may then wait several intervals for its next probe. With `ring_probes`, a round has
 //!
 //! - the next alive member on the ring. Each failed probe adds two further members to the next round;
+//! - members whose failed probe is repeated (see `judge`);
 //! - nearby suspects that lack confirmations;
 //! - in every fifth round, the next member of the round robin. This finds members that other tables lack.
 
@@ -12,14 +13,14 @@ use std::time::{Duration, Instant};
 use rand::rngs::StdRng;
 
 use super::Prober;
-use super::flapping::Flapping;
+use super::failures::Failures;
 use crate::config::Config;
 use crate::membership::Membership;
-use crate::membership::table::members::Record;
 use crate::membership::timer::{Timer, TimerKey, Timers};
 use crate::node::{NodeId, NodeState};
 
-/// The maximum number of alive members on the ring that one round probes. The same limit holds for suspects.
+/// The maximum number of alive members on the ring that one round probes. The same limit holds for suspects, and
+/// for repeated probes.
 const MAX_WIDTH: usize = 8;
 /// One in this many rounds continues the round robin.
 const ROUND_ROBIN_EVERY: u32 = 5;
@@ -33,8 +34,8 @@ const MAX_SPEEDUP: u32 = 5;
 pub(super) struct Schedule {
     timer: Option<TimerKey>,
     /// The number of probes of this round that failed while another member answered.
-    pub(super) failures: usize,
-    pub(super) flapping: Flapping,
+    pub(super) failed_in_round: usize,
+    pub(super) failures: Failures,
     /// A member that the next round probes in any case.
     preferred: Option<NodeId>,
     /// Whether a round was due while the last one was running.
@@ -100,8 +101,8 @@ impl Prober {
         let longest = config.probe_timeout;
         let timeout = ((*rtt)? * QUICK_ROUND_TRIPS).max(longest / MAX_SPEEDUP);
         let has_witnesses = config.lifeguard.health_aware_probe && config.indirect_probes > 1;
-        let is_steady = !self.schedule.flapping.has_failed_recently(member, now);
-        let applies = config.probes_on_ring() && has_witnesses && is_steady && self.is_fit(now);
+        let is_reliable = !self.schedule.failures.has_recent(member, now);
+        let applies = config.probes_on_ring() && has_witnesses && is_reliable && self.is_fit(now);
         (applies && timeout < longest).then_some(timeout)
     }
 }
@@ -113,6 +114,8 @@ impl Membership {
         self.repeat_suspicions(now);
         self.announce_move();
         self.search_for_contact(now);
+        self.check_steady(now);
+        self.check_twin(now);
         // A round that started at this very time also counts for this tick.
         self.prober.schedule.is_overdue |=
             self.prober.running.iter().all(|probe| probe.sent_at != now);
@@ -126,14 +129,18 @@ impl Membership {
         {
             return;
         }
-        let failures = std::mem::take(&mut self.prober.schedule.failures);
+        let failures = std::mem::take(&mut self.prober.schedule.failed_in_round);
         let mut targets = std::mem::take(&mut self.prober.schedule.scratch);
-        match self.config.probes_on_ring() && self.select(now).is_settled() {
+        match self.uses_ring(now) {
             true => self.choose_on_ring(failures, &mut targets, now),
             false => targets.extend(self.take_preferred().or_else(|| self.next_to_probe(now))),
         }
         targets.drain(..).for_each(|position| self.start_probe(position, now));
         self.prober.schedule.scratch = targets;
+    }
+
+    pub(super) fn uses_ring(&mut self, now: Instant) -> bool {
+        self.config.probes_on_ring() && self.select(now).is_settled()
     }
 
     fn take_preferred(&mut self) -> Option<usize> {
@@ -159,27 +166,16 @@ impl Membership {
         if let Some(successor) = self.select(now).ring_probes(width, most, targets) {
             self.prober.schedule.set_successor(&self.members.at(successor).id);
         }
+        let repeated =
+            self.prober.schedule.failures.unanswered().filter_map(|(name, incarnation)| {
+                let position = self.members.position(name.as_str())?;
+                let record = self.members.at(position);
+                (record.state() == NodeState::Alive && record.incarnation() == incarnation)
+                    .then_some(position)
+            });
+        targets.extend(repeated.take(MAX_WIDTH));
         targets.sort_unstable();
         targets.dedup();
-    }
-
-    /// Records a failed probe. Returns `true` if the member is a flapping successor, which the next round probes again.
-    pub(super) fn excuse_failure(
-        &mut self,
-        member: &NodeId,
-        incarnation: u32,
-        now: Instant,
-    ) -> bool {
-        if !self.config.probes_on_ring() {
-            return false;
-        }
-        let flapping = &mut self.prober.schedule.flapping;
-        let has_recovered = flapping.has_recovered(member, incarnation, now);
-        flapping.note_failure(member.clone(), incarnation, self.config.probe_interval, now);
-        let is_alive = |record: &Record| record.state() == NodeState::Alive;
-        has_recovered
-            && self.prober.is_successor(member.as_str())
-            && self.members.get(member.as_str()).is_some_and(is_alive)
     }
 
     /// Returns the next member of the round robin, and reaps members at the end of a round.

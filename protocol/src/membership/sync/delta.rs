@@ -341,7 +341,7 @@ impl Membership {
 
     /// Returns whether a stream comes from a live member. Without a verified name, the IP address decides, since a
     /// stream may come from any port.
-    fn is_at_a_members(&self, peer: &Peer) -> bool {
+    pub(crate) fn is_at_a_members(&self, peer: &Peer) -> bool {
         match &peer.name {
             Some(_) => self.is_live(peer),
             None => (self.members.iter())

@@ -10,6 +10,7 @@ use crate::membership::{Event, Membership, OperationId};
 use crate::message::{Alive, Dead, Suspect};
 use crate::node::{Node, NodeId, NodeState, Peer, canonical};
 use crate::stats::DropReason;
+use crate::wire::WireFormat;
 use crate::wire::stream::{Held, RemoteRecord, RemoteState};
 
 /// Records that are merged before other work continues.
@@ -42,6 +43,9 @@ pub(crate) struct Merge {
     records: VecDeque<RemoteRecord>,
     user_state: Bytes,
     total: usize,
+    /// Whether this node joins without members. The cluster has the seed's records then, so they are not forwarded.
+    /// Delta sync repairs the exceptions.
+    is_quiet: bool,
     _held: Held,
 }
 
@@ -71,6 +75,10 @@ impl Membership {
         self.repeat_move(from.as_ref(), &state.nodes);
         let (records, user_state, _held) = (state.nodes.into(), state.user_state, state.held);
         let incarnation = self.local.incarnation();
+        let is_quiet = matches!(origin, Origin::Joined(_))
+            && self.members.live() == 1
+            && self.config.wire_format == WireFormat::Native
+            && self.uses_delta_sync();
         self.sync.merges.push_back(Merge {
             origin,
             incarnation,
@@ -80,6 +88,7 @@ impl Membership {
             records,
             user_state,
             total,
+            is_quiet,
             _held,
         });
         self.merge_slice(now);
@@ -103,7 +112,11 @@ impl Membership {
             if matches!(merge.origin, Origin::Joined(_) | Origin::Met) {
                 self.local.catch_up(&record);
             }
+            let is_quiet = merge.is_quiet && self.members.position(&node.id).is_none();
             self.merge_record(&record, now);
+            if is_quiet {
+                self.gossip.remove_update(&node.id);
+            }
             self.local.end_catch_up();
         }
         if merge.records.is_empty() {
@@ -165,7 +178,11 @@ impl Membership {
                 self.alive(&Alive::of(&record.node, incarnation), extensions, now);
             }
             NodeState::Left if !self.lives_elsewhere(&record.node) => {
-                self.dead(&Dead { incarnation, node, from: node }, now);
+                self.left_in_run(
+                    &Dead { incarnation, node, from: node },
+                    record.node.run_id(),
+                    now,
+                );
             }
             NodeState::Dead
                 if self.verifies_deaths()

@@ -441,12 +441,31 @@ impl Membership {
         self.begin_sync(peer, views, true, now);
     }
 
+    /// Compares members and maps with a member that answers over streams only, since no digest arrives from it.
+    pub(crate) fn repair_over_streams(&mut self, member: &NodeId, now: Instant) {
+        let Some(position) = self.members.position(member) else { return };
+        let peer = self.peer_at(position);
+        let reads_native = self.dialect_for(&peer) == Dialect::Native
+            || !self.members.at(position).node.extensions.is_empty();
+        if !reads_native {
+            return;
+        }
+        self.compare_maps_blindly(member, now);
+        let is_free = self.uses_delta_sync() && self.sync.delta.running.is_none();
+        if is_free && self.sync.delta.started.allows(MAX_STARTED.0, now) {
+            let view = self.members.view().to_u64();
+            self.begin_sync(peer, (view, view), false, now);
+        }
+    }
+
     /// Ends a sync. Another one follows if the views still differ.
     pub(super) fn sync_ended(&mut self, running: Running, answered: bool, now: Instant) {
         let gossip_time = self.gossip_time();
+        // A sync without a different digest is not expected to have an effect.
+        let has_differed = running.views.0 != running.views.1;
         let count =
             |member| self.sync.delta.count_sync(member, running.views, answered, gossip_time, now);
-        if let Some(disagreement) = running.peer.name.and_then(count) {
+        if let Some(disagreement) = running.peer.name.filter(|_| has_differed).and_then(count) {
             self.stats.disagreements += 1;
             self.io.push_event(disagreement);
         }

@@ -50,6 +50,8 @@ pub(crate) struct Record {
     pub(crate) extension_requests: u8,
     /// The result of the last check of the member's address. The check starts when another node claims the name.
     pub(crate) tenancy: Tenancy,
+    /// Whether the member has returned from a death while another member had its address. See `admission`.
+    pub(crate) shares_address: bool,
     /// Whether the application has ended the reconnects to this dead member.
     is_abandoned: bool,
     /// When the last packet came from the member's address.
@@ -74,6 +76,7 @@ impl Record {
             sends_digest: None,
             extension_requests: 0,
             tenancy: Tenancy::Unchecked,
+            shares_address: false,
             is_abandoned: false,
             received_at: None,
             rtt: None,
@@ -437,7 +440,7 @@ impl Members {
         record.state = state;
         record.since = now;
         record.is_abandoned = false;
-        if is_live {
+        if state == NodeState::Alive {
             record.tenancy = Tenancy::Unchecked;
         }
         // A member that returns may be another process, with another wire format.

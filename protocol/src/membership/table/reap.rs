@@ -24,6 +24,8 @@ impl Membership {
     pub(crate) fn report_reaped(&mut self, names: Vec<NodeId>) {
         for name in names {
             self.stats.reaped += 1;
+            // A node without members still has the update. At its next join, it could remove a new process.
+            self.gossip.remove_update(&name);
             self.io.push_event(Event::Reaped(name));
         }
     }

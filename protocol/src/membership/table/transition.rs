@@ -22,8 +22,9 @@ use super::verify::is_replaced_run;
 use crate::membership::application::share;
 use crate::membership::event::{CrashEvidence, Death, SuspicionSummary};
 use crate::membership::{Event, MAX_INCARNATION, MAX_INCARNATION_JUMP, Membership, OperationId};
-use crate::message::{Alive, Dead, Message};
+use crate::message::{Alive, Dead, LeaveOfRun, Message, Suspect};
 use crate::node::{Node, NodeId, NodeState, Versions, canonical};
+use crate::run_id::RunId;
 use crate::stats::DropReason;
 
 /// The decision about an alive message.
@@ -49,6 +50,9 @@ impl Membership {
 
     /// Applies a received alive message, with the received bytes of its extensions.
     pub(crate) fn alive(&mut self, alive: &Alive<'_>, extensions: &[u8], now: Instant) {
+        if self.is_self(alive.node) {
+            self.note_twin(alive, extensions, now);
+        }
         let verdict = match self.judge_alive(alive, extensions, now) {
             Ok(verdict) => verdict,
             Err(reason) => return self.count_drop(reason),
@@ -66,6 +70,7 @@ impl Membership {
             Verdict::Conflict => {
                 self.count_drop(DropReason::AddressConflict);
                 if let Some(claim) = alive.to_node() {
+                    self.introduce_twins(&claim, extensions, now);
                     self.dispute(claim, now);
                 }
             }
@@ -219,6 +224,10 @@ impl Membership {
         // Another process may run at the address now, and it may not read the native format.
         record.native &= was.is_live() && canonical(alive.addr) == record.node.addr;
         record.death = None;
+        let is_same_process = announced.as_ref().is_some_and(|node| {
+            node.addr == record.node.addr && node.run_id() == record.node.run_id()
+        });
+        record.shares_address &= is_same_process;
         if let Some(node) = announced.filter(|node| *node != *record.node) {
             self.members.set_node(position, share(&mut *self.app, node));
         }
@@ -227,6 +236,9 @@ impl Membership {
         self.check_announced(&node.id, node.addr, known.is_some() && was.is_gone());
         if was != NodeState::Alive {
             self.members.set_state(position, NodeState::Alive, now);
+        }
+        if was == NodeState::Dead && is_same_process {
+            self.check_shared_address(position);
         }
         match Alive::of(&node, alive.incarnation) == *alive {
             true => self.queue_announcement(node, alive.incarnation, now),
@@ -283,6 +295,24 @@ impl Membership {
         }
     }
 
+    /// Applies a leave message that another member has forwarded, with the run id in that member's record.
+    ///
+    /// A new run starts at incarnation 1 if no member remembers the name. So the message of another run is only a
+    /// suspicion, which the running process refutes.
+    pub(crate) fn left_in_run(&mut self, leave: &Dead<'_>, run: Option<RunId>, now: Instant) {
+        let listed = self.members.get(leave.node).and_then(|record| record.node.run_id());
+        let is_other_run = run.zip(listed).is_some_and(|(run, listed)| run != listed);
+        if !is_other_run || self.is_self(leave.node) {
+            return self.dead(leave, now);
+        }
+        let own = self.local.id().clone();
+        self.suspect(
+            &Suspect { incarnation: leave.incarnation, node: leave.node, from: &own },
+            None,
+            now,
+        );
+    }
+
     /// Applies the death of a member whose process has exited. It needs no verification, and waits for no gossip tick.
     pub(crate) fn proven_dead(
         &mut self,
@@ -326,9 +356,15 @@ impl Membership {
         done: Option<OperationId>,
         now: Instant,
     ) {
-        let id = self.members.at(position).node.id.clone();
+        let record = self.members.at(position);
+        let id = record.id.clone();
+        let is_forwarded_leave = dead.node == dead.from && !self.is_self(dead.node);
+        let update = match record.node.run_id().filter(|_| is_forwarded_leave) {
+            Some(run) => Message::LeaveOfRun(LeaveOfRun { leave: *dead, run }),
+            None => Message::Dead(*dead),
+        };
         if self.record_death(position, dead, None, now) {
-            self.queue_update(id, &Message::Dead(*dead), done, now);
+            self.queue_update(id, &update, done, now);
         }
     }
 

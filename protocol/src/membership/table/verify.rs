@@ -5,17 +5,23 @@
 //!
 //! - The pings run within the suspicion timeout. Neither a late confirmation nor a late timer shortens them.
 //! - A reported death starts a suspicion, or shortens the running one to half of the minimum timeout.
-//! - The pings are repeated if this node was isolated while they ran (see `isolation`).
+//! - One more ping goes over a stream, since a firewall may block packets alone.
+//! - The pings continue until another member has answered a later request, so that they fit a slow network. They start
+//!   again if this node was isolated while they ran (see `isolation`).
 //!
 //! Leave messages and proven crashes need no verification. Go accepts each reported death at once.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::extension;
 use super::members::Record;
-use crate::membership::Membership;
+use super::suspicion::Suspicion;
+use crate::membership::io::exchange::Purpose as ExchangePurpose;
+use crate::membership::probe::isolation::Pings;
 use crate::membership::probe::pings::Purpose;
 use crate::membership::timer::Timer;
+use crate::membership::{Membership, StreamRequestKind};
 use crate::message::{Alive, Dead, Suspect};
 use crate::node::{NodeId, Peer, canonical};
 
@@ -23,6 +29,9 @@ use crate::node::{NodeId, Peer, canonical};
 const PINGS: u32 = 2;
 /// The number of acks after which a member dies although it answers. The application may reject its refutations.
 const MAX_ACKS: u32 = 60;
+
+/// The maximum number of running pings over streams. A mass failure must not use up the file descriptors.
+const MAX_STREAM_PINGS: usize = 8;
 
 /// The verification at the end of one suspicion.
 #[derive(Clone, Debug, Default)]
@@ -32,6 +41,10 @@ pub(crate) struct Verification {
     unanswered: u32,
     /// The sequence number of the last ping.
     ping: Option<u32>,
+    /// Whether a ping over a stream accompanies the unanswered pings.
+    has_stream: bool,
+    /// Whether more than silence speaks against the member. The pings then count even if no member answers at all.
+    has_evidence: bool,
     acks: u32,
     /// The first member that has reported the death, and the incarnation in its report.
     reported: Option<(NodeId, u32)>,
@@ -101,8 +114,17 @@ impl Membership {
     /// Returns whether all pings were sent while other members answered, and the member has answered none.
     fn is_verified(&self, position: usize, now: Instant) -> bool {
         self.members.at(position).suspicion.as_ref().is_some_and(|suspicion| {
-            let Verification { began, unanswered, .. } = suspicion.verification;
-            unanswered == PINGS && began.is_some_and(|began| self.trusts_silence_since(began, now))
+            let Verification { began, unanswered, has_stream, has_evidence, .. } =
+                suspicion.verification;
+            let needs_no_answer = has_evidence && !self.has_answer_after(suspicion.began);
+            let is_trusted = |began| {
+                needs_no_answer
+                    || self.trusts_silence(
+                        Pings { first_at: began, relayed_at: began, has_stream },
+                        now,
+                    )
+            };
+            unanswered == PINGS && began.is_some_and(is_trusted)
         })
     }
 
@@ -111,15 +133,20 @@ impl Membership {
         if !self.verifies_deaths() || self.is_verified(position, now) {
             return false;
         }
+        // While other answers arrive, the pings only wait for a slow network. Otherwise they may be lost, and start again.
+        let began = self.members.at(position).suspicion().and_then(|it| it.verification.began);
+        let is_slow = began.is_some_and(|began| self.has_contact_since(began));
         let record = self.members.at_mut(position);
         let incarnation = record.incarnation();
         let Some(suspicion) = &mut record.suspicion else { return false };
         let verification = &mut suspicion.verification;
-        verification.unanswered = verification.unanswered % PINGS + 1;
+        if verification.unanswered < PINGS || !is_slow {
+            verification.unanswered = verification.unanswered % PINGS + 1;
+        }
         if verification.unanswered == 1 {
             verification.began = Some(now);
         }
-        let Verification { began, unanswered, ping, .. } = *verification;
+        let Verification { unanswered, ping, .. } = *verification;
         let min = suspicion.min;
         let step = self.verification_step(min);
         self.rearm_suspicion(position, now + step, now + step * (PINGS + 1 - unanswered));
@@ -128,24 +155,73 @@ impl Membership {
         }
         let ping =
             self.send_ping(self.peer_at(position), Some(incarnation), now + step, Purpose::Verify);
-        if let Some(suspicion) = &mut self.members.at_mut(position).suspicion {
-            suspicion.verification.ping = Some(ping);
-        }
-        if unanswered == PINGS && began.is_some_and(|began| !self.trusts_silence_since(began, now))
+        let has_stream =
+            (unanswered == 1).then(|| self.verify_over_stream(position, ping, step * PINGS));
+        if let Some(Suspicion { verification, .. }) =
+            self.members.at_mut(position).suspicion.as_deref_mut()
         {
+            verification.ping = Some(ping);
+            verification.has_stream = has_stream.unwrap_or(verification.has_stream);
+        }
+        if unanswered == PINGS && !self.is_verified(position, now) {
             self.check_contact(now);
         }
         true
     }
 
+    /// Pings a suspect over a stream, and returns whether that was possible.
+    fn verify_over_stream(&mut self, position: usize, sequence: u32, timeout: Duration) -> bool {
+        let node = Arc::clone(&self.members.at(position).node);
+        let is_possible = self.io.count_exchanges(ExchangePurpose::VerifyPing) < MAX_STREAM_PINGS
+            && self.allows_stream_ping(&node);
+        if is_possible {
+            let kind = StreamRequestKind::Ping { sequence, timeout };
+            self.start_exchange(self.peer_at(position), kind, ExchangePurpose::VerifyPing);
+        }
+        is_possible
+    }
+
+    /// Handles the ack of a verification over a stream.
+    ///
+    /// The first ack may only have overtaken the refutation. After the second one, a push/pull carries the suspicion to
+    /// the member, and the next one brings its refutation.
+    pub(crate) fn verified_over_stream(&mut self, member: Peer) {
+        let acks = self.verification_answered(&member);
+        if acks > 1 && !self.io.is_exchanging(ExchangePurpose::Periodic) {
+            let kind = StreamRequestKind::PushPull { join: false };
+            self.start_exchange(member, kind, ExchangePurpose::Periodic);
+        }
+    }
+
+    /// Suspects a member against which more than silence speaks: its idle stream has closed and its port refuses
+    /// connections, or its address is silent while another process claims its name.
+    ///
+    /// No other member may be left to confirm the suspicion, so it has the minimum timeout.
+    pub(crate) fn suspect_on_evidence(&mut self, position: usize, now: Instant) {
+        let record = self.members.at(position);
+        let name = record.id.clone();
+        let own = self.local.id().clone();
+        let suspect = Suspect { incarnation: record.incarnation(), node: &name, from: &own };
+        self.suspect(&suspect, None, now);
+        if let Some(suspicion) = &mut self.members.at_mut(position).suspicion {
+            suspicion.verification.has_evidence = true;
+            let timeout = suspicion.min;
+            self.shorten_suspicion(position, timeout, now);
+        }
+    }
+
     /// Starts the verification again, because the member has answered. Its refutation may still be missing.
-    pub(crate) fn verification_answered(&mut self, member: &Peer) {
+    ///
+    /// Returns the number of answers in this suspicion.
+    pub(crate) fn verification_answered(&mut self, member: &Peer) -> u32 {
         let record = member.name.as_ref().and_then(|name| self.members.get_mut(name.as_str()));
-        let Some(suspicion) = record.and_then(|record| record.suspicion.as_mut()) else { return };
+        let Some(suspicion) = record.and_then(|record| record.suspicion.as_mut()) else { return 0 };
         if suspicion.verification.acks < MAX_ACKS {
             suspicion.verification.acks += 1;
             suspicion.verification.unanswered = 0;
+            suspicion.verification.has_evidence = false;
         }
+        suspicion.verification.acks
     }
 
     /// Marks a suspected member as dead, in the name of the member that has reported the death first.

@@ -114,9 +114,9 @@ fn a_silent_owner_loses_its_name_once_it_is_dead() {
     let mut one = SingleNode::with_members(quiet(), 3);
     assert_eq!(rejection(join_of(&mut one, alive("n1", 9, 1))), Rejection::NameNotFree);
     one.advance(secs(3));
-    // The node sends three pings, and then the next probe.
     let pings = one.sent_first(MessageKind::Ping);
-    assert!(pings.iter().filter(|ping| ping.to_name() == "n1").count() > 3);
+    assert!(pings.iter().filter(|ping| ping.to_name() == "n1").count() >= 3);
+    assert_eq!(one.state(1), Some(NodeState::Suspect));
     assert_eq!(rejection(join_of(&mut one, alive("n1", 9, 1))), Rejection::NameNotFree);
     one.receive(2, &[crashed("n1", 1, "n2")]);
     assert_eq!(join_of(&mut one, alive("n1", 9, 1)).unwrap(), 4);

@@ -143,13 +143,15 @@ fn any_answer_ends_the_inquiry() {
         }
         answer(&mut one, crashed, witnesses[3]);
         one.advance(ms(500));
-        assert_eq!((one.state(crashed), requests(&mut one).len()), (Some(NodeState::Alive), 0));
+        // The new incarnation of the third answer has no extensions, and so changes the ring of idle streams.
+        let dials = requests(&mut one).into_iter().filter(|it| it.kind != StreamRequestKind::Watch);
+        assert_eq!((one.state(crashed), dials.count()), (Some(NodeState::Alive), 0));
         assert_eq!(one.machine.stats().crash_inquiries_ended, 1);
     }
 }
 
 #[test]
-fn the_member_is_pinged_three_times_with_one_sequence_number() {
+fn the_member_is_pinged_five_times_with_one_sequence_number() {
     let (mut one, watched) = watching(20);
     let (crashed, stream) = watched[0];
     let ended = StreamResponse::Ended(StreamEnd::Closed);
@@ -165,7 +167,7 @@ fn the_member_is_pinged_three_times_with_one_sequence_number() {
             _ => None,
         })
         .collect();
-    assert_eq!(pings, [pings[0]; 3]);
+    assert_eq!(pings, [pings[0]; 5]);
     one.receive(crashed, &[ack(pings[0])]);
     assert_eq!(one.machine.stats().crash_inquiries_ended, 1);
 }
@@ -374,4 +376,24 @@ fn a_first_connection_without_an_answer_proves_nothing() {
     let stats = one.machine.stats();
     assert_eq!((stats.crash_inquiries, stats.crash_inquiries_ended), (1, 1));
     assert_eq!(stats.crashes_declared, 0);
+}
+
+#[test]
+fn the_last_survivor_counts_a_refusal_only_after_a_closed_stream() {
+    for (end, expected) in [(StreamEnd::Closed, 0), (StreamEnd::Failed, 3)] {
+        let (mut one, watched) = watching(3);
+        for (_, stream) in watched {
+            one.machine.handle_stream_response(stream, StreamResponse::Ended(end), one.now);
+        }
+        for _ in 0..150 {
+            for request in requests(&mut one) {
+                let (peer, message) = (request.to, "refused".to_owned());
+                let refused =
+                    StreamResponse::Failed(ExchangeError::Io { peer, message, refused: true });
+                one.machine.handle_stream_response(request.id, refused, one.now);
+            }
+            one.advance(ms(100));
+        }
+        assert_eq!(one.machine.live_members() - 1, expected, "{end:?}");
+    }
 }

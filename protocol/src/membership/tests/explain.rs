@@ -319,9 +319,17 @@ fn late_answers_are_distinguished_from_lost_ones() {
     until_found(&mut net, 0, 3, late);
     let text = explanation(&net, 0, 3);
     assert!(text.contains("it answers after the timeout (after 1.2 s)"), "{text}");
-    assert!(text.contains("; its answer arrived after 1.2 s"), "{text}");
     let one_way = |f: &Finding| matches!(f, Finding::OneWay { .. });
     assert_eq!(times_found(&mut net, (0..1, 3), secs(60), one_way), 0);
+}
+
+#[test]
+fn an_answer_after_the_end_of_its_probe_is_listed() {
+    let mut net = healthy(4);
+    net.slow = Some((3, ms(600)));
+    let lists_late_answer =
+        |net: &Net| explanation(net, 0, 3).contains("; its answer arrived after 1.2 s");
+    assert!(net.until(secs(60), lists_late_answer).is_some());
 }
 
 fn is_cut_off(finding: &Finding) -> bool {

@@ -24,7 +24,7 @@ fn is_current(net: &Net, of: usize) -> bool {
 }
 
 /// Returns how long it takes until all copies are current, in steps of 10 ms.
-fn converge(net: &mut Net, limit: Duration) -> Duration {
+pub(super) fn converge(net: &mut Net, limit: Duration) -> Duration {
     let began = net.elapsed();
     while !(0..net.hosts.len()).all(|of| is_current(net, of)) {
         assert!(net.elapsed() - began < limit, "the copies still differ after {limit:?}");

@@ -11,6 +11,7 @@ mod eager;
 mod explain;
 mod extensions;
 mod gossip;
+mod gray;
 mod join_leave;
 mod leave_messages;
 mod load;
@@ -33,6 +34,7 @@ mod suspicion;
 mod sync;
 mod sync_attacks;
 mod transitions;
+mod twins;
 mod user_rounds;
 mod user_state;
 mod verify;
@@ -439,6 +441,8 @@ fn event_name(event: &Event) -> String {
         Event::Refuted { incarnation, .. } => format!("refuted {incarnation}"),
         Event::Disagreement { member, .. } => format!("disagreement with {member}"),
         Event::StopWatching(_) => "stop watching".to_owned(),
+        Event::NameLost { .. } => "name lost".to_owned(),
+        Event::Restored => "restored".to_owned(),
         Event::PacketsLost { node, .. } => format!("packets lost {}", node.id),
     }
 }

@@ -86,6 +86,8 @@ pub(super) struct Net {
     pub(super) began: Instant,
     /// The delay in one direction.
     pub(super) delay: Duration,
+    /// A node whose links have this delay instead.
+    pub(super) slow: Option<(usize, Duration)>,
     /// Every packet with the index of its sender.
     pub(super) log: Vec<(usize, Sent)>,
     /// The nodes of the release before the extension field.
@@ -148,6 +150,7 @@ impl Net {
             now,
             began: now,
             delay: ms(5),
+            slow: None,
             log: Vec::new(),
             released: Vec::new(),
             zones: 0,
@@ -202,6 +205,10 @@ impl Net {
     }
 
     fn make(&mut self, i: usize) -> Membership {
+        self.make_named(i, id(i))
+    }
+
+    fn make_named(&mut self, i: usize, name: NodeId) -> Membership {
         self.seed += 1;
         let (mut config, seed) = (self.config.clone(), self.seed);
         if self.zones > 0 && !self.released.contains(&i) {
@@ -211,7 +218,7 @@ impl Net {
             true => Box::new(mesh::Connected),
             false => Box::new(()),
         };
-        Membership::new(config, id(i), addr(i), Bytes::new(), seed, self.now, app).unwrap()
+        Membership::new(config, name, addr(i), Bytes::new(), seed, self.now, app).unwrap()
     }
 
     pub(super) fn lose(&mut self, lost: impl FnMut(usize, usize, Kind) -> bool + 'static) {
@@ -232,6 +239,20 @@ impl Net {
         self.hosts[i].machine = self.make(i);
         self.hosts[i].up = true;
         self.drain(i);
+    }
+
+    /// Starts a new process with another name at this node's address.
+    pub(super) fn restart_as(&mut self, i: usize, name: NodeId) {
+        self.hosts[i].machine = self.make_named(i, name);
+        self.hosts[i].up = true;
+        self.drain(i);
+    }
+
+    /// Starts a new process whose run id and random choices equal those of this node's first one.
+    pub(super) fn restore(&mut self, i: usize, first_seed: u64) {
+        let seed = std::mem::replace(&mut self.seed, first_seed + i as u64);
+        self.restart(i);
+        self.seed = seed;
     }
 
     /// Suspends the process. Packets for it wait.
@@ -331,6 +352,8 @@ impl Net {
         if self.released.iter().any(|i| [flight.from(), flight.to()].contains(i)) {
             flight.drop_extensions();
         }
+        let slow = self.slow.filter(|(i, _)| [flight.from(), flight.to()].contains(i));
+        let time = slow.map_or(time, |(_, delay)| delay.max(time));
         self.next_flight += 1;
         self.flights.insert((self.now + time, self.next_flight), flight);
     }

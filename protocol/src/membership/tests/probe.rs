@@ -346,8 +346,9 @@ fn an_overdue_probe_begins_when_the_one_before_ends() {
     let first = one.next_ping();
     one.advance(ms(1300));
     one.receive(index(&first), &[ack(first.sequence())]);
-    let times: Vec<_> = one.sent_first(MessageKind::Ping).iter().map(|p| p.at).collect();
-    assert_eq!(times, [first.at + ms(1300)]);
+    let pings = one.sent_first(MessageKind::Ping);
+    assert_eq!(pings.iter().map(|p| p.at).collect::<Vec<_>>(), [first.at + ms(1300)]);
+    one.receive(index(&pings[0]), &[ack(pings[0].sequence())]);
     one.healthy = true;
     // The later ticks keep their times.
     one.advance(ms(1700));
@@ -496,7 +497,7 @@ impl Application for Picky {
 
 #[test]
 fn a_failed_probe_reports_every_path_that_it_tried() {
-    let mut one = SingleNode::with_members(quiet(), 3);
+    let mut one = SingleNode::with_members(Config { ring_probes: false, ..quiet() }, 3);
     let (ping, relayed) = fail_directly(&mut one);
     let target = index(&ping);
     let (id, _) = stream_ping(&mut one).unwrap();

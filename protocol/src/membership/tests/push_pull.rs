@@ -314,6 +314,7 @@ fn an_answer_of_another_kind_or_from_another_node_is_a_failure() {
 fn from_time_to_time_states_are_exchanged_with_a_random_live_member() {
     let mut config = quiet();
     config.push_pull_interval = secs(30);
+    config.stream_ping = false;
     let times = |others: usize, until: Duration| {
         let mut one = SingleNode::with_members(config.clone(), others);
         one.healthy = true;

@@ -68,3 +68,43 @@ fn a_full_guard_is_replaced_without_accepting_old_packets() {
     receive(&mut one, stamp(1), &[Message::User(b"again")]);
     assert!(one.events().is_empty());
 }
+
+#[test]
+fn a_stamp_that_is_far_behind_is_answered_with_the_highest_one() {
+    let mut one = SingleNode::with_app(quiet(), WithKeys);
+    let own = one.machine.io.own_session().unwrap();
+    let mut sender = ReplayGuard::new(SessionId::new(u64::MAX));
+    let stamps: Vec<_> = (0..20).map(|_| sender.stamp(own)).collect();
+    stamps.iter().for_each(|stamp| receive(&mut one, *stamp, &[]));
+    receive(&mut one, stamps[18], &[]);
+    assert_eq!(next_packet(&mut one), None);
+    receive(&mut one, stamps[0], &[]);
+    let mut bytes = Vec::new();
+    one.machine.poll_transmit(&mut bytes, &mut |_| ROOM).unwrap();
+    let mut reader = PacketReader::default();
+    let mut answer = reader.read(WireFormat::Native, &bytes[ROOM.head..]).unwrap();
+    assert_eq!(answer.take_stamp().and(answer.take_stamp()), Some(stamps[19]));
+}
+
+#[test]
+fn only_the_echo_of_an_unwritten_stamp_begins_a_new_run() {
+    for (is_written, expected) in [(true, 0), (false, 1)] {
+        let mut one = SingleNode::with_app(quiet(), WithKeys);
+        let own = one.machine.io.own_session().unwrap();
+        let mut sender = ReplayGuard::new(SessionId::new(u64::MAX));
+        if is_written {
+            receive(&mut one, sender.stamp(own), &[ping(1, "n1", 1)]);
+            assert!(next_packet(&mut one).is_some());
+        }
+        let mut bytes = Vec::new();
+        let mut writer =
+            PacketWriter::new(&mut bytes, Dialect::Native, false, Room { head: 0, ..ROOM });
+        let echo = ReplayGuard::new(own).stamp(sender.session());
+        assert!(writer.push_stamp(sender.stamp(own)) && writer.push_stamp(echo));
+        writer.finish();
+        one.machine.handle_packet(&peer(1), &bytes, one.now).unwrap();
+        let events = std::iter::from_fn(|| one.machine.poll_event());
+        assert_eq!(events.filter(|event| *event == Event::Restored).count(), expected);
+        assert_eq!(one.machine.io.own_session() == Some(own), is_written);
+    }
+}

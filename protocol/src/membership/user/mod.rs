@@ -52,4 +52,10 @@ impl UserBroadcasts {
             received: ReceivedMessages::default(),
         }
     }
+
+    /// Numbers the broadcasts from the start, under another run id.
+    pub(crate) fn begin_run(&mut self, epoch: u32) {
+        self.epoch = epoch;
+        self.last_sequence = 0;
+    }
 }

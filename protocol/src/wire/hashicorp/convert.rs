@@ -13,8 +13,8 @@ use super::msgpack::{ReadError, Reader};
 use super::{NATIVE_VERSION, kind};
 use crate::field_error::BodyError;
 use crate::message::{
-    Ack, Alive, Dead, ExtendedAlive, IndirectPing, Message, MessageKind, Nack, Ping, PingSource,
-    RemoteNode, Suspect,
+    Ack, Alive, Dead, ExtendedAlive, IndirectPing, LeaveOfRun, Message, MessageKind, Nack, Ping,
+    PingSource, RemoteNode, Suspect,
 };
 use crate::node::{Node, NodeState, Versions, canonical};
 use crate::wire::check::{self, address};
@@ -131,6 +131,7 @@ fn write_part(message: &Message<'_>, out: &mut Vec<u8>) {
             write(kind::SUSPECT, &body::Accusation { from, incarnation: *incarnation, node }, out);
         }
         Message::Dead(Dead { incarnation, node, from })
+        | Message::LeaveOfRun(LeaveOfRun { leave: Dead { incarnation, node, from }, .. })
         | Message::ProvenDead(Dead { incarnation, node, from }) => {
             let from = from.as_bytes().into();
             let node = node.as_bytes().into();

@@ -12,6 +12,10 @@ pub(crate) const MAX_VALUE_BYTES: usize = 64 * 1024;
 const COMPARE: u8 = 1;
 /// Bit 1 of the flags of a push: the receiver should not wait for further pushes before it pulls.
 const AT_ONCE: u8 = 2;
+/// Bit 2 of the flags of a push: the sender cannot pull from the receiver, which should deliver its own map.
+const DELIVER: u8 = 4;
+/// Bit 1 of the flags of a pull: deltas for the server follow, instead of versions.
+const DELIVERS: u8 = 2;
 /// Bit 0 of the flags of a pull: the client also wants the maps that it does not list.
 const WANTS_ALL: u8 = 1;
 /// Bit 0 of the flags of an answer: the server has further changes.
@@ -169,6 +173,8 @@ pub(crate) enum Compare {
     Later,
     /// It pulls at once.
     Now,
+    /// It compares nothing, and delivers its own map from the version that the push names.
+    Deliver,
 }
 
 /// The fields of a push before its deltas.
@@ -186,6 +192,7 @@ impl<'a> Push<'a> {
             Compare::No => 0,
             Compare::Later => COMPARE,
             Compare::Now => COMPARE | AT_ONCE,
+            Compare::Deliver => DELIVER,
         });
         self.sender.write(&mut out);
         out.extend_from_slice(deltas);
@@ -197,6 +204,7 @@ impl<'a> Push<'a> {
         let from = &mut Fields(body);
         let digest = from.array()?;
         let compare = match u8::read(from)? {
+            flags if flags & DELIVER != 0 => Compare::Deliver,
             flags if flags & COMPARE == 0 => Compare::No,
             flags if flags & AT_ONCE == 0 => Compare::Later,
             _ => Compare::Now,
@@ -209,25 +217,34 @@ impl<'a> Push<'a> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Pull<'a> {
     pub(crate) wants_all: bool,
+    pub(crate) delivers: bool,
     pub(crate) server: &'a str,
 }
 
 impl<'a> Pull<'a> {
     pub(crate) fn encode<'h>(&self, heads: impl Iterator<Item = Head<'h>>) -> Vec<u8> {
-        let mut out = vec![u8::from(self.wants_all) * WANTS_ALL];
+        let mut out =
+            vec![(u8::from(self.wants_all) * WANTS_ALL) | (u8::from(self.delivers) * DELIVERS)];
         self.server.write(&mut out);
         heads.for_each(|head| head.write(&mut out));
         out
     }
 
-    pub(crate) fn read(
-        body: &'a [u8],
-    ) -> Result<(Self, impl Iterator<Item = Result<Head<'a>, BodyError>>), BodyError> {
-        let mut from = Fields(body);
-        let wants_all = u8::read(&mut from)? & WANTS_ALL != 0;
-        let server = check::name(Field::read(&mut from)?)?;
-        Ok((Self { wants_all, server }, read_list(from, Head::read)))
+    /// Returns the fields, and the bytes of the versions or deltas.
+    pub(crate) fn read(body: &'a [u8]) -> Result<(Self, &'a [u8]), BodyError> {
+        let from = &mut Fields(body);
+        let flags = u8::read(from)?;
+        let server = check::name(Field::read(from)?)?;
+        Ok((
+            Self { wants_all: flags & WANTS_ALL != 0, delivers: flags & DELIVERS != 0, server },
+            from.0,
+        ))
     }
+}
+
+/// Reads the versions of a pull.
+pub(crate) fn read_heads(bytes: &[u8]) -> impl Iterator<Item = Result<Head<'_>, BodyError>> {
+    read_list(Fields(bytes), Head::read)
 }
 
 /// Returns the first byte of the answer to a pull. Deltas follow it.
@@ -277,11 +294,11 @@ mod tests {
             entries: ENTRIES.into()
         })]));
 
-        let pull = Pull { wants_all: true, server: "s" };
+        let pull = Pull { wants_all: true, delivers: false, server: "s" };
         let body = pull.encode([head].into_iter());
         assert_eq!(body, b"\x01\x01s\x01m\x01\x02\x03\x04\x07");
         let (read, heads) = Pull::read(&body).unwrap();
-        assert_eq!((read, heads.collect()), (pull, vec![Ok(head)]));
+        assert_eq!((read, read_heads(heads).collect()), (pull, vec![Ok(head)]));
     }
 
     #[test]

@@ -8,7 +8,7 @@ use clap::error::ErrorKind;
 use clap::{Parser, Subcommand, ValueEnum};
 use memberlist_protocol::WireFormat;
 use memberlist_simulator::experiment::{
-    convergence, dissemination, lifeguard, outages, swim, zones,
+    convergence, dissemination, gray, lifeguard, outages, swim, zones,
 };
 use memberlist_simulator::explore::Scenario;
 use memberlist_simulator::parallel::default_jobs;
@@ -121,6 +121,17 @@ pub(crate) enum Command {
         #[command(flatten)]
         shared: Shared,
     },
+    /// Measure wrong suspicions and detection times on slow, lossy, flapping and half-blocked networks
+    Gray {
+        /// The parts to run; all by default
+        #[arg(value_enum)]
+        parts: Vec<GrayPart>,
+        /// The number of runs of each case
+        #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
+        runs: u16,
+        #[command(flatten)]
+        shared: Shared,
+    },
     /// Measure the wall time and memory of a simulated cluster
     Scale {
         /// The number of members
@@ -146,7 +157,34 @@ impl Command {
                 | Self::Dissemination { .. }
                 | Self::Zones { .. }
                 | Self::Outages { .. }
+                | Self::Gray { .. }
         )
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum, Debug)]
+pub(crate) enum GrayPart {
+    /// A crash on a slow network, and during churn
+    Crashes,
+    /// Members without UDP
+    Blocked,
+    /// Packet loss at all members, and at one
+    Loss,
+    /// Members that are marked as not steady
+    Steady,
+    /// Packet loss and a join among 1,000 members
+    Large,
+}
+
+impl GrayPart {
+    pub(crate) fn part(self) -> gray::Part {
+        match self {
+            Self::Crashes => gray::Part::Crashes,
+            Self::Blocked => gray::Part::Blocked,
+            Self::Loss => gray::Part::Loss,
+            Self::Steady => gray::Part::Steady,
+            Self::Large => gray::Part::Large,
+        }
     }
 }
 
@@ -425,6 +463,7 @@ impl Args {
             | Command::Convergence { shared, .. }
             | Command::Dissemination { shared, .. }
             | Command::Outages { shared, .. }
+            | Command::Gray { shared, .. }
             | Command::Zones { shared, .. }
             | Command::Scale { shared, .. } => shared,
         }

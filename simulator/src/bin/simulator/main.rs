@@ -12,7 +12,7 @@ use std::process::ExitCode;
 
 use args::{Args, Command, ExploreArgs, Shared, TuningArg};
 use memberlist_simulator::experiment::{
-    Effort, convergence, dissemination, lifeguard, outages, scale, swim, zones,
+    Effort, convergence, dissemination, gray, lifeguard, outages, scale, swim, zones,
 };
 use memberlist_simulator::explore;
 use memberlist_simulator::parallel::Stop;
@@ -95,6 +95,13 @@ fn run(command: &Command, stop: Stop) -> ExitCode {
         }
         Command::Outages { grid, shared } => {
             experiment(shared, stop, |effort| outages::run(grid.outages(), effort))
+        }
+        Command::Gray { parts, runs, shared } => {
+            let parts = match parts.as_slice() {
+                [] => gray::Part::ALL.to_vec(),
+                parts => parts.iter().map(|part| part.part()).collect(),
+            };
+            experiment(shared, stop, |effort| gray::run(&parts, (*runs).into(), effort))
         }
         Command::Scale { nodes, seconds, mass_join, shared } => {
             let task = match mass_join {

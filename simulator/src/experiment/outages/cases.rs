@@ -6,6 +6,7 @@ use memberlist_protocol::{Config, SeedSchedule};
 use rand::RngExt;
 use rand::seq::SliceRandom;
 
+use super::super::limits::{self, Features};
 use super::super::{as_published, lan_link};
 use super::observer::Observer;
 use crate::network::{Delay, LinkModel, Network, ProcessId};
@@ -20,13 +21,6 @@ const WARM_UP: Duration = Duration::from_secs(20);
 /// A condition that takes longer counts as never met.
 const LIMIT: Duration = Duration::from_secs(300);
 const RESOLUTION: Duration = Duration::from_millis(10);
-
-/// The features of a cluster.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Features {
-    pub(super) has_mesh: bool,
-    pub(super) names_zones: bool,
-}
 
 /// A fault, and the placement of the members.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -53,10 +47,16 @@ pub(super) enum Case {
     Idle,
 }
 
-impl Case {
+impl limits::Case for Case {
+    type Figures = Figures;
+
     /// Only members that name their zones can choose a relay in a third zone.
-    pub(super) fn applies_to(self, features: Features) -> bool {
+    fn applies_to(self, features: Features) -> bool {
         self != Self::CutLink || features.names_zones
+    }
+
+    fn measure(self, features: Features, seed: u64, stop: &Stop) -> Figures {
+        measure(self, features, seed, stop)
     }
 }
 
@@ -82,7 +82,7 @@ struct Run {
     figures: Figures,
 }
 
-pub(super) fn measure(case: Case, features: Features, seed: u64, stop: &Stop) -> Figures {
+fn measure(case: Case, features: Features, seed: u64, stop: &Stop) -> Figures {
     let mut run = Run::start(case, features, &Config::lan(), seed, stop);
     let handshakes = run.world.network.handshakes();
     let zone = run.zone(run.zones[run.all[0] as usize]);

@@ -7,10 +7,12 @@ use crate::process::Process;
 
 /// The checks that a node makes for others at the same time.
 const MAX_DIALS: usize = 64;
-/// The probes of one round: 8 alive members, 8 suspects, the round robin, and one preferred member.
-const MAX_PROBES: usize = 18;
-/// One contact check, and the three pings with which an isolated node searches for members.
-const CONTACT_PINGS: usize = 4;
+/// The probes of one round: 8 alive members, 8 suspects, 8 repetitions, the round robin, and one preferred member.
+const MAX_PROBES: usize = 26;
+/// The pings with which an isolated node searches for members in each probe interval.
+const SEARCH_PINGS: usize = 3;
+/// The probe intervals for which these pings and contact checks wait.
+const CONTACT_INTERVALS: usize = 3;
 
 pub(crate) struct Limits;
 
@@ -55,13 +57,17 @@ impl Held {
             0 => 0,
             interval => config.probe_timeout.as_nanos().div_ceil(interval) as usize,
         };
+        let checks =
+            config.probe_interval.as_nanos().div_ceil(config.probe_timeout.as_nanos().max(1))
+                as usize;
+        let contact_pings = (SEARCH_PINGS + checks) * CONTACT_INTERVALS;
         let crash_checks = if config.crash_detection { names + MAX_DIALS } else { 0 };
         let limits = [
             ("relays", pending.relays, config.max_relays),
             (
                 "pings",
                 pending.pings,
-                config.max_relays + names + ticks + CONTACT_PINGS + crash_checks,
+                config.max_relays + names + ticks + contact_pings + crash_checks,
             ),
             // Eleven fixed timers, two for each probe, one for each suspicion, two for each ping, one for each
             // deferred join, and three for each check of a crash.
@@ -97,7 +103,7 @@ mod tests {
         let full = || {
             let mut pending = Pending::default();
             (pending.relays, pending.pings, pending.timers) =
-                (3, 3 + 10 + 1 + 4, 11 + 10 + 36 + 36);
+                (3, 3 + 10 + 1 + 15, 11 + 10 + 52 + 58);
             (pending.exchanges, pending.merges) = (2, 9);
             Held { pending, user_broadcasts: 4, tombstones: 5 }
         };
@@ -106,8 +112,8 @@ mod tests {
         let more: [(&str, Add); 7] = [
             ("4 relays; the limit is 3", |held| held.pending.relays += 1),
             // Each ping has two timers.
-            ("19 pings; the limit is 18", |held| held.pending.pings += 1),
-            ("94 timers; the limit is 93", |held| held.pending.timers += 1),
+            ("30 pings; the limit is 29", |held| held.pending.pings += 1),
+            ("132 timers; the limit is 131", |held| held.pending.timers += 1),
             ("5 user broadcasts; the limit is 4", |held| held.user_broadcasts += 1),
             ("6 tombstones; the limit is 5", |held| held.tombstones += 1),
             ("10 merges; the limit is 9", |held| held.pending.merges += 1),

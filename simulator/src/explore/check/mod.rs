@@ -169,7 +169,7 @@ impl Default for Checkers {
                 Box::new(budget::Budget),
                 Box::new(crash_evidence::CrashEvidence),
                 Box::new(wrong_death::WrongDeath),
-                Box::new(quiet::Quiet),
+                Box::new(quiet::Quiet::default()),
                 Box::new(detection::Detection::default()),
                 Box::new(spread::Spread::default()),
                 Box::new(stays_dead::StaysDead),

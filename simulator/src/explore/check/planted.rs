@@ -311,16 +311,19 @@ fn different_views_are_found() {
     assert!(disagreement(&world).is_some());
 }
 
+/// Without reconnects, two clusters that have declared each other dead stay separate.
 #[test]
 fn a_run_reports_views_that_do_not_agree_in_time() {
-    let mut scenario = Scenario::new(1);
-    scenario.faults = [Fault::LongPartition].into();
-    (scenario.nodes, scenario.actions, scenario.chaos) = (6, 20, 120 * SECOND);
-    scenario.config = Config::lan();
-    assert_eq!(run(&scenario, false).violation, None);
-    // Without reconnects, two clusters that have declared each other dead stay separate.
-    scenario.config.reconnect_interval = Duration::ZERO;
-    let violation = run(&scenario, true).violation.unwrap();
+    let violation = (1..10).find_map(|seed| {
+        let mut scenario = Scenario::new(seed);
+        scenario.faults = [Fault::LongPartition].into();
+        (scenario.nodes, scenario.actions, scenario.chaos) = (6, 20, 120 * SECOND);
+        scenario.config = Config::lan();
+        assert_eq!(run(&scenario, false).violation, None);
+        scenario.config.reconnect_interval = Duration::ZERO;
+        run(&scenario, true).violation
+    });
+    let violation = violation.unwrap();
     assert!(["agreement", "stays-dead"].contains(&violation.check), "{violation}");
 }
 

@@ -1,12 +1,36 @@
 //! After all views agree, nothing changes: there are no events about processes that no fault has touched since.
 
-use memberlist_protocol::Event;
+use std::collections::BTreeSet;
+
+use memberlist_protocol::{Event, NodeId};
 
 use super::{Check, CheckContext, Verdict};
 use crate::explore::actual_state::member_of;
 use crate::process::Process;
 
-pub(crate) struct Quiet;
+#[derive(Default)]
+pub(crate) struct Quiet {
+    /// The members that have marked themselves as not steady.
+    marked: BTreeSet<NodeId>,
+    /// The announcements in which members have cleared that mark, by name and incarnation.
+    cleared: BTreeSet<(NodeId, u32)>,
+}
+
+impl Quiet {
+    /// Returns whether the event is about the end of a mark, which comes five minutes after the member's last fault.
+    fn ends_mark(&mut self, process: &Process, event: &Event) -> bool {
+        let Event::Renewed(member) = event else { return false };
+        let announcement = (member.id().clone(), member.incarnation);
+        if *member.id() == process.name {
+            if !member.is_steady() {
+                self.marked.insert(process.name.clone());
+            } else if self.marked.remove(&process.name) {
+                self.cleared.insert(announcement.clone());
+            }
+        }
+        self.cleared.contains(&announcement)
+    }
+}
 
 impl Check for Quiet {
     fn name(&self) -> &'static str {
@@ -19,6 +43,9 @@ impl Check for Quiet {
         process: &Process,
         event: &Event,
     ) -> Verdict {
+        if self.ends_mark(process, event) {
+            return Ok(());
+        }
         let Some(calm) = context.calm.filter(|calm| calm.is_settled(context.at)) else {
             return Ok(());
         };

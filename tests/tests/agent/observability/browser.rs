@@ -39,6 +39,7 @@ fn the_page_shows_the_state_of_a_running_agent() {
     let mut page = Browser::start(program);
     page.open(&format!("http://{http}/"));
     members_are_shown_and_explained(&mut page);
+    page.until("an event from before the page was opened", &has_event("join b"));
     plots_are_updated(&mut page);
 
     let (hostile, _) = start(HOSTILE_NAME, &[&flags[..], &["--meta", HOSTILE_META]].concat());

@@ -46,7 +46,13 @@ fn the_state_contains_members_health_and_counters() {
     assert!(
         other["rtt_ms"].as_f64().unwrap() > 0.0 && other["since_seconds"].as_f64().unwrap() > 0.0
     );
-    assert!(other["incarnation"].is_u64(), "{other}");
+    assert!(other["incarnation"].is_u64() && other["steady"] == true, "{other}");
+    let is_join = |change: &Value| {
+        change["event"] == "join" && change["name"] == "b" && change["ago_seconds"].is_f64()
+    };
+    until(&http, "/state.json", "the join of b among the recent events", |answer| {
+        answer.json()["recent"].as_array().unwrap().iter().any(is_join)
+    });
     let stats = &state["stats"];
     assert_eq!(stats["members"]["alive"], 2, "{stats}");
     assert_eq!(stats["rtt_ms"][0][0], "b", "{stats}");

@@ -1,0 +1,38 @@
+//! A new run of a process whose memory was restored from a snapshot, as a virtual machine's can be.
+//!
+//! Such a process uses versions and counters for a second time, and members drop them as repetitions. It detects this
+//! when a member has a number of its run that it has not used yet: a version of its map, or the counter of a stamp.
+
+use std::time::Instant;
+
+use rand::RngExt;
+
+use super::refute::MISSED_ANNOUNCEMENTS;
+use crate::membership::table::members::seeded_rng;
+use crate::membership::{Event, MAX_INCARNATION, Membership};
+use crate::run_id::RunId;
+
+impl Membership {
+    /// Draws and announces a new run id. For the members, this is a restart.
+    pub(crate) fn begin_new_run(&mut self, now: Instant) {
+        // The evidence can be forged, so a run lasts at least for a probe interval.
+        if self.local.restored_at.is_some_and(|at| now < at + self.config.probe_interval) {
+            return;
+        }
+        self.local.restored_at = Some(now);
+        if let Some(seed) = self.app.fresh_seed() {
+            self.rng = seeded_rng(seed);
+        }
+        let run = self.rng.random();
+        self.local.run = RunId::new(run);
+        self.user.begin_run(run);
+        self.io.begin_run(self.local.run, self.rng.random());
+        if !self.local.has_left() {
+            self.local.incarnation =
+                (self.local.incarnation + MISSED_ANNOUNCEMENTS).min(MAX_INCARNATION);
+        }
+        self.io.push_event(Event::Restored);
+        self.announce_extensions(now);
+        self.move_own_map(now);
+    }
+}

@@ -1,0 +1,216 @@
+//! Twins: two running processes with one name.
+//!
+//! A member that receives a second record for a name shows it to the process that it lists. The twins then decide
+//! between themselves. Each one pings the other, and acks only if members list it at its address.
+//! A process that gets an ack gives up its name
+//!
+//! - if no member lists it, or
+//! - if the other one has the lower run id.
+//!
+//! So the two never both give up. The loser is silent from then on, and its members find a lost host. It sends no leave
+//! message, which would remove the winner too. It pings the winner over a stream from time to time. If that fails, it
+//! tries to join, and `admission` lets it in when the winner is gone.
+//!
+//! Both processes need [`Capability::YieldsName`].
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Instant;
+
+use super::LocalNode;
+use crate::extensions::{Capability, Extensions};
+use crate::membership::correct::Doubt;
+use crate::membership::io::answers::Answers;
+use crate::membership::io::exchange::Purpose as ExchangePurpose;
+use crate::membership::io::outgoing::Outgoing;
+use crate::membership::probe::pings::Purpose;
+use crate::membership::{Event, Membership, StreamRequestKind};
+use crate::message::{Alive, Ping};
+use crate::node::{Node, Peer, canonical};
+use crate::observe::Finding;
+
+/// The number of probe intervals without a sign of any member after which a node counts as not listed.
+const UNLISTED_INTERVALS: u32 = 5;
+/// The number of members that are asked in each probe interval whether they list this node.
+const ASKED_MEMBERS: usize = 8;
+/// The number of probe intervals for which a node pings its twin. The twin's record may be outdated.
+const CONTEST_INTERVALS: u32 = 10;
+/// The number of probe intervals between two pings of the loser.
+const CHECK_INTERVALS: u32 = 10;
+/// The loser also tries to join after this many answers of the winner, since the members may have lost the winner.
+const ANSWERS_PER_JOIN: u32 = 6;
+
+/// The other process with this node's name.
+#[derive(Debug)]
+pub(super) struct Twin {
+    node: Arc<Node>,
+    /// When this node received the twin's record. After the loss of the name, when it last pinged the winner.
+    since: Instant,
+    /// Whether a member has shown that it lists this node.
+    is_listed: bool,
+    has_won: bool,
+    /// The number of pings to the winner since this node last tried to join, or `None` if the last one has failed.
+    answers: Option<u32>,
+}
+
+impl LocalNode {
+    /// Returns whether another process owns this node's name.
+    pub(crate) fn has_lost_name(&self) -> bool {
+        self.twin.as_ref().is_some_and(|twin| twin.has_won)
+    }
+
+    /// Returns whether this node has lost its name, and tries to join because the winner seems to be gone.
+    pub(crate) fn misses_winner(&self) -> bool {
+        !self.stays_out()
+            && self.twin.as_ref().is_some_and(|twin| twin.has_won && twin.answers.is_none())
+    }
+
+    /// Returns whether this node has received the record of a twin at this address before. The twin repeats it.
+    pub(crate) fn has_met_twin_at(&self, addr: SocketAddr, now: Instant) -> bool {
+        self.twin.as_ref().is_some_and(|twin| twin.node.addr == addr && twin.since < now)
+    }
+}
+
+/// Returns whether two records with one name come from two processes that can decide between themselves.
+fn are_twins(one: &Node, other: &Node) -> bool {
+    one.addr != other.addr
+        && one.run_id() != other.run_id()
+        && one.supports(Capability::YieldsName)
+        && other.supports(Capability::YieldsName)
+}
+
+fn with_extensions(node: Node, extensions: &[u8]) -> Node {
+    Node { extensions: Extensions::from_bytes(extensions).unwrap_or_default(), ..node }
+}
+
+impl Membership {
+    /// Shows a claim to the name of a live member to this member.
+    pub(crate) fn introduce_twins(&mut self, claim: &Node, extensions: &[u8], now: Instant) {
+        let Some(position) = self.members.position(&claim.id) else { return };
+        let claim = with_extensions(claim.clone(), extensions);
+        let is_twin =
+            !self.is_self(&claim.id) && are_twins(&self.members.at(position).node, &claim);
+        if is_twin && self.allows_answer(now) {
+            // The incarnation does not matter to the twins. The lowest one changes no record.
+            self.show_record(self.peer_at(position), Doubt::Announcement(1, Arc::new(claim)), now);
+        }
+    }
+
+    /// Starts to ping the process of an announcement with this node's name, if it may be a twin.
+    pub(crate) fn note_twin(&mut self, alive: &Alive<'_>, extensions: &[u8], now: Instant) {
+        // A node without members is not listed, and its joins are rejected.
+        if self.local.has_left() || self.members.live() == 1 {
+            return;
+        }
+        let node = alive.to_node().map(|node| with_extensions(node, extensions));
+        let Some(node) = node.filter(|node| are_twins(&self.own_record().node, node)) else {
+            return;
+        };
+        match &mut self.local.twin {
+            // The first record may be that of an earlier run.
+            Some(twin) if twin.node.addr == node.addr => twin.node = Arc::new(node),
+            Some(_) => {}
+            None => {
+                let node = Arc::new(node);
+                let twin =
+                    Twin { node, since: now, is_listed: false, has_won: false, answers: Some(0) };
+                self.local.twin = Some(twin);
+            }
+        }
+    }
+
+    /// Pings the twin. Call it in each probe interval.
+    pub(crate) fn check_twin(&mut self, now: Instant) {
+        let interval = self.config.probe_interval;
+        let stays_out = self.local.stays_out();
+        let Some(twin) = &mut self.local.twin else { return };
+        if twin.has_won {
+            if twin.since + interval * CHECK_INTERVALS <= now && !stays_out {
+                twin.since = now;
+                let to = Peer::named(twin.node.addr, twin.node.id.clone());
+                let kind =
+                    StreamRequestKind::Ping { sequence: 0, timeout: interval * UNLISTED_INTERVALS };
+                self.start_exchange(to, kind, ExchangePurpose::WinnerPing);
+            }
+        } else if twin.since + interval * CONTEST_INTERVALS <= now || self.local.has_left {
+            self.local.twin = None;
+        } else {
+            let to = Peer::named(twin.node.addr, twin.node.id.clone());
+            let asked = if twin.is_listed { 0 } else { ASKED_MEMBERS };
+            for position in self.select(now).any_alive(asked, |_| true) {
+                self.send_later(Outgoing::View { to: self.peer_at(position), ask: true });
+            }
+            // The ping comes first, since it makes the twin accept updates from this address.
+            self.send_ping(to.clone(), None, now + interval * UNLISTED_INTERVALS, Purpose::Twin);
+            self.show_record(to, Doubt::Announcement(1, Arc::clone(&self.own_record().node)), now);
+        }
+    }
+
+    /// Handles the end of a ping to the process with this node's name. Tries to join if that process seems to be gone.
+    pub(crate) fn winner_pinged(&mut self, has_answered: bool, now: Instant) {
+        let Some(twin) = self.local.twin.as_mut().filter(|twin| twin.has_won) else { return };
+        let answers = twin.answers.map_or(1, |answers| (answers + 1) % ANSWERS_PER_JOIN);
+        twin.answers = has_answered.then_some(answers);
+        let is_due = !has_answered || answers == 0;
+        let is_joining = self.io.is_exchanging(ExchangePurpose::Join) || self.joins.deferred() > 0;
+        if is_due && !is_joining && !self.local.stays_out() {
+            if let Some(position) = self.select(now).any_alive(1, |_| true).pop() {
+                self.join(self.peer_at(position));
+            }
+        }
+    }
+
+    pub(crate) fn is_from_twin(&self, ping: &Ping<'_>) -> bool {
+        ping.source.is_some_and(|source| {
+            let is_elsewhere = || {
+                canonical(source.addr) != self.own_record().node.addr
+                    && !self.local.was_at(source.addr)
+            };
+            self.is_self(source.node) && is_elsewhere()
+        })
+    }
+
+    /// Records that a member lists this node at its address: it has pinged this node, or answered its request for a view.
+    pub(crate) fn note_listed(&mut self, now: Instant) {
+        if let Some(twin) = &mut self.local.twin {
+            // Packets from before a pause arrive at the start of the contest.
+            twin.is_listed |= now > twin.since + self.config.probe_interval;
+        }
+    }
+
+    pub(crate) fn answer_twin(&mut self, from: &Peer, sequence: u32, answers: &mut Answers) {
+        let is_listed = self.local.twin.as_ref().is_some_and(|twin| twin.is_listed);
+        if is_listed && !self.local.has_left() && self.take_answer(answers) {
+            let (to, dialect) = (from.clone(), answers.dialect);
+            let payload = Default::default();
+            self.send_later(Outgoing::Ack { to, dialect, sequence, payload, piggyback: false });
+        }
+    }
+
+    /// Handles an ack of the twin, which shows that members list it.
+    pub(crate) fn twin_answered(&mut self, now: Instant) {
+        let Some(twin) = self.local.twin.as_ref().filter(|_| !self.local.has_left()) else {
+            return;
+        };
+        let has_waited = twin.since + self.config.probe_interval * UNLISTED_INTERVALS <= now;
+        let is_unlisted = has_waited && !twin.is_listed;
+        if is_unlisted || twin.node.run_id() < Some(self.local.run) {
+            let owner = Arc::clone(&twin.node);
+            self.local.twin =
+                Some(Twin { since: now, has_won: true, node: Arc::clone(&owner), ..*twin });
+            self.local.has_left = true;
+            self.local.is_returning = true;
+            self.prober.abandon_probes(&mut self.timers);
+            self.stop_acting(now);
+            let update = self.gossip.remove_update(&self.local.id);
+            self.io.report_sent(update);
+            self.io.push_event(Event::NameLost { owner });
+        }
+    }
+
+    /// Returns the finding of a node that has lost its name.
+    pub(crate) fn twin_finding(&self) -> Option<Finding> {
+        let twin = self.local.twin.as_ref().filter(|twin| twin.has_won)?;
+        Some(Finding::NameLost { owner: twin.node.addr })
+    }
+}

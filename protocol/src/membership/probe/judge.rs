@@ -1,0 +1,107 @@
+//! The verdict on a probe without an answer. The [parent module](super) gives the reasons.
+
+/// The number of failed probes in a row that a suspicion needs, if other packets are lost too. Each point of the health
+/// score adds one, since a degraded node is probably the cause.
+const PROBES_IF_LOSSY: u32 = 3;
+/// The same number after a false alarm, which a short pause or the loss of a few packets can cause.
+const PROBES_AFTER_FALSE_ALARM: u32 = 2;
+
+/// The circumstances of a probe without an answer.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Silence {
+    /// Whether another node has answered meanwhile.
+    pub(super) had_answer: bool,
+    /// Whether the silence counts: another node has answered, or this node does not wait for that (see `isolation`).
+    pub(super) is_trusted: bool,
+    pub(super) health_score: u32,
+    /// Whether the contact check of this probe was answered.
+    pub(super) has_contact: bool,
+    /// The number of relays that were asked for a nack.
+    pub(super) relays: u32,
+    /// The number of these relays that sent none.
+    pub(super) silent_relays: u32,
+    /// The number of failed probes of the member in a row, including this one.
+    pub(super) in_a_row: u32,
+    /// Whether a recent failed probe has proved wrong, because its member has answered or refuted since.
+    pub(super) had_false_alarm: bool,
+    /// Whether the next round can probe the member again. That needs ring probes, and a member that is not suspect.
+    pub(super) can_repeat: bool,
+    pub(super) has_mass_failure: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Verdict {
+    /// The probe shows nothing about the member.
+    Isolated,
+    ProbeAgain,
+    Suspect,
+}
+
+/// Returns the verdict, and the change of this node's health score.
+pub(super) fn judge(silence: &Silence) -> (Verdict, i32) {
+    let needed = match silence {
+        Silence { can_repeat: false, .. } => 1,
+        Silence { silent_relays: 1.., had_answer: true, .. } => {
+            PROBES_IF_LOSSY + silence.health_score
+        }
+        Silence { had_false_alarm: true, .. } => PROBES_AFTER_FALSE_ALARM,
+        _ => 1,
+    };
+    let verdict = match silence.is_trusted {
+        false => Verdict::Isolated,
+        true if silence.in_a_row < needed => Verdict::ProbeAgain,
+        true => Verdict::Suspect,
+    };
+    let health_change = match silence.has_contact {
+        // The silent relays may be lost too.
+        true => -i32::from(silence.has_mass_failure),
+        // Healthy relays send a nack, so a missing one is a sign that this node is slow. Without such relays, each failed
+        // probe counts, as in Go.
+        false if silence.relays > 0 => silence.silent_relays as i32,
+        false => 1,
+    };
+    (verdict, health_change)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Verdict::*;
+    use super::*;
+
+    const LOST_HOST: Silence = Silence {
+        had_answer: true,
+        is_trusted: true,
+        health_score: 0,
+        has_contact: true,
+        relays: 3,
+        silent_relays: 0,
+        in_a_row: 1,
+        had_false_alarm: false,
+        can_repeat: true,
+        has_mass_failure: false,
+    };
+    const LOSSY: Silence = Silence { silent_relays: 2, has_contact: false, ..LOST_HOST };
+
+    #[test]
+    fn silence_counts_only_if_an_answer_could_have_arrived() {
+        let table = [
+            (LOST_HOST, Suspect, 0),
+            (Silence { had_false_alarm: true, ..LOST_HOST }, ProbeAgain, 0),
+            (Silence { had_false_alarm: true, in_a_row: 2, ..LOST_HOST }, Suspect, 0),
+            (LOSSY, ProbeAgain, 2),
+            (Silence { in_a_row: 2, ..LOSSY }, ProbeAgain, 2),
+            (Silence { in_a_row: 3, ..LOSSY }, Suspect, 2),
+            (Silence { in_a_row: 4, health_score: 2, ..LOSSY }, ProbeAgain, 2),
+            (Silence { in_a_row: 5, health_score: 2, ..LOSSY }, Suspect, 2),
+            (Silence { had_answer: false, ..LOSSY }, Suspect, 2),
+            (Silence { can_repeat: false, ..LOSSY }, Suspect, 2),
+            (Silence { has_contact: true, ..LOSSY }, ProbeAgain, 0),
+            (Silence { has_contact: true, has_mass_failure: true, ..LOSSY }, ProbeAgain, -1),
+            (Silence { is_trusted: false, silent_relays: 3, in_a_row: 3, ..LOSSY }, Isolated, 3),
+            (Silence { relays: 0, has_contact: false, ..LOST_HOST }, Suspect, 1),
+        ];
+        for (silence, verdict, health_change) in table {
+            assert_eq!(judge(&silence), (verdict, health_change), "{silence:?}");
+        }
+    }
+}

@@ -1,0 +1,294 @@
+//! Networks that half work: slow, lossy, flapping or half blocked. The simulator's experiment `gray` has large clusters.
+
+use super::maps::{converge, copy, set};
+use super::*;
+use crate::{AddressFault, Finding, StateBatch};
+
+fn running(n: usize, seed: u64) -> Net {
+    let mut net = Net::complete(n, Config::lan(), false, seed);
+    net.run(secs(5));
+    net
+}
+
+fn count_events(net: &Net, wanted: impl Fn(&Event) -> bool) -> usize {
+    net.hosts.iter().flat_map(|host| &host.events).filter(|(_, event)| wanted(event)).count()
+}
+
+fn deaths(net: &Net) -> usize {
+    count_events(net, |event| matches!(event, Event::Gone(_)))
+}
+
+fn findings(net: &Net, at: usize) -> Vec<Finding> {
+    net.hosts[at].machine.health(net.now).findings
+}
+
+#[test]
+fn a_crash_is_found_while_round_trips_exceed_the_probe_interval() {
+    for (n, delay) in [(5, 600), (5, 1500), (20, 1000)] {
+        let mut net = running(n, 1);
+        net.delay = ms(delay);
+        net.run(secs(60));
+        net.crash(n - 1);
+        let is_removed =
+            |net: &Net| (0..n - 1).all(|i| net.state(i, n - 1).is_none_or(NodeState::is_gone));
+        assert!(net.until(secs(45), is_removed).is_some(), "{n} members, {delay} ms");
+        assert_eq!(deaths(&net), n - 1);
+    }
+}
+
+#[test]
+fn the_probe_interval_stays_long_enough_for_a_slow_network() {
+    let mut net = running(6, 1);
+    net.delay = ms(600);
+    net.run(secs(30));
+    let failed = |net: &Net| net.hosts.iter().map(|it| it.machine.stats().probes_failed).sum();
+    let before: u64 = failed(&net);
+    net.run(secs(60));
+    assert_eq!(failed(&net), before);
+    net.delay = ms(1);
+    let is_healthy = |net: &Net| net.hosts.iter().all(|it| it.machine.health(net.now).is_healthy());
+    assert!(net.until(secs(10), is_healthy).is_some());
+}
+
+#[test]
+fn a_member_with_a_slow_link_suspects_no_other_member() {
+    let mut net = running(7, 1);
+    net.slow = Some((6, ms(1100)));
+    net.run(secs(180));
+    let is_wrong =
+        |event: &Event| matches!(event, Event::Suspected(member) if *member.id() != id(6));
+    assert_eq!(count_events(&net, is_wrong), 0);
+}
+
+#[test]
+fn a_node_finds_its_only_reachable_member_on_a_slow_network() {
+    let mut net = running(10, 1);
+    net.delay = ms(550);
+    net.lose(|from, to, _| from > 1 || to > 1);
+    let limit = Config::lan().isolation_timeout;
+    assert!(net.until(limit, |net| net.hosts[0].machine.live_members() == 2).is_some());
+}
+
+#[test]
+fn a_reported_death_waits_for_the_answers_of_a_slow_network() {
+    let mut net = running(6, 1);
+    net.delay = ms(1400);
+    net.run(secs(60));
+    let incarnation = net.hosts[3].machine.own().incarnation;
+    let report = packet(&[dead("n3", incarnation, "n1")]);
+    net.call(0, |machine, now| machine.handle_packet(&peer(1), &report, now)).unwrap();
+    net.run(secs(30));
+    assert_eq!(deaths(&net), 0);
+}
+
+#[test]
+fn the_update_about_a_reaped_member_is_not_sent_later() {
+    let mut one = SingleNode::with_members(quiet(), 1);
+    one.receive(1, &[dead("n1", 1, "n1")]);
+    one.advance(secs(60));
+    assert_eq!(one.machine.queued_broadcasts().0, 0);
+}
+
+#[test]
+fn members_and_maps_arrive_without_packets() {
+    let blocks: [fn(usize, usize) -> bool; 3] = [|_, to| to == 3, |from, _| from == 3, |_, _| true];
+    for is_blocked in blocks {
+        let mut net = running(8, 1);
+        net.lose(move |from, to, kind| kind != Kind::Stream && is_blocked(from, to));
+        (0..8).for_each(|i| set(&mut net, i, "key", 10));
+        converge(&mut net, secs(30));
+        net.add_hosts(1);
+        net.call(8, |machine, _| machine.join(peer(0)));
+        assert!(net.until(secs(15), |net| net.agree_on(&Vec::from_iter(0..9))).is_some());
+        net.run(secs(20));
+        assert!(findings(&net, 3).iter().any(|it| matches!(it, Finding::PacketsBlocked(_))));
+        assert_eq!(
+            (deaths(&net), count_events(&net, |it| matches!(it, Event::Disagreement { .. }))),
+            (0, 0)
+        );
+    }
+}
+
+#[test]
+fn a_reported_death_spares_a_member_that_only_streams_reach() {
+    let mut net = running(6, 1);
+    net.lose(|from, to, kind| kind != Kind::Stream && (from == 3 || to == 3));
+    let report = packet(&[dead("n3", 1, "n1")]);
+    net.call(0, |machine, now| machine.handle_packet(&peer(1), &report, now)).unwrap();
+    net.run(secs(60));
+    assert_eq!((deaths(&net), net.agree_on(&Vec::from_iter(0..6))), (0, true));
+}
+
+#[test]
+fn an_owner_that_accepts_no_streams_delivers_its_map() {
+    let mut net = running(4, 1);
+    net.lose(|_, to, kind| kind == Kind::Stream && to == 3);
+    set(&mut net, 3, "large", 3000);
+    converge(&mut net, secs(30));
+}
+
+#[test]
+fn without_any_streams_small_changes_arrive_and_health_names_the_member() {
+    let mut net = running(2, 1);
+    net.lose(|_, _, kind| matches!(kind, Kind::Stream | Kind::Packet(MessageKind::MemberState)));
+    set(&mut net, 1, "small", 10);
+    net.run(secs(1));
+    net.lose(|_, _, kind| kind == Kind::Stream);
+    converge(&mut net, secs(30));
+    set(&mut net, 1, "large", 3000);
+    net.run(secs(30));
+    assert_eq!(
+        (copy(&net, 0, 1).len(), findings(&net, 0)),
+        (1, vec![Finding::StreamsBlocked(id(1))])
+    );
+}
+
+#[test]
+fn a_joiner_does_not_gossip_the_table_of_its_seed() {
+    let mut net = running(30, 1);
+    net.add_hosts(1);
+    net.call(30, |machine, _| machine.join(peer(0)));
+    net.until(secs(1), |net| net.hosts[30].machine.live_members() == 31).unwrap();
+    assert_eq!(net.hosts[30].machine.queued_broadcasts().0, 1);
+}
+
+#[test]
+fn a_member_with_a_flapping_link_is_not_steady_until_five_minutes_after_its_repair() {
+    let mut net = running(6, 1);
+    let marks = |net: &Net| {
+        let is_marked = |host: &&net::Host| !host.machine.member("n1").unwrap().is_steady();
+        net.hosts.iter().filter(is_marked).count()
+    };
+    for expected in [0, 0, 6, 6] {
+        net.lose(|from, to, _| from == 1 || to == 1);
+        net.run(secs(15));
+        net.lose_nothing();
+        net.run(secs(15));
+        assert_eq!(marks(&net), expected);
+    }
+    assert_eq!(net.hosts[0].machine.gauges(net.now).unsteady_members, 1);
+    net.run(secs(270));
+    assert_eq!(marks(&net), 6);
+    net.run(secs(30));
+    assert_eq!((marks(&net), count_events(&net, |it| matches!(it, Event::Updated(_)))), (0, 0));
+}
+
+#[test]
+fn the_last_survivor_admits_the_replacements_of_its_members() {
+    for n in [4, 12] {
+        let mut net = running(n, 1);
+        net.lose(move |from, to, _| (1..n).contains(&from) || (1..n).contains(&to));
+        net.run(secs(5));
+        net.add_hosts(n - 1);
+        for i in 1..n {
+            net.crash(i);
+            net.restart_as(n - 1 + i, id(i));
+            net.call(n - 1 + i, |machine, _| machine.join(peer(0)));
+        }
+        let has_moved = |net: &Net, i| {
+            let member = net.hosts[0].machine.member(&name(i));
+            member.is_some_and(|it| it.addr() == addr(n - 1 + i) && it.state == NodeState::Alive)
+        };
+        assert!(
+            net.until(secs(15), |net| (1..n).all(|i| has_moved(net, i))).is_some(),
+            "{n} members"
+        );
+    }
+}
+
+#[test]
+fn two_members_at_one_address_die_once_and_are_reported() {
+    let mut one = SingleNode::with_members(quiet(), 1);
+    one.receive(1, &[Message::Alive(alive("n2", 1, 1))]);
+    for _ in 0..600 {
+        one.advance(ms(100));
+        // The other member answers each ping, and the pinged one refutes its death.
+        for ping in one.sent_first(MessageKind::Ping) {
+            one.receive(1, &[nack(ping.sequence())]);
+            let incarnation = one.machine.member(ping.to_name()).unwrap().incarnation;
+            one.receive(1, &[Message::Alive(alive(ping.to_name(), 1, incarnation + 1))]);
+        }
+    }
+    assert_eq!(one.machine.stats().members_lost, 1);
+    let shared = AddressFault::Shared { addr: addr(1), members: [id(1), id(2)] };
+    assert!(one.machine.health(one.now).findings.contains(&Finding::Address(shared)));
+}
+
+#[test]
+fn a_node_does_not_keep_declaring_the_death_of_a_member_with_its_own_address() {
+    let mut one = SingleNode::with_members(quiet(), 1);
+    one.receive(1, &[Message::Alive(alive("n2", 0, 1))]);
+    for _ in 0..300 {
+        one.advance(ms(100));
+        for ping in one.sent_first(MessageKind::Ping) {
+            if ping.to_name() == "n1" {
+                one.receive(1, &[ack(ping.sequence())]);
+                continue;
+            }
+            one.receive(0, &[nack(ping.sequence())]);
+            let incarnation = one.machine.member("n2").unwrap().incarnation;
+            one.receive(1, &[Message::Alive(alive("n2", 0, incarnation + 1))]);
+        }
+    }
+    assert_eq!(one.machine.stats().members_lost, 1);
+}
+
+#[test]
+fn the_leave_message_of_an_earlier_run_removes_no_running_process() {
+    let mut net = running(4, 1);
+    let leave = Dead { incarnation: 1, node: "n3", from: "n3" };
+    let forward = |net: &mut Net, run| {
+        let bytes = packet(&[Message::LeaveOfRun(crate::message::LeaveOfRun { leave, run })]);
+        net.call(0, |machine, now| machine.handle_packet(&peer(1), &bytes, now)).unwrap();
+    };
+    forward(&mut net, crate::RunId::new(7));
+    net.run(secs(30));
+    assert_eq!(deaths(&net), 0);
+
+    let mut net = running(4, 1);
+    let run = net.hosts[3].machine.local.run();
+    forward(&mut net, run);
+    assert_eq!(net.state(0, 3), Some(NodeState::Left));
+}
+
+#[test]
+fn a_process_that_returns_to_a_snapshot_begins_a_new_run() {
+    let write = |net: &mut Net, key: &str| {
+        let batch = StateBatch::new().set(key, "value");
+        net.call(3, |machine, now| machine.update_state(&batch, now)).unwrap();
+    };
+    let mut net = running(4, 1);
+    let nodes: Vec<_> = net.hosts.iter().map(|host| host.machine.own().node).collect();
+    ["first", "second", "third"].into_iter().for_each(|key| write(&mut net, key));
+    converge(&mut net, secs(5));
+    net.restore(3, 1);
+    net.call(3, |machine, now| machine.testing_adopt(&nodes, now));
+    write(&mut net, "first");
+    assert_eq!(net.hosts[3].machine.own().run_id(), nodes[3].run_id());
+    converge(&mut net, secs(5));
+    assert_ne!(net.hosts[0].machine.member("n3").unwrap().run_id(), nodes[3].run_id());
+    assert_eq!((copy(&net, 0, 3).len(), count_events(&net, |it| *it == Event::Restored)), (1, 1));
+}
+
+#[test]
+fn a_node_is_reached_while_members_ping_it() {
+    assert_eq!(running(1, 1).call(0, |machine, now| machine.is_reached(now)), None);
+    let mut net = running(4, 1);
+    assert_eq!(net.call(0, |machine, now| machine.is_reached(now)), Some(true));
+    net.lose(|_, to, _| to == 0);
+    net.run(secs(11));
+    assert_eq!(net.call(0, |machine, now| machine.is_reached(now)), Some(false));
+}
+
+#[test]
+fn another_node_at_the_address_of_a_former_seed_is_reported_and_not_joined() {
+    let mut one = SingleNode::with_members(quiet(), 2);
+    one.receive(1, &[dead("n1", 1, "n1")]);
+    one.machine.check_seeds(vec![peer(1)], one.now);
+    one.drain();
+    let ping = one.sent_first(MessageKind::Ping).pop().unwrap();
+    one.receive(1, &[nack(ping.sequence())]);
+    let fault = AddressFault::ReplacedSeed { addr: addr(1), former: id(1) };
+    assert!(one.events().contains(&Event::AddressFault(fault)));
+    assert_eq!(one.machine.poll_stream_request(), None);
+}

@@ -1,0 +1,61 @@
+//! The source address of packets.
+//!
+//! A socket on a wildcard address sends from the address that the route prefers. Members drop acks from any address but
+//! the advertised one, so each packet names its source. Only Linux is supported.
+
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+
+use memberlist_transport::canonical_addr;
+use tokio::io::Interest;
+
+use crate::sockets::Udp;
+
+/// Sends a packet without waiting, from the advertised address `own` if that can be its source.
+pub(crate) fn try_send(
+    udp: &Udp,
+    own: Option<IpAddr>,
+    packet: &[u8],
+    to: SocketAddr,
+) -> io::Result<usize> {
+    let peer = canonical_addr(to).ip();
+    let fits =
+        |own: &IpAddr| own.is_ipv4() == peer.is_ipv4() && !own.is_loopback() && !peer.is_loopback();
+    let source = own.filter(|own| {
+        cfg!(target_os = "linux") && udp.local.addr.ip().is_unspecified() && fits(own)
+    });
+    let sent = source
+        .map(|from| udp.socket.try_io(Interest::WRITABLE, || send_from(udp, from, packet, to)));
+    // The machine may have lost the address since the last check. Other errors repeat.
+    sent.and_then(Result::ok).map_or_else(|| udp.socket.try_send_to(packet, to), Ok)
+}
+
+#[cfg(target_os = "linux")]
+fn send_from(udp: &Udp, from: IpAddr, packet: &[u8], to: SocketAddr) -> io::Result<usize> {
+    use std::os::fd::AsRawFd;
+
+    use nix::libc::{in_addr, in_pktinfo, in6_addr, in6_pktinfo};
+    use nix::sys::socket::{ControlMessage, MsgFlags, SockaddrStorage, sendmsg};
+
+    let send = |source: ControlMessage<'_>| {
+        let content = [io::IoSlice::new(packet)];
+        let to = SockaddrStorage::from(to);
+        Ok(sendmsg(udp.socket.as_raw_fd(), &content, &[source], MsgFlags::empty(), Some(&to))?)
+    };
+    let from = match from {
+        IpAddr::V4(ip) if to.is_ipv4() => {
+            let ipi_spec_dst = in_addr { s_addr: u32::from_ne_bytes(ip.octets()) };
+            let info = in_pktinfo { ipi_ifindex: 0, ipi_spec_dst, ipi_addr: in_addr { s_addr: 0 } };
+            return send(ControlMessage::Ipv4PacketInfo(&info));
+        }
+        IpAddr::V4(ip) => ip.to_ipv6_mapped(),
+        IpAddr::V6(ip) => ip,
+    };
+    let info = in6_pktinfo { ipi6_addr: in6_addr { s6_addr: from.octets() }, ipi6_ifindex: 0 };
+    send(ControlMessage::Ipv6PacketInfo(&info))
+}
+
+#[cfg(not(target_os = "linux"))]
+fn send_from(_: &Udp, _: IpAddr, _: &[u8], _: SocketAddr) -> io::Result<usize> {
+    Err(io::ErrorKind::Unsupported.into())
+}
