@@ -93,11 +93,26 @@ impl Handler {
 
 /// Runs the handlers for all events, one after the other as Serf does. Ends after the last event of the member.
 pub(super) async fn run(serf: Serf<AnyTransport>, events: Subscription, handlers: Vec<Handler>) {
+    let (serf, handlers) = (&serf, &handlers);
+    let is_wanted = |call: &Call| handlers.iter().any(|handler| handler.is_for(call));
+    let run_scripts = |call: Call| async move {
+        for handler in handlers.iter().filter(|handler| handler.is_for(&call)) {
+            run_one(serf, &call, &handler.script).await;
+        }
+    };
+    dispatch(events, is_wanted, run_scripts).await;
+}
+
+/// Queues the wanted calls, and passes one at a time to `handle`.
+async fn dispatch<F: Future<Output = ()>>(
+    events: Subscription,
+    is_wanted: impl Fn(&Call) -> bool,
+    mut handle: impl FnMut(Call) -> F,
+) {
     let (sender, mut calls) = mpsc::channel(MAX_WAITING_CALLS);
     let dropped = AtomicU64::new(0);
     let queue = |call: Call| {
-        let is_wanted = handlers.iter().any(|handler| handler.is_for(&call));
-        if is_wanted && sender.try_send(Some(call)).is_err() {
+        if is_wanted(&call) && sender.try_send(Some(call)).is_err() {
             dropped.fetch_add(1, Ordering::Relaxed);
         }
     };
@@ -109,9 +124,7 @@ pub(super) async fn run(serf: Serf<AnyTransport>, events: Subscription, handlers
     };
     let running = async {
         while let Some(Some(call)) = calls.recv().await {
-            for handler in handlers.iter().filter(|handler| handler.is_for(&call)) {
-                run_one(&serf, &call, &handler.script).await;
-            }
+            handle(call).await;
             if let missed @ 1.. = dropped.swap(0, Ordering::Relaxed) {
                 warn!(missed, "the handlers are too slow, and have missed events");
             }
@@ -183,7 +196,31 @@ fn keep_end(from: Option<impl Read>, output: &Mutex<Vec<u8>>) {
 
 #[cfg(test)]
 mod tests {
+    use memberlist::memory::MemoryNetwork;
+    use tokio::time::sleep;
+
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn events_during_a_slow_handler_are_combined_by_their_arrival() {
+        let transport = MemoryNetwork::new(1).bind(([10, 0, 0, 1], 7946).into()).unwrap();
+        let serf = Serf::start(transport, memberlist_serf::Config::new("a")).await.unwrap();
+        let mut inputs = Vec::new();
+        let slow_handler = |call: Call| {
+            inputs.push(String::from_utf8(call.input).unwrap());
+            sleep(Duration::from_secs(60))
+        };
+        let handling = dispatch(serf.subscribe(), |call| call.kind == "user", slow_handler);
+        let sending = async {
+            for (version, pause_ms) in [("v1", 2000), ("v2", 2000), ("v3", 500), ("v4", 2000)] {
+                serf.send_latest("deploy", version).unwrap();
+                sleep(Duration::from_millis(pause_ms)).await;
+            }
+            serf.shutdown().await;
+        };
+        tokio::join!(handling, sending);
+        assert_eq!(inputs, ["v1\n", "v2\n", "v4\n"]);
+    }
 
     #[test]
     fn handlers_are_written_as_in_serf() {

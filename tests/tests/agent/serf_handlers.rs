@@ -25,26 +25,6 @@ fn wait_for_line(file: &str, line: &str) -> String {
 }
 
 #[test]
-fn events_during_a_slow_handler_are_combined_by_their_arrival() {
-    let dir = TempDir::new("slow-handler");
-    let [slow, fast, gate] = ["slow", "fast", "gate"].map(|name| dir.file(name));
-    let blocking = format!("user:block=until [ -e {gate} ]; do sleep 0.05; done");
-    let handlers = ["--event-handler", &logging_to(&slow), "--event-handler", &blocking];
-    let mut a = start_member("a", &handlers);
-    a.say("event block");
-    wait_for_line(&slow, "user block");
-    let mut b = start_member("b", &["--join", &a.addr, "--event-handler", &logging_to(&fast)]);
-    b.event("joined");
-    for version in ["v1", "v2"] {
-        a.say(&format!("event deploy {version}"));
-        // The window of the sender has started before that of the receiver.
-        wait_for_line(&fast, &format!("user deploy {version}"));
-    }
-    fs::write(&gate, "").unwrap();
-    assert!(wait_for_line(&slow, "user deploy v2").contains("user deploy v1"));
-}
-
-#[test]
 fn a_stop_runs_the_waiting_calls_and_a_restart_runs_only_the_missed_events() {
     let dir = TempDir::new("handlers-at-stop");
     let [log, snapshot] = ["log", "snapshot"].map(|name| dir.file(name));
