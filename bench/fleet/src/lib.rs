@@ -7,7 +7,7 @@
 //! For a library in Rust, implement [`Implementation`] and [`Node`], and call [`serve`]. `tests/go-peer/fleet.go` is
 //! the same in Go.
 
-mod fleet;
+mod nodes;
 mod observations;
 pub mod packets;
 pub mod protocol;
@@ -18,7 +18,7 @@ use std::net::SocketAddr;
 use std::process::ExitCode;
 use std::sync::Arc;
 
-pub use self::fleet::Fleet;
+pub use self::nodes::Fleet;
 pub use self::observations::Observations;
 use self::protocol::{Answer, Command, Hello};
 

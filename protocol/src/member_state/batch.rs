@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::wire::maps::{Entry, MAX_KEY_BYTES, MAX_VALUE_BYTES};
+use crate::wire::member_state::{Entry, MAX_KEY_BYTES, MAX_VALUE_BYTES};
 
 /// Changes of this node's member state that take effect together. No reader sees only some of them.
 ///

@@ -6,7 +6,7 @@
 use std::cmp::Ordering;
 use std::sync::Arc;
 
-use crate::wire::maps::{self, Entry};
+use crate::wire::member_state::{self, Entry};
 
 /// A changed chunk above this size in bytes is split into equal parts.
 const MAX_BYTES: usize = 4096;
@@ -44,7 +44,7 @@ impl Chunk {
     }
 
     pub(super) fn entries(&self) -> impl Iterator<Item = Entry<'_>> {
-        maps::entries(&self.bytes)
+        member_state::entries(&self.bytes)
     }
 
     pub(super) fn first_key(&self) -> &str {

@@ -1,4 +1,4 @@
-//! Member state as a value: a sorted map with a version. `membership::maps` replicates it.
+//! Member state as a value: a sorted map with a version. `membership::member_state` replicates it.
 //!
 //! The owner numbers its batches, and each entry has the number of its last change. A deleted key stays as an entry
 //! without a value. So the entries above a version are exactly the changes since this version.
@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 pub use self::batch::{StateBatch, StateError};
 use self::chunk::Chunk;
-use crate::wire::maps::{Entry, Span};
+use crate::wire::member_state::{Entry, Span};
 
 /// The size in bytes that deleted keys may have in any map.
 const MIN_DELETED_BYTES: usize = 1024;
@@ -37,9 +37,9 @@ pub struct MemberState {
 
 impl MemberState {
     /// The longest key in bytes.
-    pub const MAX_KEY_BYTES: usize = crate::wire::maps::MAX_KEY_BYTES;
+    pub const MAX_KEY_BYTES: usize = crate::wire::member_state::MAX_KEY_BYTES;
     /// The longest value in bytes: 64 KiB.
-    pub const MAX_VALUE_BYTES: usize = crate::wire::maps::MAX_VALUE_BYTES;
+    pub const MAX_VALUE_BYTES: usize = crate::wire::member_state::MAX_VALUE_BYTES;
     /// The largest [`size`](Self::size) of one member's map: 1 MiB.
     pub const MAX_BYTES: usize = 1 << 20;
 

@@ -13,7 +13,7 @@
 //! | `crash` | `CrashDetection` | crash detection through closed streams |
 //! | `gossip` | `Gossip` | dissemination of updates |
 //! | `user` | `UserBroadcasts` | broadcasts of the application |
-//! | `maps` | `Maps` | the replication of member state |
+//! | `member_state` | `Maps` | the replication of member state |
 //! | `sync` | `StateSync` | delta sync and push/pull |
 //! | `join` | `Joins` | joins, admission and reconnects |
 //! | `io` | `Io` | packets, streams and events |
@@ -33,7 +33,7 @@ mod gossip;
 mod io;
 mod join;
 mod local;
-mod maps;
+mod member_state;
 mod peers;
 mod probe;
 mod rate;
@@ -84,7 +84,7 @@ use self::gossip::Gossip;
 use self::io::Io;
 use self::join::Joins;
 use self::local::LocalNode;
-use self::maps::Maps;
+use self::member_state::Maps;
 use self::peers::Topology;
 use self::probe::Prober;
 use self::rate::Rate;

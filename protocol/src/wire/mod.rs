@@ -23,7 +23,7 @@ mod tests;
 
 pub use compress::CompressionError;
 pub use error::{BodyError, PacketError, StreamError};
-pub(crate) use native::maps;
+pub(crate) use native::member_state;
 pub use native::{PacketMessages, inflate, read_packet};
 pub use packet::{Packet, PacketReader, PacketWriter, Room};
 

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use crate::membership::Membership;
 use crate::membership::io::exchange::Purpose;
 use crate::membership::io::outgoing::Outgoing;
-use crate::membership::maps::shares_state;
+use crate::membership::member_state::shares_state;
 use crate::membership::scale::gossip_time;
 use crate::membership::table::digest::ViewDigest;
 use crate::membership::table::members::Record;

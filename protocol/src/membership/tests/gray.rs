@@ -1,6 +1,6 @@
 //! Networks that half work: slow, lossy, flapping or half blocked. The simulator's experiment `gray` has large clusters.
 
-use super::maps::{converge, copy, set};
+use super::member_state::{converge, copy, set};
 use super::*;
 use crate::{AddressFault, Finding, StateBatch};
 

@@ -1,6 +1,6 @@
 //! Two running processes with one name. Both are called `n4`, and run on the hosts 4 and 5.
 
-use super::maps::set;
+use super::member_state::set;
 use super::*;
 use crate::Finding;
 

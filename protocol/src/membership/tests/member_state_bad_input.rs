@@ -4,7 +4,7 @@ use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
 use super::*;
-use crate::wire::maps::{Compare, Delta, Entry, Pull, Push, Span};
+use crate::wire::member_state::{Compare, Delta, Entry, Pull, Push, Span};
 use crate::{Extensions, RunId, StateBatch};
 
 const RUN: RunId = RunId([0, 0, 0, 1]);
@@ -129,7 +129,7 @@ proptest! {
         let mut one = with_map();
         one.machine.update_state(&StateBatch::new().set("own", "v"), one.now).unwrap();
         one.receive(2, &[Message::MemberState(&damage(push_of("n1", RUN, 5, u64::MAX)))]);
-        let head = crate::wire::maps::Head { member: "n1", run: RUN, version: 3 };
+        let head = crate::wire::member_state::Head { member: "n1", run: RUN, version: 3 };
         let pull = Pull { wants_all: true, delivers: false, server: "n0" }.encode([head].into_iter());
         let before = one.machine.stats().drops_total();
         let answer = one.machine.serve_member_state(&peer(2), &damage(pull), one.now);

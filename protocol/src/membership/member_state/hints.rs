@@ -8,7 +8,7 @@ use std::time::Instant;
 use super::store::{Digest, Store};
 use crate::node::NodeId;
 use crate::run_id::RunId;
-use crate::wire::maps::{Head, ShortDigest};
+use crate::wire::member_state::{Head, ShortDigest};
 
 /// The maximum number of members with a hint. The oldest hint is removed first.
 const MAX_HINTS: usize = 8;

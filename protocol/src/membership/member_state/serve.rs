@@ -11,7 +11,7 @@ use crate::field_error::BodyError;
 use crate::membership::Membership;
 use crate::node::Peer;
 use crate::stats::DropReason;
-use crate::wire::maps::{self, Delta, Head, Pull};
+use crate::wire::member_state::{self, Delta, Head, Pull};
 
 /// An answer gets no further map once it has this many bytes. So no pull occupies a node for long.
 const ANSWER_BYTES: usize = 1 << 20;
@@ -74,12 +74,12 @@ impl Membership {
             return Ok(None);
         }
         if pull.delivers {
-            maps::read_deltas(rest, MAX_ENTRIES).try_for_each(|delta| delta.map(drop))?;
+            member_state::read_deltas(rest, MAX_ENTRIES).try_for_each(|delta| delta.map(drop))?;
             self.apply_deltas(rest, now, |_, _| {});
-            return Ok(Some(vec![maps::answer_flags(false)]));
+            return Ok(Some(vec![member_state::answer_flags(false)]));
         }
         let store = &self.maps.store;
-        let listed = self.listed_versions(maps::read_heads(rest))?;
+        let listed = self.listed_versions(member_state::read_heads(rest))?;
         // Changes of maps that the client has come first, since it may have no room for further maps.
         let known =
             listed.iter().filter_map(|(member, since)| Some((*member, store.get(member)?, *since)));
@@ -87,10 +87,10 @@ impl Membership {
             .iter()
             .filter(|(member, _)| pull.wants_all && !listed.contains_key(member.as_str()));
         let all = known.chain(others.map(|(member, copy)| (member.as_str(), copy, 0)));
-        let mut out = vec![maps::answer_flags(false)];
+        let mut out = vec![member_state::answer_flags(false)];
         for (member, copy, since) in all.filter(|(_, copy, since)| copy.state.version() > *since) {
             if out.len() >= ANSWER_BYTES {
-                out[0] = maps::answer_flags(true);
+                out[0] = member_state::answer_flags(true);
                 break;
             }
             Delta::write((member, copy.run), copy.state.changes_since(since), usize::MAX, &mut out);

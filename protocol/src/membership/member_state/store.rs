@@ -12,7 +12,7 @@ use siphasher::sip::SipHasher13;
 use crate::member_state::MemberState;
 use crate::node::NodeId;
 use crate::run_id::RunId;
-use crate::wire::maps::{Head, ShortDigest};
+use crate::wire::member_state::{Head, ShortDigest};
 
 /// How long a retired copy keeps its entries, and how long a copy lasts without a run id in its member's record.
 pub(super) const KEPT_FOR: Duration = Duration::from_secs(300);

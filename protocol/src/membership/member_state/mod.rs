@@ -44,7 +44,7 @@ use crate::node::NodeId;
 use crate::run_id::RunId;
 use crate::stats::DropReason;
 use crate::wire::Dialect;
-use crate::wire::maps::{self, Delta, Head};
+use crate::wire::member_state::{self, Delta, Head};
 
 /// The number of retired copies whose versions are stored, beside one for each member.
 const MAX_RETIRED: usize = 1024;
@@ -159,7 +159,7 @@ impl Membership {
         mut note: impl FnMut(Head<'a>, Effect),
     ) {
         let mut members = BTreeSet::new();
-        for delta in maps::read_deltas(bytes, MAX_ENTRIES) {
+        for delta in member_state::read_deltas(bytes, MAX_ENTRIES) {
             match delta {
                 Ok(delta)
                     if members.len() < self.config.max_members

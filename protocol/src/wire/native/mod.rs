@@ -7,7 +7,7 @@
 mod bodies;
 mod busy;
 mod fields;
-pub(crate) mod maps;
+pub(crate) mod member_state;
 mod packet;
 
 use std::net::SocketAddr;

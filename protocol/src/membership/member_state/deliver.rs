@@ -11,7 +11,7 @@ use crate::membership::io::outgoing::Outgoing;
 use crate::membership::scale::gossip_time;
 use crate::membership::{Membership, StreamRequestKind};
 use crate::node::NodeId;
-use crate::wire::maps::{self, Compare, Delta, Pull, Span};
+use crate::wire::member_state::{self, Compare, Delta, Pull, Span};
 
 impl Membership {
     /// Asks a member to deliver the changes of its own map.
@@ -29,7 +29,8 @@ impl Membership {
 
     /// Answers such a request. Deliveries have a limited rate, since the request can be forged.
     pub(super) fn deliver_map(&mut self, to: &NodeId, notice: &[u8], now: Instant) {
-        let Some(Ok(Delta { head, .. })) = maps::read_deltas(notice, MAX_ENTRIES).next() else {
+        let Some(Ok(Delta { head, .. })) = member_state::read_deltas(notice, MAX_ENTRIES).next()
+        else {
             return;
         };
         let Some(position) = self.members.position(to) else { return };

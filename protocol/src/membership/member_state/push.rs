@@ -18,7 +18,7 @@ use crate::membership::timer::{Timer, TimerKey};
 use crate::message::{Message, MessageKind};
 use crate::node::{NodeId, Peer};
 use crate::stats::DropReason;
-use crate::wire::maps::{Compare, Delta, Push, ShortDigest, Span};
+use crate::wire::member_state::{Compare, Delta, Push, ShortDigest, Span};
 use crate::wire::{Dialect, PacketWriter};
 
 /// The rate that a node's rounds do not exceed.

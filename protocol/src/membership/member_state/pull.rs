@@ -18,7 +18,7 @@ use crate::membership::scale::gossip_time;
 use crate::membership::timer::{Timer, TimerKey};
 use crate::membership::{Event, Membership, OperationId, StreamRequestKind, StreamResponse};
 use crate::node::{NodeId, Peer};
-use crate::wire::maps::{self, Compare, Head, Pull, ShortDigest};
+use crate::wire::member_state::{self, Compare, Head, Pull, ShortDigest};
 
 /// The maximum number of running pulls.
 const MAX_RUNNING: usize = 4;
@@ -235,9 +235,9 @@ impl Membership {
         let Some(index) = running.iter().position(|running| running.id == id) else { return };
         let Running { source, comparison, .. } = running.remove(index);
         let answer = match &response {
-            StreamResponse::MemberState(body) => {
-                maps::read_answer(body).inspect_err(|error| self.count_drop(error.reason())).ok()
-            }
+            StreamResponse::MemberState(body) => member_state::read_answer(body)
+                .inspect_err(|error| self.count_drop(error.reason()))
+                .ok(),
             _ => None,
         };
         let effects = self.apply_answer(peer, answer.map_or(&[], |(_, deltas)| deltas), now);
