@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use memberlist_protocol::{BroadcastError, ExchangeError, MetaError, NameError};
 
-use crate::address::AddressError;
+use crate::seeds::address::AddressError;
 
 /// The node was shut down. Start a new node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]

@@ -43,12 +43,10 @@
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
-pub mod address;
 #[cfg(any(feature = "net", feature = "tcp", feature = "quic"))]
 pub mod any_transport;
 mod backoff;
 mod blocking;
-mod builder;
 mod clock;
 mod command;
 mod config;
@@ -56,34 +54,26 @@ mod delegate;
 mod driver;
 mod error;
 mod events;
+mod exchange;
 #[cfg(any(all(doc, not(doctest)), test))]
 pub mod guide;
 mod handle;
-mod join;
 #[cfg(feature = "encryption")]
 mod keys;
-mod large_packets;
 mod layers;
 mod log;
-mod messages;
 mod meter;
 #[cfg(feature = "metrics")]
 pub mod metrics;
-mod reliable;
-mod requests;
 mod seeds;
-mod shared;
-mod state;
 mod stream;
 #[doc(hidden)]
 pub mod testing;
 #[cfg(feature = "typed")]
 pub mod typed;
-mod user_state;
 
 #[cfg(any(feature = "net", feature = "tcp", feature = "quic"))]
 pub use any_transport::{AnyTransport, TransportConfig, TransportKind};
-pub use builder::Builder;
 pub use bytes::Bytes;
 #[cfg(feature = "encryption")]
 pub use config::Encryption;
@@ -94,9 +84,14 @@ pub use error::{
     SendError, StartError, UpdateError, WaitError,
 };
 pub use events::Event;
+pub use events::member_changes::{MemberChange, MemberChanges};
+pub use events::member_watch::MemberWatch;
+pub use events::state_watch::{StateChange, StateWatch};
 pub use events::subscription::Subscription;
-pub use handle::member_changes::{MemberChange, MemberChanges};
-pub use handle::member_watch::MemberWatch;
+pub use exchange::reliable::MessageId;
+pub use exchange::reliable::inbox::Messages;
+pub use exchange::request::{IncomingRequest, IncomingRequests, RequestError};
+pub use handle::builder::Builder;
 pub use handle::weak::WeakMemberlist;
 pub use handle::{Drops, Memberlist};
 #[cfg(feature = "encryption")]
@@ -116,13 +111,9 @@ pub use memberlist_security as security;
 #[doc(inline)]
 pub use memberlist_transport as transport;
 pub use memberlist_transport::{Transport, memory};
-pub use messages::Messages;
-pub use reliable::MessageId;
-pub use requests::{IncomingRequest, IncomingRequests, RequestError};
-pub use seeds::Seeds;
 #[cfg(feature = "dns")]
 pub use seeds::dns::settings::Dns;
-pub use state::{StateChange, StateWatch};
+pub use seeds::{Seeds, address};
 
 /// UDP and TCP on one port.
 ///

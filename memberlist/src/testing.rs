@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use memberlist_protocol::Member;
 
-use crate::builder::check::layers;
 use crate::config::Config;
 use crate::error::StartError;
 use crate::events::subscription::Hub;
 use crate::events::{Event, Notice};
+use crate::handle::builder::check::layers;
 use crate::layers::{LayerError, Layers};
 use crate::meter::Meter;
 

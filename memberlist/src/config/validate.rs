@@ -5,7 +5,7 @@ use memberlist_protocol::{ConfigError, ConfigFault, NodeId};
 use memberlist_security::Label;
 
 use super::Config;
-use crate::address::JoinAddress;
+use crate::seeds::address::JoinAddress;
 
 /// Returns the errors in the limits of this crate. The protocol checks its own limits.
 fn limit_errors(config: &Config) -> Vec<ConfigFault> {

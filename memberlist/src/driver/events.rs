@@ -11,8 +11,8 @@ use crate::clock::now;
 use crate::command::Answered;
 use crate::delegate::UserMessage;
 use crate::events::{Event, Notice, StateSource};
+use crate::exchange::reliable::inbox::Delivery;
 use crate::log::macros::{debug, error, warn};
-use crate::messages::Delivery;
 
 impl<T: Transport> Driver<T> {
     /// Handles an event of the state machine.

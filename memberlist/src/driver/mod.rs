@@ -9,11 +9,10 @@
 //! | task | module |
 //! |---|---|
 //! | one for each stream that this node opens | [`open`] |
-//! | one that accepts streams, and one for each accepted stream | [`accept`] |
+//! | one that accepts streams, and one for each accepted stream | `exchange::accept` |
 //! | two that notify the `Delegate`: one of messages, one of everything else | [`notify`] |
 //! | one that follows changes of the node's address | [`own_address`] |
 
-pub(crate) mod accept;
 mod diagnosis;
 mod events;
 mod input;
@@ -51,16 +50,16 @@ use self::push_pull_queue::PushPullQueue;
 use crate::backoff::Backoff;
 use crate::clock::now;
 use crate::command::{Answered, Broadcasted, Cancelled, Command};
-use crate::large_packets;
-use crate::large_packets::paths::Route;
+use crate::exchange::idle::Watches;
+use crate::exchange::large_packet;
+use crate::exchange::large_packet::paths::Route;
+use crate::exchange::reliable::inbox::Delivery;
+use crate::exchange::shared::{Shared, destination};
 use crate::layers::Wrapping;
 use crate::log::RateLimitedLog;
 use crate::log::macros::debug;
-use crate::messages::Delivery;
 use crate::meter::Sample;
-use crate::shared::{Shared, destination};
 use crate::stream::context::StreamContext;
-use crate::stream::idle::Watches;
 
 /// The maximum number of commands that are handled before the next packets.
 const COMMANDS_PER_TURN: usize = 64;
@@ -566,7 +565,7 @@ impl<T: Transport> Driver<T> {
             Route::Stream(place) => (place, false),
         };
         let (transport, context) = (Arc::clone(&self.transport), self.context.clone());
-        let sending = large_packets::send(transport, context, to.clone(), packet.to_vec(), place);
+        let sending = large_packet::send(transport, context, to.clone(), packet.to_vec(), place);
         self.streams.spawn(sending.in_current_span());
         is_also_sent_as_packet
     }

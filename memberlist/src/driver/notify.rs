@@ -15,11 +15,11 @@ use crate::delegate::Delegate;
 use crate::error::Closed;
 use crate::events::subscription::NoticeStream;
 use crate::events::{Notice, StateSource};
+use crate::exchange::app_state::merged::UserStates;
+use crate::exchange::reliable::inbox::Delivery;
 use crate::handle::Memberlist;
 use crate::log::macros::error;
 use crate::log::rate_limit::SharedLimit;
-use crate::messages::Delivery;
-use crate::user_state::merged::UserStates;
 
 impl<T: Transport> Memberlist<T> {
     /// Waits until the delegate has merged all states of other members that have arrived so far.

@@ -11,9 +11,10 @@ use tracing::{Instrument, debug_span};
 
 use super::Driver;
 use crate::command::{Command, join_cancelled};
-use crate::stream::exchange::{catch_panic, check_process, push_pull, stream_ping, sync};
-use crate::stream::idle::watch;
-use crate::{state, user_state};
+use crate::exchange::app_state;
+use crate::exchange::idle::watch;
+use crate::handle::member_state;
+use crate::stream::open::{catch_panic, check_process, push_pull, stream_ping, sync};
 
 impl<T: Transport> Driver<T> {
     /// Opens an idle stream. Its task uses less memory than that of an exchange.
@@ -65,13 +66,13 @@ impl<T: Transport> Driver<T> {
                         sync(&*transport, &context, &peer, dialect, body).await
                     }
                     StreamRequestKind::MemberState { body } => {
-                        state::pull(&*transport, &context, &peer, body).await
+                        member_state::pull(&*transport, &context, &peer, body).await
                     }
                     StreamRequestKind::Dial => {
                         check_process(&*transport, &peer, request.timeout).await
                     }
                     StreamRequestKind::UserState => {
-                        user_state::exchange(&*transport, &context, &peer).await
+                        app_state::exchange(&*transport, &context, &peer).await
                     }
                     _ => Err(ExchangeError::Cancelled),
                 }

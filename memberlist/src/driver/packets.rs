@@ -9,10 +9,10 @@ use memberlist_protocol::{DropReason, Membership, Peer};
 use memberlist_transport::{RecvError, Transport};
 
 use crate::clock::now;
-use crate::large_packets::paths::LargePackets;
+use crate::exchange::large_packet::paths::LargePackets;
+use crate::exchange::shared::peer_of;
 use crate::layers::Layers;
 use crate::log::RateLimitedLog;
-use crate::shared::peer_of;
 
 /// The largest packet that any transport can receive.
 const RECEIVE_BUFFER_BYTES: usize = 64 * 1024;

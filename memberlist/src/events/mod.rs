@@ -4,6 +4,9 @@
 //! table, which `members()` and similar methods read. [`follow`] serves readers that need only its latest values.
 
 pub(crate) mod follow;
+pub(crate) mod member_changes;
+pub(crate) mod member_watch;
+pub(crate) mod state_watch;
 pub(crate) mod subscription;
 pub(crate) mod view;
 

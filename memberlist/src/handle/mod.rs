@@ -7,15 +7,17 @@
 //! |---|---|
 //! | `builder` | starting a node |
 //! | `join` | seeds |
-//! | [`member_watch`], [`member_changes`] | watching members, and waiting for them |
+//! | `events` | watching members, and waiting for them |
 //! | `state` | member state, and `owner_of` |
 //! | `requests` | `request` |
 //! | `keys` | `keys` |
 //! | `driver::notify` | `wait_for_remote_states` |
 //! | [`weak`] | `downgrade` |
 
-pub(crate) mod member_changes;
-pub(crate) mod member_watch;
+pub(crate) mod builder;
+pub(crate) mod join;
+pub(crate) mod member_state;
+mod owner;
 pub(crate) mod weak;
 
 use std::fmt;
@@ -40,12 +42,12 @@ use crate::error::{
     Closed, JoinError, LeaveError, PingError, ReconfigureError, SeedResult, SendError, UpdateError,
 };
 use crate::events::subscription::{Capacity, Subscription};
-use crate::reliable::MessageId;
-use crate::reliable::lanes::Lanes;
+use crate::exchange::reliable::MessageId;
+use crate::exchange::shared::Shared;
 use crate::seeds::Seeds;
 use crate::seeds::resolve::Resolver;
-use crate::shared::Shared;
 use crate::stream::context::StreamContext;
+use crate::stream::lanes::Lanes;
 
 /// The interval at which a leaving node checks whether its broadcasts have been sent.
 const LEAVE_CHECK_INTERVAL: Duration = Duration::from_millis(5);
@@ -106,7 +108,7 @@ pub(crate) struct Inner<T: Transport> {
     pub(crate) resolver: Arc<Resolver>,
     /// Wakes the callers of `seed_results`.
     pub(crate) seed_results_changed: Notify,
-    pub(crate) seed_tasks: std::sync::Mutex<crate::seeds::tasks::SeedTasks>,
+    pub(crate) seed_tasks: std::sync::Mutex<crate::handle::join::tasks::SeedTasks>,
 }
 
 impl<T: Transport> Inner<T> {

@@ -6,11 +6,14 @@
 //! [`Rotation`]. Go memberlist changes the local keyring only. Its streams carry only pings, push/pulls and user
 //! messages, so a node cannot change the keys of a Go node.
 
+pub(crate) mod expected;
+pub(crate) mod mismatches;
 mod repair;
 mod report;
 pub(crate) mod roster;
 mod serve;
 pub(crate) mod status;
+pub(crate) mod successors;
 mod survey;
 #[cfg(test)]
 mod tests;

@@ -20,8 +20,8 @@ use super::roster::Roster;
 use super::serve::{apply, newer_primary, succeeds_primary};
 use super::{KeyFailure, KeyRequest, status};
 use crate::command::{Command, Newcomer};
+use crate::keys::mismatches::Mismatch;
 use crate::layers::Keys;
-use crate::layers::mismatches::Mismatch;
 use crate::log::macros::{debug, info};
 use crate::stream::context::StreamContext;
 

@@ -9,8 +9,8 @@ use memberlist_protocol::{NodeId, NodeState, Peer};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::command::Command;
+use crate::exchange::shared::Shared;
 use crate::layers::KnownMember;
-use crate::shared::Shared;
 
 /// Reads members from the node's task, without keeping the node alive. After a shutdown, there are none.
 #[derive(Clone)]

@@ -22,7 +22,7 @@ use crate::stream::challenge::random_nonce;
 use crate::stream::channel::Channel;
 use crate::stream::context::StreamContext;
 use crate::stream::error::ChannelError;
-use crate::stream::exchange::{open, unexpected};
+use crate::stream::open::{open, unexpected};
 
 /// Sends a key request to a member over an encrypted stream.
 ///

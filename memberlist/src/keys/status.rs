@@ -17,13 +17,13 @@ use super::roster::Roster;
 use super::serve::{exchange, succeeds_primary};
 use super::{HeldKey, KeyFailure};
 use crate::command::{Command, Newcomer};
+use crate::keys::mismatches::Mismatch;
 use crate::layers::Keys;
-use crate::layers::mismatches::Mismatch;
 use crate::log::macros::{debug, warn};
 use crate::stream::channel::Channel;
 use crate::stream::context::StreamContext;
 use crate::stream::error::ChannelError;
-use crate::stream::exchange::{DONE, open};
+use crate::stream::open::{DONE, open};
 
 /// The status of the answer of a node with another name.
 const WRONG_NODE: u8 = 1;

@@ -20,15 +20,9 @@
 //! to decrypt and verify it. All members share the keys, so encryption does not prove which member sent a message.
 
 #[cfg(feature = "encryption")]
-mod expected;
-#[cfg(feature = "encryption")]
-pub(crate) mod mismatches;
-#[cfg(feature = "encryption")]
 mod sealing;
 pub(crate) mod status;
 mod stream;
-#[cfg(feature = "encryption")]
-mod successors;
 #[cfg(all(test, feature = "encryption"))]
 mod tests;
 #[cfg(not(feature = "encryption"))]
@@ -46,7 +40,7 @@ use memberlist_security::{Label, LabelError};
 use memberlist_transport::lock;
 
 #[cfg(feature = "encryption")]
-pub(crate) use expected::KnownMember;
+pub(crate) use crate::keys::expected::KnownMember;
 #[cfg(all(test, feature = "encryption"))]
 pub(crate) use sealing::KEY_LINES;
 #[cfg(feature = "encryption")]

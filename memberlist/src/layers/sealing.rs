@@ -19,12 +19,12 @@ use memberlist_security::{
 };
 use memberlist_transport::lock;
 
-use super::expected::ExpectedMembers;
-use super::mismatches::{Mismatch, Mismatches};
 use super::status::KeyringStatus;
-use super::successors::Successors;
 use super::{LayerError, is_sealed};
 use crate::config::Encryption;
+use crate::keys::expected::ExpectedMembers;
+use crate::keys::mismatches::{Mismatch, Mismatches};
+use crate::keys::successors::Successors;
 use crate::log::macros::warn;
 use crate::log::rate_limit::SharedLimit;
 use crate::meter::KeyCounts;

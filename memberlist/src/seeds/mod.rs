@@ -3,13 +3,13 @@
 //! [`Seeds`] has the forms in which callers pass seeds. [`resolve`] looks up host names, with the [`system`]'s resolver or with `dns`.
 //! Blocking lookups run on [`detached`] threads.
 
+pub mod address;
 mod detached;
 #[cfg(feature = "dns")]
 pub(crate) mod dns;
 pub(crate) mod resolve;
 mod system;
 pub(crate) mod target;
-pub(crate) mod tasks;
 
 use std::net::SocketAddr;
 

@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use rand::rngs::{StdRng, SysRng};
 use rand::{RngExt, SeedableRng};
 
-use crate::address::JoinAddress;
+use crate::seeds::address::JoinAddress;
 use crate::seeds::target::{Target, Weighted};
 
 /// The number of addresses that are used for one group of targets. A name may have thousands.

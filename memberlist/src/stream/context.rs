@@ -9,14 +9,14 @@ use memberlist_protocol::wire::stream::StreamLimits;
 use memberlist_protocol::wire::sync::SyncLimits;
 
 use crate::delegate::Delegate;
-use crate::large_packets::paths::LargePackets;
+use crate::exchange::app_state::merged::UserStates;
+use crate::exchange::large_packet::paths::LargePackets;
+use crate::exchange::reliable::state::Reliable;
+use crate::exchange::request::Handler;
 use crate::layers::Layers;
 use crate::log::rate_limit::SharedLimit;
 use crate::meter::Meter;
-use crate::reliable::state::Reliable;
-use crate::requests::Handler;
 use crate::stream::memory::StreamMemory;
-use crate::user_state::merged::UserStates;
 
 /// The state that all streams of a node share.
 #[derive(Clone)]

@@ -194,7 +194,7 @@ mod tests {
     use crate::stream::context::StreamContext;
     use crate::stream::context::testing::MEMORY_BYTES;
     use crate::stream::error::ChannelError;
-    use crate::stream::exchange::own_state;
+    use crate::stream::open::own_state;
 
     fn context() -> StreamContext {
         StreamContext::testing("own", Default::default())

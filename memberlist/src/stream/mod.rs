@@ -4,13 +4,13 @@
 //! slow peer delays the node. Reliable messages and requests are sent in the caller's task, and one stream can carry
 //! many of them in turn. The node that opens a stream chooses the format, and the peer answers in it; see `docs/WIRE.md`.
 //!
-//! [`channel`] sends and receives the messages of a stream, and [`exchange`] has the exchanges that this node starts.
+//! [`channel`] sends and receives the messages of a stream, and [`open`] has the exchanges that this node starts.
 //! `driver::accept` serves those that peers start.
 
 pub(crate) mod challenge;
 pub(crate) mod channel;
 pub(crate) mod context;
 pub(crate) mod error;
-pub(crate) mod exchange;
-pub(crate) mod idle;
+pub(crate) mod lanes;
 pub(crate) mod memory;
+pub(crate) mod open;

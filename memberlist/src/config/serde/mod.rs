@@ -20,8 +20,8 @@ use serde::de::{Deserializer, Error, MapAccess, Visitor};
 use serde::ser::{SerializeMap, Serializer};
 use serde::{Deserialize, Serialize};
 
-use crate::address::JoinAddress;
 use crate::config::{Config, InboundLabel};
+use crate::seeds::address::JoinAddress;
 use crate::seeds::resolve::host_error;
 
 // Fields that are read and written by the macro.

@@ -18,11 +18,11 @@ use memberlist_protocol::{ExchangeError, Peer, Shown};
 use memberlist_transport::Transport;
 use tokio::time::sleep;
 
-use crate::large_packets::paths::Place;
+use crate::exchange::large_packet::paths::Place;
 use crate::log::macros::debug;
 use crate::stream::context::StreamContext;
 use crate::stream::error::ChannelError;
-use crate::stream::exchange::{open, unexpected};
+use crate::stream::open::{open, unexpected};
 
 /// The topic of requests that contain a packet.
 pub(crate) const TOPIC: u16 = 5;

@@ -12,7 +12,7 @@ use super::*;
 use crate::delegate::Delegate;
 use crate::events::subscription::{Capacity, Hub, NoticeStream, OtherLimits};
 use crate::events::{Notice, StateSource};
-use crate::user_state::merged::UserStates;
+use crate::exchange::app_state::merged::UserStates;
 
 mod exchanges;
 mod hostile;

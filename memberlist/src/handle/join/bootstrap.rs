@@ -24,12 +24,12 @@ use tracing::{Instrument, error_span};
 
 use crate::command::Command;
 use crate::error::{Closed, JoinError, SeedError, SeedResult};
+use crate::handle::join::parse_seed;
+use crate::handle::join::tasks::SeedTasks;
 use crate::handle::{Inner, Memberlist};
-use crate::join::parse_seed;
 use crate::log::macros::{debug, info, warn};
 use crate::seeds::Seeds;
 use crate::seeds::resolve::Resolver;
-use crate::seeds::tasks::SeedTasks;
 
 /// The backoff after the first attempt. Each further backoff is twice as long.
 const FIRST_BACKOFF: Duration = Duration::from_secs(1);

@@ -7,8 +7,8 @@ use memberlist_protocol::{NodeId, Peer};
 use memberlist_transport::{Destination, Source};
 
 use crate::events::subscription::Hub;
+use crate::exchange::idle::Watchers;
 use crate::meter::Meter;
-use crate::stream::idle::Watchers;
 
 /// The counters and the published view of a node. The node's tasks write them, and the handle reads them.
 pub(crate) struct Shared {

@@ -6,6 +6,7 @@
 //! Nodes that start at the same time may have formed several clusters, and these contacts merge them.
 
 mod bootstrap;
+pub(crate) mod tasks;
 #[cfg(test)]
 mod tests;
 
@@ -19,11 +20,11 @@ use memberlist_transport::Transport;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
-use crate::address::JoinAddress;
 use crate::command::Command;
 use crate::driver::own_address::check_address;
 use crate::error::{Attempt, Closed, JoinError, SeedError, SeedResult};
 use crate::handle::Memberlist;
+use crate::seeds::address::JoinAddress;
 use crate::seeds::target::Target;
 
 /// The number of addresses of one name that are contacted at the same time.

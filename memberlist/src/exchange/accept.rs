@@ -5,7 +5,7 @@
 //!
 //! | streams | treatment |
 //! |---|---|
-//! | the first `max_inbound_streams` | The node reads and answers the request. A push/pull may wait in the [queue](super::push_pull_queue). |
+//! | the first `max_inbound_streams` | The node reads and answers the request. A push/pull may wait in the [queue](crate::driver). |
 //! | the next 2 × `max_inbound_streams` | The node reads up to 72 KiB of the request, and answers `busy` with a retry delay. It still answers pings, since it would be suspected otherwise. |
 //! | any further ones | The stream waits up to 50 ms for another one to end. If none ends, the stream is closed. |
 //!
@@ -41,23 +41,23 @@ use crate::backoff::Backoff;
 #[cfg(feature = "encryption")]
 use crate::command::Newcomer;
 use crate::command::{Command, Question, QueuedPushPull};
+use crate::exchange::app_state;
+use crate::exchange::large_packet;
+use crate::exchange::reliable::inbox::Delivery;
+use crate::exchange::reliable::{self, MessageSlots};
+use crate::exchange::request;
+use crate::exchange::shared::{Shared, peer_of};
 #[cfg(feature = "encryption")]
 use crate::keys::roster::Roster;
-use crate::large_packets;
 use crate::layers::LayerError;
 #[cfg(feature = "encryption")]
 use crate::layers::{KeyName, StreamKeys};
 use crate::log::macros::{debug, warn};
 use crate::log::rate_limit::RateLimit;
-use crate::messages::Delivery;
-use crate::reliable::{self, MessageSlots};
-use crate::requests;
-use crate::shared::{Shared, peer_of};
 use crate::stream::channel::Channel;
 use crate::stream::context::StreamContext;
 use crate::stream::error::ChannelError;
-use crate::stream::exchange::{catch_panic, own_state};
-use crate::user_state;
+use crate::stream::open::{catch_panic, own_state};
 
 /// The number of streams above the limit that get a busy answer at the same time, for each stream that may be served.
 const BUSY_PER_SERVED: usize = 2;
@@ -199,7 +199,7 @@ async fn serve<T: Transport>(
     // stream is closed.
     let is_message_head =
         matches!(received, Ok(StreamItem::Request { topic: reliable::TOPIC, .. }));
-    let is_request = matches!(received, Ok(StreamItem::Request { topic: requests::TOPIC, .. }));
+    let is_request = matches!(received, Ok(StreamItem::Request { topic: request::TOPIC, .. }));
     let is_message = is_message_head || is_request || matches!(received, Ok(StreamItem::User(_)));
     let slot = (is_message && !is_busy).then(|| server.message_slots.take());
     let is_busy = is_busy || matches!(slot, Some(None));
@@ -292,7 +292,7 @@ impl Server {
                 let (context, application) = (&self.context, &self.messages);
                 reliable::deliver_without_head(channel, context, peer, payload, application).await
             }
-            StreamItem::Request { topic: topic @ (reliable::TOPIC | requests::TOPIC), body } => {
+            StreamItem::Request { topic: topic @ (reliable::TOPIC | request::TOPIC), body } => {
                 let (context, application) = (&self.context, &self.messages);
                 let slots = &self.message_slots;
                 let served =
@@ -312,11 +312,11 @@ impl Server {
                     crate::keys::status::serve(channel, &self.context, roster, peer, &body).await;
                 self.count_rejection(channel, served.map(|()| None)).await
             }
-            StreamItem::Request { topic: user_state::TOPIC, body } => {
-                let served = user_state::serve(channel, &self.context, peer, &body).await;
+            StreamItem::Request { topic: app_state::TOPIC, body } => {
+                let served = app_state::serve(channel, &self.context, peer, &body).await;
                 self.count_rejection(channel, served).await
             }
-            StreamItem::Request { topic: large_packets::TOPIC, body } => {
+            StreamItem::Request { topic: large_packet::TOPIC, body } => {
                 let served = self.take_large_packet(channel, peer, body).await.map(|()| None);
                 self.count_rejection(channel, served).await
             }
@@ -343,7 +343,7 @@ impl Server {
         S: AsyncRead + AsyncWrite + Unpin,
     {
         let packet = self.context.large_packets.read(peer, body)?;
-        let answer = large_packets::answer(packet.is_some());
+        let answer = large_packet::answer(packet.is_some());
         if let (Some((from, packet)), Some(commands)) = (packet, self.commands.upgrade()) {
             // An error means that the node is shut down.
             let _ = commands.send(Command::LargePacket { from, packet }.into()).await;

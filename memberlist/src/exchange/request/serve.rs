@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 use super::{
     ANSWERED, ANSWERED_AND_KEPT, DROPPED, EXPIRED, Head, NO_HANDLER, RequestError, WAIT, WRONG_NODE,
 };
-use crate::reliable::Outcome;
+use crate::exchange::reliable::Outcome;
 use crate::stream::channel::Channel;
 use crate::stream::context::StreamContext;
 use crate::stream::error::ChannelError;

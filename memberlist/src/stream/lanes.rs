@@ -21,9 +21,9 @@ use tokio::time::{Instant, timeout};
 use crate::stream::channel::Channel;
 
 /// Half of the streams that a QUIC connection allows by default.
-pub(super) const LANES: usize = 32;
+pub(crate) const LANES: usize = 32;
 /// How long the sender keeps an unused stream.
-pub(super) const MAX_IDLE: Duration = Duration::from_secs(10);
+pub(crate) const MAX_IDLE: Duration = Duration::from_secs(10);
 /// How long a stream is reused. This is less than the default `stream_timeout` of the transports, and limits the use of an
 /// expired certificate.
 const MAX_AGE: Duration = Duration::from_secs(60);

@@ -18,11 +18,11 @@ use super::{
 use crate::command::Command;
 use crate::error::Closed;
 use crate::handle::{Inner, Memberlist};
-use crate::reliable::lanes::Lane;
 use crate::stream::channel::Channel;
 use crate::stream::error::ChannelError;
-use crate::stream::exchange::{open, unexpected};
+use crate::stream::lanes::Lane;
 use crate::stream::memory::Share;
+use crate::stream::open::{open, unexpected};
 
 impl<T: Transport> Memberlist<T> {
     /// Sends a request to the application of a live member, and returns its answer.

@@ -12,14 +12,14 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 
 use super::delivered::Source;
-use super::lanes::MAX_IDLE;
 use super::{GO_ON, Head, KEPT, NO_APPLICATION, TAKEN, TOPIC, WAIT, WRONG_NODE, answer};
 use crate::delegate::UserMessage;
-use crate::messages::Delivery;
-use crate::requests;
+use crate::exchange::reliable::inbox::Delivery;
+use crate::exchange::request;
 use crate::stream::channel::Channel;
 use crate::stream::context::StreamContext;
 use crate::stream::error::ChannelError;
+use crate::stream::lanes::MAX_IDLE;
 
 /// The queue of the application.
 pub(crate) type Application = mpsc::Sender<Box<Delivery>>;
@@ -79,8 +79,8 @@ where
             return Ok(None);
         }
         let outcome = match topic {
-            requests::TOPIC => {
-                requests::serve_one(channel, context, peer, body, slots.allow_reuse()).await?
+            request::TOPIC => {
+                request::serve_one(channel, context, peer, body, slots.allow_reuse()).await?
             }
             _ => {
                 let mut head = Head::decode(&body)?;
@@ -92,7 +92,7 @@ where
             return Ok(reason);
         }
         (topic, body) = match channel.receive_next(MAX_WAIT).await {
-            Ok(StreamItem::Request { topic: topic @ (TOPIC | requests::TOPIC), body }) => {
+            Ok(StreamItem::Request { topic: topic @ (TOPIC | request::TOPIC), body }) => {
                 (topic, body)
             }
             Ok(_) => {

@@ -20,7 +20,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use crate::stream::channel::Channel;
 use crate::stream::context::StreamContext;
 use crate::stream::error::ChannelError;
-use crate::stream::exchange::{application_state, open, unexpected};
+use crate::stream::open::{application_state, open, unexpected};
 
 #[cfg(test)]
 mod tests;

@@ -30,26 +30,26 @@ use crate::config::Config;
 use crate::config::validate::stream_limits;
 use crate::delegate::Delegate;
 use crate::driver::Driver;
-use crate::driver::accept::accept_streams;
 use crate::driver::notify::{drop_messages, notify_messages, notify_rest};
 use crate::driver::own_address::follow_address;
 use crate::error::StartError;
 use crate::events::subscription::{Capacity, Hub, OtherLimits};
+use crate::exchange::accept::accept_streams;
+use crate::exchange::app_state::merged::UserStates;
+use crate::exchange::large_packet::paths::LargePackets;
+use crate::exchange::reliable::inbox::{Delivery, Messages};
+use crate::exchange::reliable::state::Reliable;
+use crate::exchange::request::{Handler, IncomingRequests};
+use crate::exchange::shared::Shared;
 use crate::handle::{Inner, Memberlist};
-use crate::large_packets::paths::LargePackets;
 use crate::layers::Layers;
 use crate::log::macros::error;
 use crate::log::rate_limit::RateLimit;
-use crate::messages::{Delivery, Messages};
 use crate::meter::{Meter, transport_labels};
-use crate::reliable::lanes::Lanes;
-use crate::reliable::state::Reliable;
-use crate::requests::{Handler, IncomingRequests};
 use crate::seeds::resolve::Resolver;
-use crate::shared::Shared;
 use crate::stream::context::StreamContext;
+use crate::stream::lanes::Lanes;
 use crate::stream::memory::StreamMemory;
-use crate::user_state::merged::UserStates;
 
 /// The number of commands that are queued for the node's task. Callers wait when the queue is full.
 const COMMAND_CAPACITY: usize = 256;
@@ -210,7 +210,7 @@ impl Builder {
             broadcast_turn: Default::default(),
             resolver,
             seed_results_changed: Notify::new(),
-            seed_tasks: crate::seeds::tasks::SeedTasks::new(rng.random()).into(),
+            seed_tasks: crate::handle::join::tasks::SeedTasks::new(rng.random()).into(),
         });
         inner.use_seeds(inner.config.seeds.clone());
         Ok(Memberlist::of(inner))

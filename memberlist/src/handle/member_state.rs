@@ -3,9 +3,6 @@
 //! The rules are in the state machine. The driver copies each new version of a map to the published view, which shares
 //! its memory with the state machine.
 
-mod owner;
-mod watch;
-
 use bytes::Bytes;
 use memberlist_protocol::wire::Dialect;
 use memberlist_protocol::{
@@ -13,11 +10,11 @@ use memberlist_protocol::{
 };
 use memberlist_transport::Transport;
 
-pub use self::watch::{StateChange, StateWatch};
 use crate::command::Command;
+use crate::events::state_watch::StateWatch;
 use crate::handle::Memberlist;
 use crate::stream::context::StreamContext;
-use crate::stream::exchange::ask_once;
+use crate::stream::open::ask_once;
 
 impl<T: Transport> Memberlist<T> {
     /// Sets a key in this node's [member state](crate::guide::applications#member-state).

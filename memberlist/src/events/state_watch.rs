@@ -34,7 +34,7 @@ pub struct StateWatch {
 }
 
 impl StateWatch {
-    pub(super) fn new(follower: Follower, prefix: String) -> Self {
+    pub(crate) fn new(follower: Follower, prefix: String) -> Self {
         Self { follower, prefix, reported: None }
     }
 

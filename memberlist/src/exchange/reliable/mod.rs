@@ -5,13 +5,13 @@
 //! remembers the identifiers of delivered messages. Nodes of release 0.1.0 reject the head, and receive the message
 //! without one.
 //!
-//! If streams cost a connection, both sides keep the stream open for further messages: see [`lanes`].
+//! If streams cost a connection, both sides keep the stream open for further messages: see [`lanes`](crate::stream::lanes).
 //!
 //! In Go's format, a message has no receipt. It counts as delivered when the peer has read it and closes the stream.
 
 mod delivered;
 mod id;
-pub(crate) mod lanes;
+pub(crate) mod inbox;
 mod send;
 mod serve;
 pub(crate) mod state;

@@ -4,7 +4,7 @@
 //! receiver does not list yet. A request is sent once, and never repeated: only the application can decide whether a
 //! repetition is safe.
 //!
-//! Requests share the [lanes](crate::reliable::lanes) and the inbound limit of reliable messages. So both together leave
+//! Requests share the [lanes](crate::stream::lanes) and the inbound limit of reliable messages. So both together leave
 //! streams for the protocol.
 
 mod error;

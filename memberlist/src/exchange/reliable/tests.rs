@@ -14,10 +14,11 @@ use super::delivered::{Delivered, MAX_REMEMBERED, Source};
 use super::state::{RETRY_HEADS_AFTER, Reliable};
 use super::*;
 use crate::delegate::UserMessage;
-use crate::messages::Delivery;
+use crate::exchange::reliable::inbox::Delivery;
 use crate::stream::channel::Channel;
 use crate::stream::context::StreamContext;
 use crate::stream::error::ChannelError;
+use crate::stream::lanes;
 
 fn id(name: &str) -> NodeId {
     NodeId::new(name).unwrap()

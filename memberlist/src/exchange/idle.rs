@@ -22,7 +22,7 @@ use tokio::time::{sleep, timeout};
 use crate::command::Command;
 use crate::stream::context::StreamContext;
 use crate::stream::error::ChannelError;
-use crate::stream::exchange::{DONE, destination, open, unexpected};
+use crate::stream::open::{DONE, destination, open, unexpected};
 
 /// The time between two keepalives of the opener. Many proxies close a connection after 30 s without data.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(25);

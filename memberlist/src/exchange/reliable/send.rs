@@ -12,7 +12,6 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, sleep};
 
 use super::id::MessageId;
-use super::lanes::{Lane, Lanes};
 use super::state::{MessageForm, RETRY_HEADS_AFTER};
 use super::{GO_ON, Head, KEPT, NO_APPLICATION, TAKEN, TOPIC, WAIT, WRONG_NODE};
 use crate::backoff::Backoff;
@@ -21,7 +20,8 @@ use crate::handle::Inner;
 use crate::stream::channel::Channel;
 use crate::stream::context::StreamContext;
 use crate::stream::error::ChannelError;
-use crate::stream::exchange::{open, unexpected};
+use crate::stream::lanes::{Lane, Lanes};
+use crate::stream::open::{open, unexpected};
 
 /// The reason why a message with a head has no receipt.
 enum Failure {
