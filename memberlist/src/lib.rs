@@ -45,7 +45,6 @@
 
 #[cfg(any(feature = "net", feature = "tcp", feature = "quic"))]
 pub mod any_transport;
-mod backoff;
 mod blocking;
 mod clock;
 mod command;

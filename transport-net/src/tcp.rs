@@ -44,7 +44,7 @@ impl Shared {
             acceptor.next_listener = at + 1;
             match accepted {
                 Ok((tcp, from)) => {
-                    acceptor.backoff = Duration::ZERO;
+                    acceptor.backoff.reset();
                     if let Some(admitted) = self.admit(tcp, canonical_addr(from)) {
                         return Poll::Ready(Ok(admitted));
                     }
@@ -53,8 +53,7 @@ impl Shared {
                     self.counters.streams_accept_errors.add_one();
                     if !concerns_one_peer(&error) {
                         descriptors::reclaim(&error);
-                        acceptor.start_backoff();
-                        acceptor.warn(&error);
+                        acceptor.start_backoff(&error);
                     }
                 }
             }

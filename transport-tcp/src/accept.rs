@@ -36,10 +36,10 @@ pub(crate) async fn accept_connections(shared: Arc<Shared>, listener: TcpListene
                 if shared.free_descriptor(&error) {
                     sleep(descriptors::CLOSE_TIME).await;
                 } else if !concerns_one_peer(&error) {
-                    shared.warn(|| {
-                        tracing::warn!(target: "memberlist", %error,
+                    if let Some(more) = shared.warnings.allow() {
+                        tracing::warn!(target: "memberlist", %error, more,
                             "cannot accept connections; retrying after a backoff");
-                    });
+                    }
                     sleep(ERROR_BACKOFF).await;
                 }
                 continue;

@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use memberlist_transport::{OpenError, canonical_addr, descriptors};
+use memberlist_transport::{Backoff, OpenError, canonical_addr, descriptors};
 use memberlist_transport_tls::name_of;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt};
@@ -42,10 +42,12 @@ impl Shared {
         name: Option<&str>,
         purpose: Purpose,
     ) -> Result<(Link, PeerFacts), DialError> {
-        let mut backoff = FIRST_RETRY;
+        let mut backoff = Backoff::new(FIRST_RETRY, Duration::MAX);
         loop {
             match self.connect(to, name, purpose).await {
-                Err(error) if error.is_cut_off() && backoff <= LAST_RETRY => sleep(backoff).await,
+                Err(error) if error.is_cut_off() && backoff.peek() <= LAST_RETRY => {
+                    sleep(backoff.next_delay()).await
+                }
                 Err(error) => {
                     if let DialError::Refused { text, .. } = &error {
                         self.reloader.note_failure(to.ip(), text);
@@ -54,7 +56,6 @@ impl Shared {
                 }
                 connected => return connected,
             }
-            backoff *= 2;
         }
     }
 

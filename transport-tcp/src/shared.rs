@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use memberlist_transport::ip::AdvertisedAddr;
-use memberlist_transport::{PacketQueue, Source, StreamTimeouts, TimedStream, descriptors, lock};
+use memberlist_transport::{
+    PacketQueue, RateLimit, Source, StreamTimeouts, TimedStream, descriptors, lock,
+};
 use memberlist_transport_tls::{Reloader, TlsConfig};
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc, watch};
-use tokio::time::Instant;
 
 use crate::config::TcpConfig;
 use crate::pool::{Limits, Pool};
@@ -22,8 +23,6 @@ use crate::tokens::Requests;
 const HANDSHAKES_AT_A_TIME: usize = 4;
 /// The number of simultaneous streams that peers have requested.
 const MAX_REQUESTED: usize = 32;
-/// The minimum time between two warnings about refused connections.
-const WARN_EVERY: Duration = Duration::from_secs(10);
 
 /// The certificates of this node. There are none without TLS.
 pub(crate) struct Certificates {
@@ -51,7 +50,7 @@ pub(crate) struct Shared {
     pool: Mutex<Pool>,
     pub(crate) received: PacketQueue,
     pub(crate) closed: watch::Sender<bool>,
-    warned: Mutex<Option<Instant>>,
+    pub(crate) warnings: RateLimit,
     #[cfg(feature = "metrics")]
     pub(crate) series: memberlist_transport::metrics::Series,
 }
@@ -89,7 +88,7 @@ impl Shared {
             pool: Mutex::new(Pool::new(limits)),
             received: PacketQueue::new(config.max_packets_received),
             closed: watch::Sender::new(false),
-            warned: Mutex::default(),
+            warnings: RateLimit::default(),
             #[cfg(feature = "metrics")]
             series: memberlist_transport::metrics::Series::new("memberlist.tcp."),
             config,
@@ -110,18 +109,11 @@ impl Shared {
         let _ = self.closed.subscribe().wait_for(|closed| *closed).await;
     }
 
-    /// Writes a warning, unless the last one was written a moment ago.
-    pub(crate) fn warn(&self, write: impl FnOnce()) {
-        let mut warned = lock(&self.warned);
-        if warned.is_none_or(|warned| warned.elapsed() >= WARN_EVERY) {
-            *warned = Some(Instant::now());
-            write();
-        }
-    }
-
     pub(crate) fn warn_refused(&self, peer: SocketAddr, text: &str) {
         self.reloader.note_failure(peer.ip(), text);
-        self.warn(|| tracing::warn!(target: "memberlist", %peer, "connection refused: {text}"));
+        if let Some(more) = self.warnings.allow() {
+            tracing::warn!(target: "memberlist", %peer, more, "connection refused: {text}");
+        }
     }
 
     pub(crate) fn stream(&self, link: Link, total: Option<Duration>) -> TcpStream {

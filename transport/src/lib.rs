@@ -13,6 +13,7 @@
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 mod addr;
+mod backoff;
 mod certificates;
 pub mod conformance;
 mod counters;
@@ -29,6 +30,7 @@ pub mod metrics;
 mod network_error;
 mod packet_queue;
 pub mod pool;
+mod rate_limit;
 mod timed_stream;
 mod transport;
 
@@ -36,6 +38,8 @@ mod transport;
 pub use ecow::EcoString;
 
 pub use addr::canonical_addr;
+#[doc(hidden)]
+pub use backoff::Backoff;
 pub use certificates::CertificateStatus;
 pub use counters::Counter;
 pub use error::{OpenError, RecvError, SendError};
@@ -45,5 +49,7 @@ pub use network_error::concerns_one_peer;
 #[doc(hidden)]
 pub use network_error::is_send_queue_full;
 pub use packet_queue::{MAX_PACKET_BYTES, PacketQueue, Share};
+#[doc(hidden)]
+pub use rate_limit::RateLimit;
 pub use timed_stream::{StreamTimeouts, TimedStream};
 pub use transport::{Destination, IdleStream, ReadWrite, Source, Transport};

@@ -39,7 +39,7 @@ use memberlist_protocol::{
     BroadcastError, ExchangeError, Membership, MetaError, OperationId, Peer, Priority, Relation,
     StateBatch, StateError, StreamResponse, Tombstone,
 };
-use memberlist_transport::{RecvError, SendError, Transport};
+use memberlist_transport::{Backoff, RecvError, SendError, Transport};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::{JoinHandle, JoinSet};
 use tracing::Instrument;
@@ -47,7 +47,6 @@ use tracing::Instrument;
 use self::input::Input;
 use self::packets::{send_within, take_packet};
 use self::push_pull_queue::PushPullQueue;
-use crate::backoff::Backoff;
 use crate::clock::now;
 use crate::command::{Answered, Broadcasted, Cancelled, Command};
 use crate::exchange::idle::Watches;
@@ -155,7 +154,7 @@ impl<T: Transport> Driver<T> {
             receive_paused_until: None,
             receive_backoff: Backoff::default(),
             first_source: 0,
-            log: RateLimitedLog::default(),
+            log: RateLimitedLog::new(),
             metered_at: None,
             #[cfg(feature = "encryption")]
             key_transfers: Arc::new(tokio::sync::Semaphore::new(MAX_KEY_TRANSFERS)),
@@ -426,7 +425,7 @@ impl<T: Transport> Driver<T> {
     }
 
     fn take_large_packet(&mut self, from: &Peer, mut packet: Vec<u8>) {
-        let (layers, log) = (&self.context.layers, &mut self.log);
+        let (layers, log) = (&self.context.layers, &self.log);
         take_packet(from, &mut packet, layers, &mut self.machine, log);
     }
 

@@ -7,7 +7,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-use memberlist_transport::Transport;
+use memberlist_transport::{RateLimit, Transport};
 use tokio::sync::mpsc;
 
 use crate::blocking::ApplicationCalls;
@@ -19,7 +19,6 @@ use crate::exchange::app_state::merged::UserStates;
 use crate::exchange::reliable::inbox::Delivery;
 use crate::handle::Memberlist;
 use crate::log::macros::error;
-use crate::log::rate_limit::SharedLimit;
 
 impl<T: Transport> Memberlist<T> {
     /// Waits until the delegate has merged all states of other members that have arrived so far.
@@ -47,7 +46,7 @@ pub(crate) async fn notify_messages(
     mut messages: mpsc::Receiver<Box<Delivery>>,
     delegate: Arc<dyn Delegate>,
 ) {
-    let panics = Arc::<SharedLimit>::default();
+    let panics = Arc::<RateLimit>::default();
     let calls = ApplicationCalls::new();
     while let Some(first) = messages.recv().await {
         let (delegate, panics) = (Arc::clone(&delegate), Arc::clone(&panics));
@@ -76,7 +75,7 @@ pub(crate) async fn notify_rest(
     delegate: Arc<dyn Delegate>,
     user_states: Arc<UserStates>,
 ) {
-    let panics = Arc::<SharedLimit>::default();
+    let panics = Arc::<RateLimit>::default();
     let calls = ApplicationCalls::new();
     while let Some(first) = notices.next().await {
         let (delegate, user_states) = (Arc::clone(&delegate), Arc::clone(&user_states));
@@ -121,7 +120,7 @@ fn notify(delegate: &dyn Delegate, notice: Notice) {
 
 /// Calls the delegate and catches a panic, so that later notifications are still delivered. Returns whether
 /// the call succeeded.
-fn catch_panic(panics: &SharedLimit, call: impl FnOnce()) -> bool {
+fn catch_panic(panics: &RateLimit, call: impl FnOnce()) -> bool {
     let succeeded = catch_unwind(AssertUnwindSafe(call)).is_ok();
     if !succeeded {
         if let Some(more) = panics.allow() {

@@ -30,7 +30,7 @@ pub(crate) fn receive<T: Transport>(
     transport: &T,
     (layers, large): (&Layers, &LargePackets),
     machine: &mut Membership,
-    log: &mut RateLimitedLog,
+    log: &RateLimitedLog,
 ) -> Poll<Result<(), RecvError>> {
     RECEIVE_BUFFER.with_borrow_mut(|buf| {
         for taken in 0..PACKETS_PER_TURN {
@@ -60,7 +60,7 @@ pub(crate) fn take_packet(
     packet: &mut [u8],
     layers: &Layers,
     machine: &mut Membership,
-    log: &mut RateLimitedLog,
+    log: &RateLimitedLog,
 ) -> bool {
     match layers.unwrap(packet) {
         Ok(packet) => {

@@ -55,7 +55,7 @@ impl<T: Transport> Driver<T> {
     /// after 128 packets.
     async fn catch_up(&mut self) {
         for _ in 0..CATCH_UP_TURNS {
-            let (machine, log) = (&mut self.machine, &mut self.log);
+            let (machine, log) = (&mut self.machine, &self.log);
             let transport = &*self.transport;
             let layers = (&*self.context.layers, &*self.context.large_packets);
             let received = poll_fn(|cx| Poll::Ready(receive(cx, transport, layers, machine, log)));

@@ -7,10 +7,9 @@ use std::time::Duration;
 
 use futures_util::{Stream, StreamExt};
 use memberlist_protocol::Member;
-use memberlist_transport::Transport;
+use memberlist_transport::{Backoff, Transport};
 use tokio::time::{sleep, timeout};
 
-use crate::backoff::Backoff;
 use crate::command::Command;
 use crate::error::WaitError;
 use crate::events::subscription::{Capacity, Hub, Subscription};

@@ -30,14 +30,13 @@ use memberlist_protocol::wire::stream::{
     Busy, MessageFrames, RemoteState, SnapshotRecord, StreamItem,
 };
 use memberlist_protocol::{DropReason, NodeId, Peer, StreamAnswer, StreamQuestion, WATCH_TOPIC};
-use memberlist_transport::{RecvError, Source, Transport};
+use memberlist_transport::{Backoff, RateLimit, RecvError, Source, Transport};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tracing::{Instrument, debug_span};
 
-use crate::backoff::Backoff;
 #[cfg(feature = "encryption")]
 use crate::command::Newcomer;
 use crate::command::{Command, Question, QueuedPushPull};
@@ -53,7 +52,6 @@ use crate::layers::LayerError;
 #[cfg(feature = "encryption")]
 use crate::layers::{KeyName, StreamKeys};
 use crate::log::macros::{debug, warn};
-use crate::log::rate_limit::RateLimit;
 use crate::stream::channel::Channel;
 use crate::stream::context::StreamContext;
 use crate::stream::error::ChannelError;
@@ -108,7 +106,7 @@ pub(crate) async fn accept_streams<T: Transport>(
     let mut serving = JoinSet::new();
     let mut answering_busy = JoinSet::new();
     let max_busy = max_streams.saturating_mul(BUSY_PER_SERVED);
-    let mut warning_limit = RateLimit::default();
+    let warning_limit = RateLimit::default();
     let mut backoff = Backoff::default();
     loop {
         let accepted = transport.accept_stream().await;

@@ -14,7 +14,7 @@ use std::time::Duration;
 use futures_util::stream::{self, StreamExt};
 use memberlist_protocol::{Peer, Shown};
 use memberlist_security::{Fingerprint, KeyringFile, MAX_KEYS, SecretKey};
-use memberlist_transport::{Transport, lock};
+use memberlist_transport::{Backoff, Transport, lock};
 use tokio::time::{Instant, sleep};
 
 use super::roster::Roster;
@@ -41,7 +41,7 @@ impl<T: Transport> Watcher<'_, T> {
     pub(super) async fn run(&self) {
         let Some(path) = &self.keys.file else { return };
         // The content that waits for members, its backoff, and the time of the next attempt.
-        let mut waiting: Option<(Vec<SecretKey>, Duration, Instant)> = None;
+        let mut waiting: Option<(Vec<SecretKey>, Backoff, Instant)> = None;
         let mut stored = None;
         loop {
             sleep(CHECK_INTERVAL).await;
@@ -53,13 +53,14 @@ impl<T: Transport> Watcher<'_, T> {
             let error = match self.read_change(path, waiting.is_some()).await {
                 Ok(None) => None,
                 Ok(Some((wanted, saved))) => {
-                    let backoff = match waiting.as_ref().filter(|(keys, ..)| *keys == wanted) {
+                    let mut backoff = match waiting.as_ref().filter(|(keys, ..)| *keys == wanted) {
                         Some((.., retry_at)) if Instant::now() < *retry_at => continue,
-                        Some((_, backoff, _)) => (*backoff * 2).min(MAX_BACKOFF),
-                        None => CHECK_INTERVAL,
+                        Some((_, backoff, _)) => *backoff,
+                        None => Backoff::new(CHECK_INTERVAL, MAX_BACKOFF),
                     };
                     let error = Box::pin(self.apply(&wanted, saved)).await.err();
-                    waiting = error.as_ref().map(|_| (wanted, backoff, Instant::now() + backoff));
+                    let retry_at = Instant::now() + backoff.next_delay();
+                    waiting = error.as_ref().map(|_| (wanted, backoff, retry_at));
                     error
                 }
                 Err(error) => Some(error),

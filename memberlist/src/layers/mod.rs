@@ -32,12 +32,11 @@ mod unsealed;
 use unsealed as sealing;
 
 use std::net::SocketAddr;
-use std::sync::Mutex;
 
 use memberlist_protocol::DropReason;
 use memberlist_protocol::wire::{Room, WireFormat};
 use memberlist_security::{Label, LabelError};
-use memberlist_transport::lock;
+use memberlist_transport::RateLimit;
 
 #[cfg(feature = "encryption")]
 pub(crate) use crate::keys::expected::KnownMember;
@@ -51,7 +50,6 @@ pub(crate) use stream::{StreamReader, StreamWriter};
 
 use crate::config::InboundLabel;
 use crate::log::macros::warn;
-use crate::log::rate_limit::RateLimit;
 
 /// The reason why the label or encryption layer rejected a packet or stream, or could not create one.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -118,7 +116,7 @@ pub(crate) struct Layers {
     outgoing: Label,
     inbound: InboundLabel,
     pub(crate) sealing: Sealing,
-    warnings: Mutex<Warnings>,
+    warnings: Warnings,
 }
 
 /// A rate limit for each kind of warning.
@@ -175,7 +173,7 @@ impl Layers {
         sealing: Sealing,
     ) -> Self {
         let outgoing = if label_outgoing { label.clone() } else { Label::default() };
-        Self { format, label, outgoing, inbound, sealing, warnings: Mutex::default() }
+        Self { format, label, outgoing, inbound, sealing, warnings: Warnings::default() }
     }
 
     /// Returns how packets must be wrapped now. This changes when encryption is switched on or off.
@@ -228,12 +226,11 @@ impl Layers {
 
     /// Logs a warning about a peer's data, at a limited rate for each kind.
     pub(crate) fn warn(&self, from: SocketAddr, what: &str, error: &LayerError) {
-        let mut warnings = lock(&self.warnings);
         let limit = match error {
-            LayerError::Label(_) => &mut warnings.label,
-            LayerError::WrongKey | LayerError::NoKey => &mut warnings.key,
-            LayerError::PlaintextRefused => &mut warnings.plaintext,
-            _ => &mut warnings.other,
+            LayerError::Label(_) => &self.warnings.label,
+            LayerError::WrongKey | LayerError::NoKey => &self.warnings.key,
+            LayerError::PlaintextRefused => &self.warnings.plaintext,
+            _ => &self.warnings.other,
         };
         if let Some(more) = limit.allow() {
             warn!(%from, more, "{what}: {error}");

@@ -17,7 +17,7 @@ use memberlist_security::{
     FrameHeader, FramePlace, HEAD, KeyInfo, Keyring, KeyringFile, Label, OpenError, SealError,
     Sealed, SecretKey, TAG, V0_MAX_OVERHEAD, Version, frame_nonce,
 };
-use memberlist_transport::lock;
+use memberlist_transport::{RateLimit, lock};
 
 use super::status::KeyringStatus;
 use super::{LayerError, is_sealed};
@@ -26,7 +26,6 @@ use crate::keys::expected::ExpectedMembers;
 use crate::keys::mismatches::{Mismatch, Mismatches};
 use crate::keys::successors::Successors;
 use crate::log::macros::warn;
-use crate::log::rate_limit::SharedLimit;
 use crate::meter::KeyCounts;
 
 pub(crate) type KeyName = Fingerprint;
@@ -77,16 +76,16 @@ pub(crate) const KEY_LINES: u64 = 30;
 /// The rate limits of log lines about keys.
 pub(crate) struct KeyLogLimits {
     /// A member changed the keys.
-    pub(crate) changed: SharedLimit,
+    pub(crate) changed: RateLimit,
     /// The primary key was sent to a member, or could not be sent.
-    pub(crate) given: SharedLimit,
+    pub(crate) given: RateLimit,
     /// The file was not written.
-    pub(crate) unsaved: SharedLimit,
+    pub(crate) unsaved: RateLimit,
 }
 
 impl Default for KeyLogLimits {
     fn default() -> Self {
-        let [changed, given, unsaved] = [(); 3].map(|()| SharedLimit::of(KEY_LINES));
+        let [changed, given, unsaved] = [(); 3].map(|()| RateLimit::of(KEY_LINES));
         Self { changed, given, unsaved }
     }
 }

@@ -3,27 +3,25 @@
 //! A healthy cluster logs joins and leaves at `info`, and everything else at `debug`. `warn` needs the operator's
 //! attention. `error` reports a panic of the application.
 //!
-//! [`RateLimitedLog`] has the driver's lines. Other modules use [`macros`], and a [`rate_limit`] for each kind of line that
+//! [`RateLimitedLog`] has the driver's lines. Other modules use [`macros`], and a `RateLimit` for each kind of line that
 //! peers can cause.
 
 pub(crate) mod macros;
-pub(crate) mod rate_limit;
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use memberlist_protocol::wire::PacketError;
 use memberlist_protocol::{AddressFault, DropReason, Member, Node, NodeId, Peer, Rejection, Shown};
-use memberlist_transport::{RecvError, SendError};
+use memberlist_transport::{RateLimit, RecvError, SendError};
 
 use self::macros::{debug, info, warn};
-use self::rate_limit::RateLimit;
 
 /// Lines about joins and leaves within one interval. A cluster of a thousand nodes may join at once.
 const MEMBER_LINES: u64 = 1000;
 
 /// The log lines of a node, with a rate limit for each kind.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct RateLimitedLog {
     unreceivable: RateLimit,
     unreadable: RateLimit,
@@ -38,26 +36,12 @@ pub(crate) struct RateLimitedLog {
     members: RateLimit,
 }
 
-impl Default for RateLimitedLog {
-    fn default() -> Self {
-        Self {
-            unreceivable: RateLimit::default(),
-            unreadable: RateLimit::default(),
-            unsendable: RateLimit::default(),
-            conflicts: RateLimit::default(),
-            addresses: RateLimit::default(),
-            stalls: RateLimit::default(),
-            packets_lost: RateLimit::default(),
-            disagreements: RateLimit::default(),
-            rejected_states: RateLimit::default(),
-            names: RateLimit::default(),
-            members: RateLimit::of(MEMBER_LINES),
-        }
-    }
-}
-
 impl RateLimitedLog {
-    pub(crate) fn unreceivable(&mut self, error: &RecvError) {
+    pub(crate) fn new() -> Self {
+        Self { members: RateLimit::of(MEMBER_LINES), ..Self::default() }
+    }
+
+    pub(crate) fn unreceivable(&self, error: &RecvError) {
         if let Some(more) = self.unreceivable.allow() {
             warn!(error = %Shown(error), more, "could not receive a packet");
         }
@@ -65,7 +49,7 @@ impl RateLimitedLog {
 
     /// Logs that a join waits until this node's name is free. The join repeats its request for a while and reports
     /// nothing else.
-    pub(crate) fn join_waits(&mut self, refusal: &str) {
+    pub(crate) fn join_waits(&self, refusal: &str) {
         if !refusal.starts_with(Rejection::NameNotFree.as_str()) {
             return;
         }
@@ -74,13 +58,13 @@ impl RateLimitedLog {
         }
     }
 
-    pub(crate) fn unsendable(&mut self, to: &Peer, error: &SendError) {
+    pub(crate) fn unsendable(&self, to: &Peer, error: &SendError) {
         if let Some(more) = self.unsendable.allow() {
             warn!(to = %Shown(to), error = %Shown(error), more, "could not send a packet");
         }
     }
 
-    pub(crate) fn unreadable(&mut self, peer: &Peer, error: &PacketError) {
+    pub(crate) fn unreadable(&self, peer: &Peer, error: &PacketError) {
         let Some(more) = self.unreadable.allow() else { return };
         match error.reason() {
             DropReason::WrongFormat | DropReason::WrongVersion => {
@@ -94,7 +78,7 @@ impl RateLimitedLog {
     }
 
     /// Logs that a timer of this node fired `late`. `timeout` is the time for which this node waits for answers.
-    pub(crate) fn stalled(&mut self, late: Duration, timeout: Duration) {
+    pub(crate) fn stalled(&self, late: Duration, timeout: Duration) {
         if late < timeout {
             return debug!(?late, "a timer fired late");
         }
@@ -107,14 +91,14 @@ impl RateLimitedLog {
         }
     }
 
-    pub(crate) fn joined(&mut self, member: &Member) {
+    pub(crate) fn joined(&self, member: &Member) {
         if let Some(more) = self.members.allow() {
             let incarnation = member.incarnation;
             info!(node = %Shown(member.id()), addr = %member.addr(), incarnation, more, "joined");
         }
     }
 
-    pub(crate) fn gone(&mut self, member: &Member) {
+    pub(crate) fn gone(&self, member: &Member) {
         let Some(more) = self.members.allow() else { return };
         let reason = member.death.as_deref().map(ToString::to_string).unwrap_or_default();
         let (incarnation, state) = (member.incarnation, member.state);
@@ -122,26 +106,20 @@ impl RateLimitedLog {
             Shown(reason));
     }
 
-    pub(crate) fn conflict(&mut self, existing: &Node, other: &Node) {
+    pub(crate) fn conflict(&self, existing: &Node, other: &Node) {
         if let Some(more) = self.conflicts.allow() {
             warn!(node = %Shown(&existing.id), mine = %existing.addr, theirs = %other.addr, more,
                 "two nodes use the same name");
         }
     }
 
-    pub(crate) fn address_error(&mut self, error: &AddressFault) {
+    pub(crate) fn address_error(&self, error: &AddressFault) {
         if let Some(more) = self.addresses.allow() {
             warn!(more, "{error}");
         }
     }
 
-    pub(crate) fn disagreement(
-        &mut self,
-        own: &NodeId,
-        member: &NodeId,
-        since: Instant,
-        now: Instant,
-    ) {
+    pub(crate) fn disagreement(&self, own: &NodeId, member: &NodeId, since: Instant, now: Instant) {
         if let Some(more) = self.disagreements.allow() {
             let seconds = now.saturating_duration_since(since).as_secs();
             warn!(%own, member = %Shown(member), seconds, more,
@@ -149,7 +127,7 @@ impl RateLimitedLog {
         }
     }
 
-    pub(crate) fn state_rejected(&mut self, member: &NodeId) {
+    pub(crate) fn state_rejected(&self, member: &NodeId) {
         if let Some(more) = self.rejected_states.allow() {
             warn!(member = %Shown(member), more,
                 "dropped a change of a member's state, since this node stores too much member state; delete keys or raise \
@@ -157,7 +135,7 @@ impl RateLimitedLog {
         }
     }
 
-    pub(crate) fn packets_lost(&mut self, node: &Node, stray_ack: Option<SocketAddr>) {
+    pub(crate) fn packets_lost(&self, node: &Node, stray_ack: Option<SocketAddr>) {
         let Some(more) = self.packets_lost.allow() else { return };
         match stray_ack {
             Some(from) if from.ip() == node.addr.ip() => {

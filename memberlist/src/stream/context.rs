@@ -7,6 +7,7 @@ use memberlist_protocol::NodeId;
 use memberlist_protocol::wire::WireFormat;
 use memberlist_protocol::wire::stream::StreamLimits;
 use memberlist_protocol::wire::sync::SyncLimits;
+use memberlist_transport::RateLimit;
 
 use crate::delegate::Delegate;
 use crate::exchange::app_state::merged::UserStates;
@@ -14,7 +15,6 @@ use crate::exchange::large_packet::paths::LargePackets;
 use crate::exchange::reliable::state::Reliable;
 use crate::exchange::request::Handler;
 use crate::layers::Layers;
-use crate::log::rate_limit::SharedLimit;
 use crate::meter::Meter;
 use crate::stream::memory::StreamMemory;
 
@@ -47,7 +47,7 @@ pub(crate) struct StreamContext {
     pub(crate) large_packets: Arc<LargePackets>,
     pub(crate) meter: Meter,
     /// Limits log lines about panics of the delegate.
-    pub(crate) panics: Arc<SharedLimit>,
+    pub(crate) panics: Arc<RateLimit>,
 }
 
 /// Helpers for tests of streams.

@@ -20,13 +20,12 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use memberlist_transport::ip::{AdvertisedAddr, Local};
 use memberlist_transport::{
-    Destination, EcoString, IdleStream, OpenError, PacketQueue, RecvError, SendError, Source,
-    Transport, canonical_addr, lock,
+    Destination, EcoString, IdleStream, OpenError, PacketQueue, RateLimit, RecvError, SendError,
+    Source, Transport, canonical_addr, lock,
 };
 use quinn::Endpoint;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc, watch};
-use tokio::time::Instant;
 
 use self::accept::accept_connections;
 use self::dial::DialLimits;
@@ -46,9 +45,6 @@ type Accepted = Box<(QuicStream, Source)>;
 /// The largest packet that fits a datagram on every path: QUIC's minimum UDP payload of 1200 bytes without the
 /// longest headers.
 pub(crate) const MIN_PACKET_BYTES: usize = 1150;
-/// The minimum time between two warnings about refused peers.
-const WARN_EVERY: Duration = Duration::from_secs(1);
-
 /// Carries packets and streams over QUIC, encrypted, on one UDP port.
 ///
 /// It follows the [contract of `Transport`](Transport#contract). Where the contract leaves a choice:
@@ -135,7 +131,7 @@ impl QuicTransport {
             counters,
             closed: watch::Sender::new(false),
             reloader: Reloader::new(weak.clone(), runtime.clone()),
-            warned: Mutex::default(),
+            warnings: RateLimit::default(),
             config,
             runtime,
         });
@@ -398,16 +394,14 @@ pub(crate) struct Shared {
     pub(crate) counters: Arc<Counters>,
     pub(crate) closed: watch::Sender<bool>,
     pub(crate) reloader: Reloader,
-    warned: Mutex<Option<Instant>>,
+    warnings: RateLimit,
 }
 
 impl Shared {
     pub(crate) fn warn(&self, peer: SocketAddr, text: &str) {
         self.reloader.note_failure(peer.ip(), text);
-        let mut warned = lock(&self.warned);
-        if warned.is_none_or(|warned| warned.elapsed() >= WARN_EVERY) {
-            *warned = Some(Instant::now());
-            tracing::warn!(target: "memberlist", %peer, "connection refused: {text}");
+        if let Some(more) = self.warnings.allow() {
+            tracing::warn!(target: "memberlist", %peer, more, "connection refused: {text}");
         }
     }
 }

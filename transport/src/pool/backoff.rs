@@ -4,21 +4,24 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::Backoff;
+
 const MAX_DELAY: Duration = Duration::from_secs(5);
 
 /// A failed dial. Until its delay has passed, packets to the address fail with its error.
 #[derive(Debug)]
 pub struct DialBackoff<E> {
     error: E,
-    delay: Duration,
+    delays: Backoff,
     until: Instant,
 }
 
 impl<E> DialBackoff<E> {
     /// Starts a backoff of `first`, or of twice the previous delay, up to 5 s.
     pub fn after(previous: Option<&Self>, first: Duration, error: E) -> Self {
-        let delay = previous.map_or(first, |previous| (previous.delay * 2).min(MAX_DELAY));
-        Self { error, delay, until: Instant::now() + delay }
+        let mut delays = previous.map_or(Backoff::new(first, MAX_DELAY), |it| it.delays);
+        let until = Instant::now() + delays.next_delay();
+        Self { error, delays, until }
     }
 
     /// Returns the error until the delay has passed.

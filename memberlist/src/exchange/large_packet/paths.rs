@@ -10,13 +10,12 @@ use std::time::Duration;
 use bytes::{Buf, Bytes};
 use memberlist_protocol::wire::stream::StreamError;
 use memberlist_protocol::{Explanation, Finding, Peer, Shown};
-use memberlist_transport::lock;
+use memberlist_transport::{RateLimit, lock};
 use siphasher::sip::SipHasher13;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
 use crate::log::macros::warn;
-use crate::log::rate_limit::SharedLimit;
 
 /// The time for which the result of a check is valid.
 const KNOWN_FOR: Duration = Duration::from_secs(600);
@@ -42,7 +41,7 @@ pub(crate) struct LargePackets {
     rerouted: AtomicU64,
     waiting: Arc<Semaphore>,
     pub(super) streams: Semaphore,
-    log: SharedLimit,
+    log: RateLimit,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -87,7 +86,7 @@ impl LargePackets {
             rerouted: AtomicU64::new(0),
             waiting: Arc::new(Semaphore::new(MAX_WAITING)),
             streams: Semaphore::new(MAX_STREAMS),
-            log: SharedLimit::default(),
+            log: RateLimit::default(),
         }
     }
 

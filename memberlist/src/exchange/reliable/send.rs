@@ -7,14 +7,13 @@ use bytes::Bytes;
 use memberlist_protocol::wire::Dialect;
 use memberlist_protocol::wire::stream::{MessageFrames, StreamItem};
 use memberlist_protocol::{ExchangeError, Peer};
-use memberlist_transport::Transport;
+use memberlist_transport::{Backoff, Transport};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, sleep};
 
 use super::id::MessageId;
 use super::state::{MessageForm, RETRY_HEADS_AFTER};
 use super::{GO_ON, Head, KEPT, NO_APPLICATION, TAKEN, TOPIC, WAIT, WRONG_NODE};
-use crate::backoff::Backoff;
 use crate::error::{Closed, SendError};
 use crate::handle::Inner;
 use crate::stream::channel::Channel;

@@ -7,14 +7,13 @@ use std::time::Duration;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use memberlist_protocol::{NodeId, Peer, Shown};
-use memberlist_transport::lock;
+use memberlist_transport::{RateLimit, lock};
 use siphasher::sip128::SipHasher13;
 use tokio::time::Instant;
 
 use super::delivered::Delivered;
 use super::id::MessageId;
 use crate::log::macros::warn;
-use crate::log::rate_limit::SharedLimit;
 
 /// The number of peers whose supported form is remembered.
 const MAX_KNOWN_PEERS: usize = 4096;
@@ -30,7 +29,7 @@ pub(crate) struct Reliable {
     pub(super) delivered: Delivered,
     repeated: AtomicU64,
     delayed: AtomicU64,
-    delay_warnings: SharedLimit,
+    delay_warnings: RateLimit,
     is_closed: AtomicBool,
 }
 
@@ -54,7 +53,7 @@ impl Reliable {
             delivered: Delivered::default(),
             repeated: AtomicU64::new(0),
             delayed: AtomicU64::new(0),
-            delay_warnings: SharedLimit::default(),
+            delay_warnings: RateLimit::default(),
             is_closed: AtomicBool::new(false),
         }
     }

@@ -9,12 +9,11 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use futures_util::Stream;
 use memberlist_protocol::NodeId;
-use memberlist_transport::lock;
+use memberlist_transport::{RateLimit, lock};
 use tokio::sync::{mpsc, oneshot};
 
 use super::RequestError;
 use crate::log::macros::error;
-use crate::log::rate_limit::SharedLimit;
 use crate::stream::memory::Share;
 
 /// A request of another member, or of this node itself.
@@ -85,7 +84,7 @@ impl Stream for IncomingRequests {
 pub(crate) struct Handler {
     queue: Mutex<Option<mpsc::Sender<IncomingRequest>>>,
     /// Limits the log lines about answers that are too long. A peer can repeat such a request.
-    long_answers: SharedLimit,
+    long_answers: RateLimit,
 }
 
 impl Handler {

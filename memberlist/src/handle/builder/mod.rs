@@ -16,8 +16,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use memberlist_protocol::wire::stream::RemoteRecord;
 use memberlist_protocol::{Application, Membership, Node, NodeId, Peer, Refusal};
-use memberlist_transport::Transport;
 use memberlist_transport::memory::MemoryProcess;
+use memberlist_transport::{RateLimit, Transport};
 #[cfg(feature = "net")]
 use memberlist_transport_net::NetTransport;
 use rand::rngs::{StdRng, SysRng};
@@ -44,7 +44,6 @@ use crate::exchange::shared::Shared;
 use crate::handle::{Inner, Memberlist};
 use crate::layers::Layers;
 use crate::log::macros::error;
-use crate::log::rate_limit::RateLimit;
 use crate::meter::{Meter, transport_labels};
 use crate::seeds::resolve::Resolver;
 use crate::stream::context::StreamContext;

@@ -15,7 +15,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use memberlist_protocol::{NodeState, Peer, SeedSchedule, Shown};
-use memberlist_transport::{Transport, lock};
+use memberlist_transport::{Backoff, Transport, lock};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::task::JoinSet;
@@ -127,7 +127,7 @@ async fn join_while_alone<T: Transport>(
     longest: Duration,
     mut rng: StdRng,
 ) {
-    let mut backoff = FIRST_BACKOFF.min(longest);
+    let mut backoff = Backoff::new(FIRST_BACKOFF.min(longest), longest);
     // The application may wait for the results. So the first attempt is made even if the node is no longer
     // alone.
     let mut is_first = true;
@@ -142,17 +142,14 @@ async fn join_while_alone<T: Transport>(
         match tries {
             true => tokio::select! {
                 biased;
-                () = attempt(&node, &seeds, backoff >= longest) => {}
+                () = attempt(&node, &seeds, backoff.peek() >= longest) => {}
                 () = abandoned(&inner) => return,
             },
-            false => backoff = FIRST_BACKOFF.min(longest),
+            false => backoff.reset(),
         }
-        let wait = backoff.mul_f64(rng.random_range(0.75..1.25));
-        if is_alone(&node) {
-            backoff = (backoff * 2).min(longest);
-        }
+        let delay = if is_alone(&node) { backoff.next_delay() } else { backoff.peek() };
         drop((node, inner));
-        sleep(wait).await;
+        sleep(delay.mul_f64(rng.random_range(0.75..1.25))).await;
     }
 }
 

@@ -1,0 +1,54 @@
+//! Exponential backoff after errors that the system or a peer could repeat without end.
+
+use std::time::Duration;
+
+/// The delays between failed attempts. The default is that of Go: 5 ms at first, doubled up to 1 s.
+#[derive(Clone, Copy, Debug)]
+pub struct Backoff {
+    first: Duration,
+    longest: Duration,
+    next: Duration,
+}
+
+impl Default for Backoff {
+    fn default() -> Self {
+        Self::new(Duration::from_millis(5), Duration::from_secs(1))
+    }
+}
+
+impl Backoff {
+    /// Creates delays that double from `first` up to `longest`.
+    pub fn new(first: Duration, longest: Duration) -> Self {
+        Self { first, longest, next: first }
+    }
+
+    /// Returns the next delay, without doubling it.
+    pub fn peek(&self) -> Duration {
+        self.next
+    }
+
+    /// Returns the delay after a failure.
+    pub fn next_delay(&mut self) -> Duration {
+        let doubled = self.next.saturating_mul(2).min(self.longest);
+        std::mem::replace(&mut self.next, doubled)
+    }
+
+    /// Starts again with the shortest delay, after a success.
+    pub fn reset(&mut self) {
+        self.next = self.first;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn delays_grow_until_an_attempt_succeeds() {
+        let mut backoff = Backoff::default();
+        let delays: Vec<_> = (0..10).map(|_| backoff.next_delay().as_millis()).collect();
+        assert_eq!(delays, [5, 10, 20, 40, 80, 160, 320, 640, 1000, 1000]);
+        backoff.reset();
+        assert_eq!(backoff.next_delay(), Duration::from_millis(5));
+    }
+}
