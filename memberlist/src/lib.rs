@@ -61,9 +61,11 @@ mod handle;
 mod keys;
 mod layers;
 mod log;
-mod meter;
 #[cfg(feature = "metrics")]
 pub mod metrics;
+#[cfg(not(feature = "metrics"))]
+#[path = "metrics/unmetered.rs"]
+mod metrics;
 mod seeds;
 mod stream;
 #[doc(hidden)]
@@ -71,6 +73,9 @@ pub mod testing;
 #[cfg(feature = "typed")]
 pub mod typed;
 
+pub use self::metrics::sample::Drops;
+#[cfg(feature = "encryption")]
+pub use self::metrics::sample::KeyringStatus;
 #[cfg(any(feature = "net", feature = "tcp", feature = "quic"))]
 pub use any_transport::{AnyTransport, TransportConfig, TransportKind};
 pub use bytes::Bytes;
@@ -90,14 +95,12 @@ pub use events::subscription::Subscription;
 pub use exchange::reliable::MessageId;
 pub use exchange::reliable::inbox::Messages;
 pub use exchange::request::{IncomingRequest, IncomingRequests, RequestError};
+pub use handle::Memberlist;
 pub use handle::builder::Builder;
 pub use handle::weak::WeakMemberlist;
-pub use handle::{Drops, Memberlist};
 #[cfg(feature = "encryption")]
 pub use keys::{HeldKey, KeyAnswer, KeyFailure, KeyReport, KeyUse, Keys, KeysError};
 pub use layers::LayerError;
-#[cfg(feature = "encryption")]
-pub use layers::status::KeyringStatus;
 #[doc(inline)]
 pub use memberlist_protocol as protocol;
 pub use memberlist_protocol::{

@@ -12,7 +12,6 @@ use crate::events::subscription::Hub;
 use crate::events::{Event, Notice};
 use crate::handle::builder::check::layers;
 use crate::layers::{LayerError, Layers};
-use crate::meter::Meter;
 
 /// The label and encryption layers of a node.
 pub struct NodeLayers(Layers);
@@ -53,7 +52,7 @@ pub struct PublishedView(Hub);
 
 impl Default for PublishedView {
     fn default() -> Self {
-        Self(Hub::new(Meter::of(&Config::lan("a"))))
+        Self(Hub::new(Config::lan("a").meter(), Arc::default()))
     }
 }
 

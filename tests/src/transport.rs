@@ -312,6 +312,10 @@ impl Transport for TestTransport {
         dispatch!(&self.inner, |inner| inner.own_name())
     }
 
+    fn write_metrics(&self) {
+        dispatch!(&self.inner, |inner| inner.write_metrics());
+    }
+
     fn set_metrics_labels(&self, labels: &[(String, String)]) {
         dispatch!(&self.inner, |inner| inner.set_metrics_labels(labels));
     }

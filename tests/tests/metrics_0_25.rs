@@ -94,3 +94,21 @@ async fn metrics_of_quic_carry_the_labels_of_their_node() {
         node.shutdown().await;
     }
 }
+
+#[tokio::test]
+async fn a_node_writes_the_metrics_of_its_transport_to_its_own_recorder() {
+    for (setup, name) in [(Setup::Quic, "quic"), (Setup::Tcp, "tcp")] {
+        let recorder = PrometheusBuilder::new().build_recorder();
+        let page = recorder.handle();
+        let scope = move |write: &mut dyn FnMut()| {
+            // Another test reads the global recorder of version 0.24.
+            let _older = metrics::set_default_local_recorder(&metrics::NoopRecorder);
+            with_local_recorder(&recorder, write);
+        };
+        let node = start(setup, "a", Metrics::default().with_scope(scope)).await;
+        let expected = format!("memberlist_{name}_connections{{node=\"a\"}} 0");
+        until("the page has the gauge", || page.render().contains(&expected)).await;
+        assert!(page.render().contains(&format!("# HELP memberlist_{name}_connections open")));
+        node.shutdown().await;
+    }
+}

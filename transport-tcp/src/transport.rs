@@ -251,6 +251,11 @@ impl Transport for TcpTransport {
     }
 
     #[cfg(feature = "metrics")]
+    fn write_metrics(&self) {
+        self.shared.series.write_for_node(|| self.describe_metrics(), || self.record());
+    }
+
+    #[cfg(feature = "metrics")]
     fn set_metrics_labels(&self, labels: &[(String, String)]) {
         self.shared.series.set_labels(labels);
     }

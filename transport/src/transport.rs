@@ -296,6 +296,11 @@ pub trait Transport: Send + Sync + 'static {
         let _ = labels;
     }
 
+    /// Writes the transport's own metrics to the current recorder of the crate `metrics`. The default writes none.
+    ///
+    /// A node calls this with its own recorder as the current one, each time it updates its counters.
+    fn write_metrics(&self) {}
+
     /// Returns the simulated process of a transport on a [`MemoryNetwork`](crate::memory::MemoryNetwork).
     ///
     /// A node takes the seed of its random choices from the process, and pauses while the process is frozen. A transport

@@ -148,7 +148,7 @@ impl AnyTransport {
         }
     }
 
-    /// Writes the metrics of TCP or QUIC to the current recorder. Call it as often as the exporter is read.
+    /// Writes the metrics of TCP or QUIC to the current recorder. From the first call on, the node no longer does that.
     #[cfg(feature = "metrics")]
     pub fn record_metrics(&self) {
         match self {
@@ -291,6 +291,10 @@ impl Transport for AnyTransport {
 
     fn certificate_status(&self) -> Option<CertificateStatus> {
         dispatch!(self, |inner| inner.certificate_status())
+    }
+
+    fn write_metrics(&self) {
+        dispatch!(self, |inner| inner.write_metrics());
     }
 
     fn set_metrics_labels(&self, labels: &[(String, String)]) {

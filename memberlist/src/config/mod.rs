@@ -18,6 +18,7 @@ use memberlist_security::{KeyError, Keyring, KeyringFile, KeyringFileError, Secr
 
 #[cfg(feature = "encryption")]
 use crate::log::macros::{debug, info, warn};
+use crate::metrics::Meter;
 
 /// The settings of one [`Memberlist`](crate::Memberlist).
 ///
@@ -263,6 +264,22 @@ impl Encryption {
 }
 
 impl Config {
+    pub(crate) fn meter(&self) -> Meter {
+        #[cfg(feature = "metrics")]
+        return Meter::new(&self.metrics);
+        #[cfg(not(feature = "metrics"))]
+        Meter
+    }
+
+    /// Returns the labels for the metrics of the transport: those of the node, or its name if it has none.
+    pub(crate) fn transport_labels(&self) -> Vec<(String, String)> {
+        #[cfg(feature = "metrics")]
+        if !self.metrics.labels.is_empty() {
+            return self.metrics.labels.clone();
+        }
+        vec![("node".to_owned(), self.name.clone())]
+    }
+
     /// Creates settings for one data centre: see [`memberlist_protocol::Config::lan`].
     pub fn lan(name: impl Into<String>) -> Self {
         Self::with_protocol(name, memberlist_protocol::Config::lan())

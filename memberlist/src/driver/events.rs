@@ -22,7 +22,7 @@ impl<T: Transport> Driver<T> {
                 let message = UserMessage { payload, from, origin, reliable: false };
                 let delivery = Delivery { message, _share: Default::default() }.into();
                 if self.messages.try_send(delivery).is_err() {
-                    self.shared.messages_dropped.fetch_add(1, Ordering::Relaxed);
+                    self.context.drops.messages.add_one();
                 }
             }
             MembershipEvent::Converged { after } => self.context.meter.converged(after),

@@ -30,7 +30,6 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -57,7 +56,7 @@ use crate::exchange::shared::{Shared, destination};
 use crate::layers::Wrapping;
 use crate::log::RateLimitedLog;
 use crate::log::macros::debug;
-use crate::meter::Sample;
+use crate::metrics::sample::Sample;
 use crate::stream::context::StreamContext;
 
 /// The maximum number of commands that are handled before the next packets.
@@ -181,6 +180,8 @@ impl<T: Transport> Driver<T> {
         // transport.
         self.commands.close();
         self.transport.close().await;
+        // The transport's gauges are zero now.
+        self.context.meter.write_metrics_of(&*self.transport);
         // All resources must be free before the caller continues.
         drop(self);
         // The caller may have stopped waiting.
@@ -209,26 +210,16 @@ impl<T: Transport> Driver<T> {
             return;
         }
         self.metered_at = Some(now);
-        let (shared, dropped) = (&self.shared, &self.shared.hub.dropped);
-        let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let messages = self.messages.max_capacity() - self.messages.capacity();
         let sample = Sample {
             stats: self.machine.stats(),
             gauges: self.machine.gauges(now),
             has_left: self.machine.has_left(),
-            own_drops: [
-                count(&shared.messages_dropped),
-                count(&dropped.user_states),
-                count(&dropped.pings),
-                count(&shared.packets_dropped),
-                count(&shared.streams_refused),
-                self.context.reliable.repeated(),
-                self.context.large_packets.rerouted(),
-            ],
+            drops: self.context.drops.snapshot(),
             messages_delayed: self.context.reliable.delayed(),
             commands: self.commands.len(),
             messages,
-            events: shared.hub.waiting_events(),
+            events: self.shared.hub.waiting_events(),
             keys: self.context.layers.sealing.key_counts(),
             keyring: self
                 .context
@@ -244,6 +235,7 @@ impl<T: Transport> Driver<T> {
                 .unwrap_or_default(),
         };
         self.context.meter.publish(&sample);
+        self.context.meter.write_metrics_of(&*self.transport);
         if is_last {
             // A gauge keeps its last value for ever, so it is set to zero.
             let (gauges, keys) = (Default::default(), Vec::new());
@@ -522,7 +514,7 @@ impl<T: Transport> Driver<T> {
             let mut room = |to: &Peer| wrapping.room(transport.max_packet_bytes(&destination(to)));
             let Some(transmit) = self.machine.poll_transmit(&mut packet, &mut room) else { break };
             if let Err(error) = self.context.layers.wrap(&mut packet, wrapping) {
-                self.shared.packets_dropped.fetch_add(1, Ordering::Relaxed);
+                self.context.drops.packets.add_one();
                 self.context.layers.warn(transmit.to.addr, "dropped an outgoing packet", &error);
                 continue;
             }
@@ -537,7 +529,7 @@ impl<T: Transport> Driver<T> {
             }
             let sending = self.transport.send_packet(&to, &packet);
             match send_within(&mut wait_budget, sending).await {
-                None => drop(self.shared.packets_dropped.fetch_add(1, Ordering::Relaxed)),
+                None => self.context.drops.packets.add_one(),
                 Some(Ok(()) | Err(SendError::Closed)) => {}
                 Some(Err(error)) => {
                     self.machine.handle_send_error(&transmit.to, now());
@@ -557,7 +549,7 @@ impl<T: Transport> Driver<T> {
         let (place, is_also_sent_as_packet) = match self.context.large_packets.route(to.addr) {
             Route::Packet => return true,
             Route::Dropped => {
-                self.shared.packets_dropped.fetch_add(1, Ordering::Relaxed);
+                self.context.drops.packets.add_one();
                 return false;
             }
             Route::Checked(place) => (place, true),

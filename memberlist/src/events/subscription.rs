@@ -13,7 +13,6 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 
@@ -26,7 +25,8 @@ use memberlist_transport::lock;
 use crate::events::follow::{Current, Follower, Followers};
 use crate::events::view::View;
 use crate::events::{Event, Notice};
-use crate::meter::{Meter, Stamp};
+use crate::metrics::sample::Counters;
+use crate::metrics::{Meter, Stamp};
 
 /// The memory that a queued application state needs in addition to its content, in bytes.
 const USER_STATE_OVERHEAD_BYTES: usize = 128;
@@ -56,15 +56,8 @@ pub(crate) struct OtherLimits {
 #[cfg_attr(test, derive(Default))]
 pub(crate) struct Hub {
     state: Mutex<HubState>,
-    pub(crate) dropped: Dropped,
+    pub(crate) drops: Arc<Counters>,
     pub(crate) meter: Meter,
-}
-
-/// Notifications that were dropped because the delegate was slow.
-#[derive(Debug, Default)]
-pub(crate) struct Dropped {
-    pub(crate) pings: AtomicU64,
-    pub(crate) user_states: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -106,8 +99,8 @@ struct QueueState {
 }
 
 impl Hub {
-    pub(crate) fn new(meter: Meter) -> Self {
-        Self { state: Mutex::default(), dropped: Dropped::default(), meter }
+    pub(crate) fn new(meter: Meter, drops: Arc<Counters>) -> Self {
+        Self { state: Mutex::default(), drops, meter }
     }
 
     /// Returns the number of events that wait for the slowest subscriber.
@@ -149,7 +142,7 @@ impl Hub {
         let mut has_abandoned = false;
         let mut all_had_room = true;
         for queue in &state.subscribers {
-            match queue.push(&notice, &self.dropped) {
+            match queue.push(&notice, &self.drops) {
                 Pushed::Taken => {}
                 Pushed::Dropped => all_had_room = false,
                 Pushed::Abandoned => has_abandoned = true,
@@ -241,7 +234,7 @@ enum Pushed {
 }
 
 impl Queue {
-    fn push(&self, notice: &Notice, dropped: &Dropped) -> Pushed {
+    fn push(&self, notice: &Notice, dropped: &Counters) -> Pushed {
         let mut state = lock(&self.state);
         if state.abandoned {
             return Pushed::Abandoned;
@@ -281,18 +274,18 @@ impl QueueState {
     }
 
     /// Queues a notification that is no event. Returns whether there was room.
-    fn push_other(&mut self, other: &Notice, capacity: OtherLimits, dropped: &Dropped) -> bool {
+    fn push_other(&mut self, other: &Notice, capacity: OtherLimits, dropped: &Counters) -> bool {
         match other {
             Notice::UserState { state, .. } => {
                 let bytes = self.user_state_bytes + waiting_bytes(state);
                 if bytes > capacity.user_state_bytes {
-                    dropped.user_states.fetch_add(1, Ordering::Relaxed);
+                    dropped.user_states.add_one();
                     return false;
                 }
                 self.user_state_bytes = bytes;
             }
             Notice::PingCompleted { .. } if self.pings >= capacity.pings => {
-                dropped.pings.fetch_add(1, Ordering::Relaxed);
+                dropped.ping_results.add_one();
                 return false;
             }
             Notice::PingCompleted { .. } => self.pings += 1,
@@ -520,7 +513,7 @@ mod tests {
         }
         let first = "4 members, 0 missed";
         assert_eq!(names, [first, "before the first snapshot", "a", "b", "c", "d"]);
-        assert_eq!(hub.dropped.user_states.load(Ordering::Relaxed), 0);
+        assert_eq!(hub.drops.snapshot().user_states, 0);
     }
 
     #[test]
@@ -536,8 +529,8 @@ mod tests {
         let waiting: Vec<_> = std::iter::from_fn(|| notices.try_next()).collect();
         assert_eq!(waiting.len(), 2 + 2 + 1);
         assert!(matches!(waiting.last(), Some(Notice::Event(Event::Joined(_)))));
-        let dropped = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        assert_eq!((dropped(&hub.dropped.pings), dropped(&hub.dropped.user_states)), (3, 3));
+        let drops = hub.drops.snapshot();
+        assert_eq!((drops.ping_results, drops.user_states), (3, 3));
         // The removed notifications have made room.
         hub.publish(ping());
         hub.publish(user_state("ten bytes."));

@@ -20,7 +20,6 @@
 //! `DropReason::TooManyPushPulls`. All other rejected requests, and those above 72 KiB, count in `Memberlist::streams_refused`.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -375,7 +374,7 @@ impl Server {
 
     /// Counts a stream that was closed or got a busy answer because of a limit.
     fn count_limited_stream(&self) {
-        self.shared.streams_refused.fetch_add(1, Ordering::Relaxed);
+        self.context.drops.streams.add_one();
     }
 
     /// Answers a request on a stream above the limit. `item` is `None` if the request was too long to be read.

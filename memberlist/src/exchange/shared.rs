@@ -1,35 +1,29 @@
 //! The state that the handle and the tasks of a node share.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, AtomicU64};
+use std::sync::atomic::AtomicU32;
 
 use memberlist_protocol::{NodeId, Peer};
 use memberlist_transport::{Destination, Source};
 
 use crate::events::subscription::Hub;
 use crate::exchange::idle::Watchers;
-use crate::meter::Meter;
+use crate::metrics::Meter;
 
 /// The counters and the published view of a node. The node's tasks write them, and the handle reads them.
 pub(crate) struct Shared {
     pub(crate) hub: Arc<Hub>,
     pub(crate) id: NodeId,
     pub(crate) health: AtomicU32,
-    pub(crate) messages_dropped: AtomicU64,
-    pub(crate) streams_refused: AtomicU64,
-    pub(crate) packets_dropped: AtomicU64,
     pub(crate) watchers: Arc<Watchers>,
 }
 
 impl Shared {
     pub(crate) fn new(id: NodeId, meter: Meter) -> Self {
         Self {
-            hub: Arc::new(Hub::new(meter)),
+            hub: Arc::new(Hub::new(meter, Arc::default())),
             id,
             health: AtomicU32::new(0),
-            messages_dropped: AtomicU64::new(0),
-            streams_refused: AtomicU64::new(0),
-            packets_dropped: AtomicU64::new(0),
             watchers: Arc::default(),
         }
     }

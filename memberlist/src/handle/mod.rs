@@ -23,7 +23,7 @@ pub(crate) mod weak;
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -44,6 +44,7 @@ use crate::error::{
 use crate::events::subscription::{Capacity, Subscription};
 use crate::exchange::reliable::MessageId;
 use crate::exchange::shared::Shared;
+use crate::metrics::sample::Drops;
 use crate::seeds::Seeds;
 use crate::seeds::resolve::Resolver;
 use crate::stream::context::StreamContext;
@@ -72,27 +73,6 @@ macro_rules! handle {
 handle!(= memberlist_transport_net::NetTransport);
 #[cfg(not(feature = "net"))]
 handle!();
-
-/// What a node has dropped since its start, because the application, the network or the node itself was too slow:
-/// see [`Memberlist::drops`].
-///
-/// [`Stats::drops`](memberlist_protocol::Stats) counts received data that was invalid or over a limit.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-#[non_exhaustive]
-pub struct Drops {
-    /// User messages from packets that the application has not read in time.
-    pub messages: u64,
-    /// Application states that were dropped because the delegate was slow. The limit is
-    /// [`max_waiting_state_bytes`](Config::max_waiting_state_bytes).
-    pub user_states: u64,
-    /// Ping results that were dropped because the delegate was slow.
-    pub ping_results: u64,
-    /// Outgoing packets for which the network had no room. A transport may drop further packets, which it counts itself.
-    pub packets: u64,
-    /// Inbound streams that were closed or rejected because of a limit: see
-    /// [`streams_refused`](Memberlist::streams_refused).
-    pub streams: u64,
-}
 
 pub(crate) struct Inner<T: Transport> {
     pub(crate) transport: Arc<T>,
@@ -223,15 +203,7 @@ impl<T: Transport> Memberlist<T> {
 
     /// Returns what this node has dropped since its start.
     pub fn drops(&self) -> Drops {
-        let shared = &self.inner.shared;
-        let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        Drops {
-            messages: count(&shared.messages_dropped),
-            user_states: count(&shared.hub.dropped.user_states),
-            ping_results: count(&shared.hub.dropped.pings),
-            packets: count(&shared.packets_dropped),
-            streams: count(&shared.streams_refused),
-        }
+        self.inner.context.drops.snapshot()
     }
 
     /// Returns the number of user messages that were dropped because the application was slow.
@@ -266,7 +238,7 @@ impl<T: Transport> Memberlist<T> {
     ///
     /// See [`safe_packet_bytes`](memberlist_transport::Transport::safe_packet_bytes).
     pub fn packets_rerouted(&self) -> u64 {
-        self.inner.context.large_packets.rerouted()
+        self.inner.context.drops.snapshot().rerouted
     }
 
     /// Returns the number of inbound streams that were closed or rejected because of a limit.
@@ -664,7 +636,7 @@ impl<T: Transport> Memberlist<T> {
 
     /// Returns the number of repeated reliable messages that this node did not deliver a second time.
     pub fn messages_repeated(&self) -> u64 {
-        self.inner.context.reliable.repeated()
+        self.inner.context.drops.snapshot().repeated
     }
 
     async fn send_over_stream(

@@ -37,9 +37,9 @@ pub(crate) use serve::{apply, send_primary_key, serve};
 
 use self::roster::Roster;
 use crate::handle::{Inner, Memberlist};
-use crate::layers::status::KeyringStatus;
 use crate::layers::{Keys as LocalKeys, Rotating};
 use crate::log::macros::warn;
+use crate::metrics::sample::KeyringStatus;
 use crate::stream::context::StreamContext;
 
 /// A request to a member.

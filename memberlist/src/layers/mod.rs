@@ -21,7 +21,6 @@
 
 #[cfg(feature = "encryption")]
 mod sealing;
-pub(crate) mod status;
 mod stream;
 #[cfg(all(test, feature = "encryption"))]
 mod tests;

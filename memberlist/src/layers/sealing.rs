@@ -19,14 +19,14 @@ use memberlist_security::{
 };
 use memberlist_transport::{RateLimit, lock};
 
-use super::status::KeyringStatus;
 use super::{LayerError, is_sealed};
 use crate::config::Encryption;
 use crate::keys::expected::ExpectedMembers;
 use crate::keys::mismatches::{Mismatch, Mismatches};
 use crate::keys::successors::Successors;
 use crate::log::macros::warn;
-use crate::meter::KeyCounts;
+use crate::metrics::sample::KeyCounts;
+use crate::metrics::sample::KeyringStatus;
 
 pub(crate) type KeyName = Fingerprint;
 /// The keys that this node had when a stream began. The stream may use them until it ends. So a message that the peer

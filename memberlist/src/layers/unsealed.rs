@@ -7,9 +7,9 @@ use memberlist_protocol::Peer;
 use memberlist_protocol::wire::WireFormat;
 use memberlist_security::Label;
 
-use super::status::KeyringStatus;
 use super::{LayerError, is_sealed};
-use crate::meter::KeyCounts;
+use crate::metrics::sample::KeyCounts;
+use crate::metrics::sample::KeyringStatus;
 
 /// The first byte of a sealed frame.
 const FRAME_TYPE: u8 = 0x0A;

@@ -11,7 +11,6 @@ use metrics::Unit::{Bytes, Seconds};
 
 use super::row::MetricKind::{Counter, Gauge, Histogram};
 use super::row::{Metric, Row, Series, counter, counter_list, counters, gauge, gauges, recorded};
-use crate::meter::OWN_DROPS;
 
 /// All metrics of a node, whatever its settings.
 ///
@@ -373,8 +372,15 @@ fn by_message_kind() -> Vec<Series> {
 fn by_drop_reason() -> Vec<Series> {
     let of_protocol =
         |&reason: &DropReason| Series::new(&[reason.as_str()], move |s| s.stats.drops(reason));
-    let own = |(at, reason): (usize, _)| Series::new(&[reason], move |s| s.own_drops[at]);
-    let own = OWN_DROPS.into_iter().enumerate().map(own);
+    let own = [
+        Series::new(&["application_slow_message"], |s| s.drops.messages),
+        Series::new(&["application_slow_state"], |s| s.drops.user_states),
+        Series::new(&["application_slow_ping"], |s| s.drops.ping_results),
+        Series::new(&["network_full"], |s| s.drops.packets),
+        Series::new(&["stream_refused"], |s| s.drops.streams),
+        Series::new(&["message_repeated"], |s| s.drops.repeated),
+        Series::new(&["path_too_narrow"], |s| s.drops.rerouted),
+    ];
     DropReason::all().iter().map(of_protocol).chain(own).collect()
 }
 

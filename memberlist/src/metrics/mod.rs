@@ -20,19 +20,20 @@
 //! ```
 
 mod catalogue;
-mod recorder;
 mod row;
+pub(crate) mod sample;
 mod series;
 
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use memberlist_transport::metrics::{with_local_recorder, with_recorder};
 use metrics::Recorder;
 
 pub use catalogue::CATALOGUE;
 pub use row::{Metric, MetricKind};
-pub(crate) use series::{Meter, Open};
+pub(crate) use series::{Meter, Open, Stamp};
 
 /// The recorder, labels and update interval of a node's metrics.
 #[derive(Clone)]
@@ -73,7 +74,7 @@ impl Metrics {
 
     /// Sets a recorder for this node only, of any version of `metrics` that a cargo feature supports.
     ///
-    /// The node calls `scope` each time it registers metrics. `scope` must call the given function within
+    /// The node calls `scope` each time it registers metrics, or writes those of its transport. `scope` must call the given function within
     /// `metrics::with_local_recorder`. For a version whose recorder `scope` does not set, the global recorder
     /// is used. A [`recorder`](Self::recorder) takes precedence.
     ///
@@ -88,6 +89,21 @@ impl Metrics {
     pub fn with_scope(mut self, scope: impl Fn(&mut dyn FnMut()) + Send + Sync + 'static) -> Self {
         self.scope = Some(Arc::new(scope));
         self
+    }
+
+    /// Calls `write` with this node's recorder as the current one.
+    fn in_scope<R>(&self, write: impl Fn() -> R) -> R {
+        let mut written = None;
+        match (&self.recorder, &self.scope) {
+            (Some(recorder), _) => written = Some(with_local_recorder(&**recorder, &write)),
+            (None, Some(scope)) => scope(&mut || written = Some(write())),
+            (None, None) => {}
+        }
+        written.unwrap_or_else(write)
+    }
+
+    fn with_recorder_of_node<R>(&self, register: impl Fn(&dyn Recorder) -> R) -> R {
+        self.in_scope(|| with_recorder(&register))
     }
 }
 

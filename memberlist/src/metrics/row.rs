@@ -3,7 +3,7 @@
 use memberlist_protocol::Stats;
 use metrics::Unit;
 
-use crate::meter::Sample;
+use super::sample::Sample;
 
 /// The kind of a metric.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -11,14 +11,14 @@ use std::sync::{Arc, LazyLock, Mutex};
 use std::time::{Duration, Instant};
 
 use memberlist_protocol::NodeState;
-use memberlist_transport::lock;
-use metrics::{Counter, Gauge, Histogram, Key, Label, Level, Metadata, Recorder};
+use memberlist_transport::metrics::METADATA;
+use memberlist_transport::{Transport, lock};
+use metrics::{Counter, Gauge, Histogram, Key, Label, Recorder};
 
 use super::Metrics;
 use super::catalogue::{self, CATALOGUE, ROWS};
 use super::row::{Metric, MetricKind, ReadGauge, Row, Series};
-use crate::config::Config;
-use crate::meter::{Role, Sample, Stamp};
+use super::sample::{Role, Sample};
 
 /// All counters that are read from a sample. The list is the same for all nodes of a process.
 static COUNTED: LazyLock<Vec<(&Row, Series)>> = LazyLock::new(|| {
@@ -33,9 +33,6 @@ struct Registry<'a> {
 }
 
 impl Registry<'_> {
-    const METADATA: Metadata<'static> =
-        Metadata::new("memberlist", Level::INFO, Some("memberlist"));
-
     fn describe(&self, metric: &Metric) {
         let (name, unit) = (metric.name.into(), Some(metric.unit));
         match metric.kind {
@@ -57,15 +54,15 @@ impl Registry<'_> {
     }
 
     fn counter(&self, row: &Row, values: &[&str]) -> Counter {
-        self.recorder.register_counter(&self.key(row, values), &Self::METADATA)
+        self.recorder.register_counter(&self.key(row, values), &METADATA)
     }
 
     fn gauge(&self, row: &Row, values: &[&str]) -> Gauge {
-        self.recorder.register_gauge(&self.key(row, values), &Self::METADATA)
+        self.recorder.register_gauge(&self.key(row, values), &METADATA)
     }
 
     fn histogram(&self, row: &Row, values: &[&str]) -> Histogram {
-        self.recorder.register_histogram(&self.key(row, values), &Self::METADATA)
+        self.recorder.register_histogram(&self.key(row, values), &METADATA)
     }
 }
 
@@ -125,6 +122,16 @@ impl KeySeries {
     }
 }
 
+/// The time at which something was queued.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Stamp(tokio::time::Instant);
+
+impl Stamp {
+    pub(crate) fn now() -> Self {
+        Self(tokio::time::Instant::now())
+    }
+}
+
 /// Counts a stream as open until it is dropped.
 pub(crate) struct Open(Arc<Instruments>, Role);
 
@@ -135,12 +142,8 @@ impl Drop for Open {
 }
 
 impl Meter {
-    pub(crate) fn of(config: &Config) -> Self {
-        Self::new(&config.metrics)
-    }
-
     /// Registers and describes all metrics at the node's recorder.
-    fn new(settings: &Metrics) -> Self {
+    pub(crate) fn new(settings: &Metrics) -> Self {
         let labels: Vec<Label> = settings
             .labels
             .iter()
@@ -179,6 +182,10 @@ impl Meter {
         instruments.publish_keys(sample);
     }
 
+    pub(crate) fn write_metrics_of(&self, transport: &impl Transport) {
+        self.0.settings.in_scope(|| transport.write_metrics());
+    }
+
     pub(crate) fn round_trip(&self, rtt: Duration) {
         self.0.round_trip.record(rtt);
     }
@@ -192,8 +199,7 @@ impl Meter {
     }
 
     pub(crate) fn event_taken(&self, waited_since: Stamp) {
-        let now = Stamp::now();
-        self.0.event_lag.record(now.0.saturating_duration_since(waited_since.0));
+        self.0.event_lag.record(waited_since.0.elapsed());
     }
 
     /// Counts a stream, which is open until the returned value is dropped.

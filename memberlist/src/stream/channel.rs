@@ -18,7 +18,8 @@ use tokio::time::{Instant, timeout, timeout_at};
 #[cfg(feature = "encryption")]
 use crate::layers::StreamKeys;
 use crate::layers::{KeyName, LayerError, StreamReader, StreamWriter};
-use crate::meter::{Open, Role};
+use crate::metrics::Open;
+use crate::metrics::sample::Role;
 use crate::stream::challenge;
 use crate::stream::context::StreamContext;
 use crate::stream::error::ChannelError;

@@ -15,7 +15,8 @@ use crate::exchange::large_packet::paths::LargePackets;
 use crate::exchange::reliable::state::Reliable;
 use crate::exchange::request::Handler;
 use crate::layers::Layers;
-use crate::meter::Meter;
+use crate::metrics::Meter;
+use crate::metrics::sample::Counters;
 use crate::stream::memory::StreamMemory;
 
 /// The state that all streams of a node share.
@@ -46,6 +47,7 @@ pub(crate) struct StreamContext {
     pub(crate) handler: Arc<Handler>,
     pub(crate) large_packets: Arc<LargePackets>,
     pub(crate) meter: Meter,
+    pub(crate) drops: Arc<Counters>,
     /// Limits log lines about panics of the delegate.
     pub(crate) panics: Arc<RateLimit>,
 }
@@ -81,8 +83,9 @@ pub(crate) mod testing {
                 user_states: Arc::default(),
                 reliable: Arc::new(Reliable::new([7; 16])),
                 handler: Arc::default(),
-                large_packets: Arc::new(LargePackets::new(None)),
+                large_packets: Arc::new(LargePackets::new(None, Arc::default())),
                 meter: Meter::default(),
+                drops: Arc::default(),
                 panics: Arc::default(),
             }
         }

@@ -23,8 +23,9 @@ const HISTOGRAMS: [Description; 3] = [
 impl QuicTransport {
     /// Writes the transport's metrics to the current recorder of the `metrics` facade.
     ///
-    /// Call it as often as the exporter is read. It needs the cargo feature `metrics`, for programs with `metrics`
-    /// 0.24. With the feature `metrics-0-25`, it also writes to the recorder of `metrics` 0.25.
+    /// A node writes them by itself, so most programs need no call. From the first call on, the node leaves the writing
+    /// to the caller. The method needs the cargo feature `metrics`, for programs with `metrics` 0.24. With the feature
+    /// `metrics-0-25`, it also writes to the recorder of `metrics` 0.25.
     ///
     /// | name | kind | value |
     /// |---|---|---|
@@ -43,6 +44,11 @@ impl QuicTransport {
     /// Peers are not labels, so that the number of series stays bounded. [`connections`](Self::connections) has the
     /// values of each peer.
     pub fn record_metrics(&self) {
+        self.series.set_manual();
+        self.record();
+    }
+
+    pub(crate) fn record(&self) {
         let counts = self.stats().counts();
         self.series.record(self.own_name(), self.local_addr(), counts, self.readings());
     }

@@ -358,6 +358,11 @@ impl Transport for QuicTransport {
     }
 
     #[cfg(feature = "metrics")]
+    fn write_metrics(&self) {
+        self.series.write_for_node(|| self.describe_metrics(), || self.record());
+    }
+
+    #[cfg(feature = "metrics")]
     fn set_metrics_labels(&self, labels: &[(String, String)]) {
         self.series.set_labels(labels);
     }

@@ -3,7 +3,6 @@
 use std::collections::{HashMap, VecDeque};
 use std::hash::Hasher;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -16,6 +15,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
 use crate::log::macros::warn;
+use crate::metrics::sample::Counters;
 
 /// The time for which the result of a check is valid.
 const KNOWN_FOR: Duration = Duration::from_secs(600);
@@ -38,7 +38,7 @@ pub(crate) struct LargePackets {
     safe_bytes: usize,
     paths: Mutex<HashMap<IpAddr, Path>>,
     arrived: Mutex<Arrived>,
-    rerouted: AtomicU64,
+    drops: Arc<Counters>,
     waiting: Arc<Semaphore>,
     pub(super) streams: Semaphore,
     log: RateLimit,
@@ -78,21 +78,16 @@ pub(crate) struct Place {
 }
 
 impl LargePackets {
-    pub(crate) fn new(safe_bytes: Option<usize>) -> Self {
+    pub(crate) fn new(safe_bytes: Option<usize>, drops: Arc<Counters>) -> Self {
         Self {
             safe_bytes: safe_bytes.unwrap_or(usize::MAX),
             paths: Mutex::default(),
             arrived: Mutex::default(),
-            rerouted: AtomicU64::new(0),
+            drops,
             waiting: Arc::new(Semaphore::new(MAX_WAITING)),
             streams: Semaphore::new(MAX_STREAMS),
             log: RateLimit::default(),
         }
-    }
-
-    /// Returns the number of packets that were too large for their path and were sent over a stream.
-    pub(crate) fn rerouted(&self) -> u64 {
-        self.rerouted.load(Ordering::Relaxed)
     }
 
     /// Returns whether a packet of this length may be too large for some paths.
@@ -108,7 +103,7 @@ impl LargePackets {
         }
         let is_check = carries.is_none();
         if !is_check {
-            self.count_rerouted();
+            self.drops.rerouted.add_one();
         }
         match Arc::clone(&self.waiting).try_acquire_owned() {
             Ok(permit) if is_check => Route::Checked(Place { _permit: permit, is_check }),
@@ -131,13 +126,9 @@ impl LargePackets {
         self.note(ip, Path::Known { carries: true, until: Instant::now() + KNOWN_FOR });
     }
 
-    fn count_rerouted(&self) {
-        self.rerouted.fetch_add(1, Ordering::Relaxed);
-    }
-
     /// Records that a large packet did not arrive as a packet.
     pub(super) fn note_loss(&self, to: &Peer) {
-        self.count_rerouted();
+        self.drops.rerouted.add_one();
         let lost = match self.paths().get(&to.addr.ip()) {
             Some(Path::Unknown { lost }) => lost + 1,
             Some(Path::Known { until, .. }) if Instant::now() < *until => return,
@@ -242,7 +233,7 @@ mod tests {
     use super::*;
 
     fn safe_is_1000() -> LargePackets {
-        LargePackets::new(Some(1000))
+        LargePackets::new(Some(1000), Arc::default())
     }
 
     fn addr() -> SocketAddr {
@@ -257,14 +248,14 @@ mod tests {
             assert!(matches!(large.route(addr()), Route::Checked(_)));
             large.note_loss(&to);
         }
-        assert_eq!(large.rerouted(), u64::from(LOST_IN_A_ROW));
+        assert_eq!(large.drops.snapshot().rerouted, u64::from(LOST_IN_A_ROW));
         assert!(matches!(large.route(addr()), Route::Stream(_)));
         tokio::time::advance(KNOWN_FOR).await;
         assert!(matches!(large.route(addr()), Route::Checked(_)));
         large.note_loss(&to);
         large.note_arrival(addr().ip());
         assert!(matches!(large.route(addr()), Route::Packet));
-        assert_eq!(large.rerouted(), u64::from(LOST_IN_A_ROW) + 2);
+        assert_eq!(large.drops.snapshot().rerouted, u64::from(LOST_IN_A_ROW) + 2);
     }
 
     #[tokio::test(start_paused = true)]

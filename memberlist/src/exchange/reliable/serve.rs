@@ -121,7 +121,7 @@ where
         return Ok(Outcome::Ended(Some(DropReason::WrongNode)));
     }
     if reliable.delivered.contains(head.id) {
-        reliable.count_repeated();
+        context.drops.repeated.add_one();
         return channel.send(answer(TAKEN)).await.map(|()| Outcome::Ended(None));
     }
     if head.waits {
@@ -137,7 +137,7 @@ where
     let message = Delivery { message, _share: channel.take_share() };
     let delivering = async {
         let Some(delivery) = reliable.delivered.begin(head.id, Source::of(peer)) else {
-            reliable.count_repeated();
+            context.drops.repeated.add_one();
             return Ok::<(), SendError<_>>(());
         };
         let mut is_first = false;
@@ -148,7 +148,7 @@ where
         delivered.await?;
         match is_first {
             true => reliable.delivered.finish(head.id),
-            false => reliable.count_repeated(),
+            false => context.drops.repeated.add_one(),
         }
         Ok(())
     };

@@ -21,13 +21,13 @@ const MAX_KNOWN_PEERS: usize = 4096;
 pub(super) const RETRY_HEADS_AFTER: Duration = Duration::from_secs(60);
 
 /// The state of reliable messages at one node.
+#[derive(Default)]
 pub(crate) struct Reliable {
     /// A random key for new identifiers, which changes at each start of the node.
     secret: [u8; 16],
     sent: AtomicU64,
     peers: Mutex<HashMap<NodeId, MessageForm>>,
     pub(super) delivered: Delivered,
-    repeated: AtomicU64,
     delayed: AtomicU64,
     delay_warnings: RateLimit,
     is_closed: AtomicBool,
@@ -45,17 +45,7 @@ pub(super) enum MessageForm {
 
 impl Reliable {
     pub(crate) fn new(secret: [u8; 16]) -> Self {
-        let (sent, peers) = (AtomicU64::new(0), Mutex::default());
-        Self {
-            secret,
-            sent,
-            peers,
-            delivered: Delivered::default(),
-            repeated: AtomicU64::new(0),
-            delayed: AtomicU64::new(0),
-            delay_warnings: RateLimit::default(),
-            is_closed: AtomicBool::new(false),
-        }
+        Self { secret, ..Self::default() }
     }
 
     /// Records the shutdown. The task of an open stream may run for a moment longer, but must accept nothing.
@@ -79,15 +69,6 @@ impl Reliable {
         MessageId(
             SipHasher13::new_with_key(&self.secret).hash(&[&number[..], &time].concat()).as_bytes(),
         )
-    }
-
-    /// Returns the number of repeated messages that were not delivered again.
-    pub(crate) fn repeated(&self) -> u64 {
-        self.repeated.load(Ordering::Relaxed)
-    }
-
-    pub(super) fn count_repeated(&self) {
-        self.repeated.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Returns the number of messages that had no receipt after `stream_timeout`.

@@ -149,7 +149,7 @@ async fn a_message_whose_receipt_was_lost_is_delivered_once() {
     let message = b.next().unwrap();
     assert_eq!((message.origin, message.reliable), (Some(id("a")), true));
     assert!(b.next().is_none());
-    assert_eq!(b.context.reliable.repeated(), 1);
+    assert_eq!(b.context.drops.snapshot().repeated, 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -171,7 +171,7 @@ async fn a_copy_of_a_queued_message_gets_the_same_receipt() {
     }
     b.next().unwrap();
     assert!(b.next().is_none());
-    assert_eq!(b.context.reliable.repeated(), 1);
+    assert_eq!(b.context.drops.snapshot().repeated, 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -192,7 +192,7 @@ async fn a_copy_is_delivered_if_the_first_stream_breaks() {
     b.next().unwrap();
     while status(&mut copy).await == WAIT {}
     b.next().unwrap();
-    assert_eq!(b.context.reliable.repeated(), 0);
+    assert_eq!(b.context.drops.snapshot().repeated, 0);
 }
 
 #[tokio::test(start_paused = true)]

@@ -44,7 +44,6 @@ use crate::exchange::shared::Shared;
 use crate::handle::{Inner, Memberlist};
 use crate::layers::Layers;
 use crate::log::macros::error;
-use crate::meter::{Meter, transport_labels};
 use crate::seeds::resolve::Resolver;
 use crate::stream::context::StreamContext;
 use crate::stream::lanes::Lanes;
@@ -153,8 +152,8 @@ impl Builder {
 
         // The span has the level `error`, so that no filter removes the node's name from its log lines.
         let span = error_span!("memberlist", own = %id);
-        transport.set_metrics_labels(&transport_labels(&config));
-        let shared = Arc::new(Shared::new(id.clone(), Meter::of(&config)));
+        transport.set_metrics_labels(&config.transport_labels());
+        let shared = Arc::new(Shared::new(id.clone(), config.meter()));
         let transport = Arc::new(transport);
         let (commands, receiver) = mpsc::channel(COMMAND_CAPACITY);
         let mut context =
@@ -355,8 +354,12 @@ fn stream_context<T: Transport>(
         user_states: Arc::new(UserStates::new(Arc::clone(&shared.hub))),
         reliable: Arc::new(Reliable::new(id_secret)),
         handler: Arc::default(),
-        large_packets: Arc::new(LargePackets::new(transport.safe_packet_bytes())),
+        large_packets: Arc::new(LargePackets::new(
+            transport.safe_packet_bytes(),
+            Arc::clone(&shared.hub.drops),
+        )),
         meter: shared.hub.meter.clone(),
+        drops: Arc::clone(&shared.hub.drops),
         panics: Arc::default(),
     }
 }

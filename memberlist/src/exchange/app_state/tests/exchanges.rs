@@ -145,8 +145,8 @@ async fn a_dropped_state_is_sent_again() {
     );
     moved(&b, &a).await.0.unwrap();
     assert_eq!((b.held("a"), b.merged().len()), (None, 0));
-    let dropped = &b.context.user_states.hub.dropped.user_states;
-    assert_eq!(dropped.load(Ordering::Relaxed), 2, "the state arrived twice");
+    let dropped = &b.context.user_states.hub.drops.user_states;
+    assert_eq!(dropped.get(), 2, "the state arrived twice");
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,0 +1,86 @@
+//! The values that a node measures outside of its state machine. They exist without the cargo feature `metrics` too.
+
+use std::time::Duration;
+
+use memberlist_protocol::{Gauges, Stats};
+
+memberlist_transport::counters! {
+    /// What a node has dropped since its start, because the application, the network or the node itself was too slow:
+    /// see [`Memberlist::drops`](crate::Memberlist::drops).
+    ///
+    /// [`Stats::drops`](memberlist_protocol::Stats) counts received data that was invalid or over a limit.
+    pub struct Drops, live: Counters {
+        /// User messages from packets that the application has not read in time.
+        messages,
+        /// Application states that were dropped because the delegate was slow. The limit is
+        /// [`max_waiting_state_bytes`](crate::Config::max_waiting_state_bytes).
+        user_states,
+        /// Ping results that were dropped because the delegate was slow.
+        ping_results,
+        /// Outgoing packets for which the network had no room. A transport may drop further packets, which it counts itself.
+        packets,
+        /// Inbound streams that were closed or rejected because of
+        /// [`max_inbound_streams`](crate::Config::max_inbound_streams) or
+        /// [`max_buffered_stream_bytes`](crate::Config::max_buffered_stream_bytes). Push/pulls that were asked to retry
+        /// count in [`Stats::joins_deferred`] instead.
+        streams,
+        /// Packets that went over a stream, because they were too large for the path to the member. See
+        /// [`safe_packet_bytes`](memberlist_transport::Transport::safe_packet_bytes).
+        rerouted,
+        /// Copies of reliable messages that were not delivered a second time.
+        repeated,
+    }
+}
+
+/// All counters and gauges at one moment.
+#[cfg_attr(not(feature = "metrics"), allow(dead_code, reason = "nobody reads it then"))]
+pub(crate) struct Sample<'a> {
+    pub(crate) stats: &'a Stats,
+    pub(crate) gauges: Gauges,
+    pub(crate) has_left: bool,
+    pub(crate) drops: Drops,
+    /// Reliable messages that had no receipt after `stream_timeout`.
+    pub(crate) messages_delayed: u64,
+    /// The number of queued commands, of queued messages, and of events that wait for the slowest subscriber.
+    pub(crate) commands: usize,
+    pub(crate) messages: usize,
+    pub(crate) events: usize,
+    /// The primary key is first.
+    pub(crate) keys: Vec<KeyCounts>,
+    pub(crate) keyring: KeyringStatus,
+    pub(crate) certificates: memberlist_transport::CertificateStatus,
+}
+
+/// How often a key was used.
+#[cfg_attr(not(feature = "metrics"), allow(dead_code, reason = "nobody reads it then"))]
+pub(crate) struct KeyCounts {
+    pub(crate) fingerprint: String,
+    pub(crate) sealed: u64,
+    pub(crate) opened: u64,
+}
+
+/// The state of this node's keyring.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+#[cfg_attr(
+    not(feature = "encryption"),
+    allow(unreachable_pub, reason = "only this feature exports it")
+)]
+pub struct KeyringStatus {
+    /// How long the primary key has been primary. For the key of the start, the time counts from the last change of the
+    /// keyring file, or else from the start.
+    pub primary_age: Duration,
+    /// Whether a restart would undo a change, because the node has no keyring file or cannot write it.
+    pub is_unsaved: bool,
+    /// Why the last outside change of the keyring file is not in effect.
+    pub reload_error: Option<String>,
+}
+
+/// The side of a stream that this node is on.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Role {
+    /// This node opened the stream.
+    Asked,
+    /// A peer opened the stream.
+    Served,
+}

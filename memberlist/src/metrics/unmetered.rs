@@ -1,0 +1,41 @@
+//! Replaces the module `metrics` in builds without its cargo feature.
+
+pub(crate) mod sample;
+
+use std::time::{Duration, Instant};
+
+use self::sample::{Role, Sample};
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Stamp;
+
+impl Stamp {
+    pub(crate) fn now() -> Self {
+        Self
+    }
+}
+
+/// Measures nothing.
+#[derive(Clone, Debug)]
+#[cfg_attr(test, derive(Default))]
+pub(crate) struct Meter;
+
+impl Meter {
+    pub(crate) fn is_due(&self, _: Option<Instant>, _: Instant) -> bool {
+        false
+    }
+    pub(crate) fn publish(&self, _: &Sample<'_>) {}
+    pub(crate) fn write_metrics_of<T>(&self, _: &T) {}
+    pub(crate) fn round_trip(&self, _: Duration) {}
+    pub(crate) fn converged(&self, _: Duration) {}
+    pub(crate) fn stalled(&self, _: Duration) {}
+    pub(crate) fn event_taken(&self, _: Stamp) {}
+    pub(crate) fn stream(&self, _: Role) -> Open {
+        Open
+    }
+    pub(crate) fn stream_bytes(&self, _: usize, _: usize) {}
+    pub(crate) fn push_pull(&self, _: Role, _: Duration, _: usize, _: usize) {}
+}
+
+/// An open stream, which is not counted.
+pub(crate) struct Open;
