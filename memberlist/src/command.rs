@@ -1,32 +1,19 @@
 //! Commands from the handle and the stream tasks to the node's task.
 
-use std::io;
-use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use memberlist_protocol::wire::Dialect;
-use memberlist_protocol::wire::stream::RemoteState;
 use memberlist_protocol::{
-    BroadcastError, Config, DropReason, ExchangeError, Explanation, Health, Membership, MetaError,
-    NodeId, OperationId, Peer, Priority, ReconfigureError, Relation, StateBatch, StateError, Stats,
-    StreamAnswer, StreamEnd, StreamQuestion, StreamResponse, Tombstone,
+    DropReason, ExchangeError, Membership, MetaError, NodeId, OperationId, Peer, StateBatch,
+    StateError, StreamAnswer, StreamQuestion, StreamResponse,
 };
 use tokio::sync::{mpsc, oneshot};
 
-#[cfg(feature = "encryption")]
-use crate::layers::KnownMember;
+use crate::error::Closed;
 
 /// Completes when the caller stops waiting and drops the other end.
 pub(crate) type Cancelled = oneshot::Receiver<()>;
-
-/// The result of a broadcast command.
-pub(crate) enum Broadcasted {
-    Done(Result<(), BroadcastError>),
-    /// The queue has no room yet. The caller gets the relation back, and retries after this time.
-    Later(Relation<Arc<str>>, Duration),
-}
 
 /// The result of a successful join exchange.
 pub(crate) struct Answered {
@@ -74,8 +61,14 @@ pub(crate) struct Newcomer {
     pub(crate) joins: bool,
 }
 
+/// A plain call of the state machine, with the current time.
+type Call = Box<dyn FnOnce(&mut Membership, Instant) + Send>;
+
 /// A command to the node's task. Commands are boxed in the queue, because a new channel allocates room for 32 entries.
+///
+/// Work that needs only the state machine is a [`Call`](Self::Call). All other variants need the state of the driver.
 pub(crate) enum Command {
+    Call(Call),
     Join {
         peer: Peer,
         /// Whether the node itself started the join. Such a join does not undo a leave.
@@ -83,135 +76,77 @@ pub(crate) enum Command {
         cancelled: Cancelled,
         reply: oneshot::Sender<Result<Answered, ExchangeError>>,
     },
-    /// The resolved seeds of a periodic check.
-    CheckSeeds(Vec<Peer>),
-    StopReconnecting {
-        name: String,
-        reply: oneshot::Sender<()>,
-    },
-    Leave {
-        reply: oneshot::Sender<()>,
-    },
-    UpdateMeta {
-        meta: Bytes,
-        reply: oneshot::Sender<Result<oneshot::Receiver<()>, MetaError>>,
-    },
-    UpdateState {
-        batch: StateBatch,
-        reply: oneshot::Sender<Result<(), StateError>>,
-    },
-    Ping {
-        peer: Peer,
-        reply: oneshot::Sender<Option<Duration>>,
-    },
-    Broadcast {
-        payload: Bytes,
-        relation: Relation<Arc<str>>,
-        priority: Priority,
-        reply: oneshot::Sender<Broadcasted>,
-    },
-    /// Requests the number of broadcasts that were not sent yet.
-    UnsentBroadcasts {
-        reply: oneshot::Sender<usize>,
-    },
-    Send {
-        to: Peer,
-        payload: Bytes,
-        reply: oneshot::Sender<Result<(), BroadcastError>>,
-    },
-    BroadcastsAvailable,
-    /// Requests whether other members have confirmed this node's view.
-    CheckSettled {
-        reply: oneshot::Sender<bool>,
-    },
-    /// Requests the format in which this node sends to a peer.
-    Dialect {
-        peer: Peer,
-        reply: oneshot::Sender<Dialect>,
-    },
-    Tombstone {
-        name: Box<str>,
-        reply: oneshot::Sender<Option<Tombstone>>,
-    },
-    /// Requests all members, including reaped ones.
-    #[cfg(feature = "encryption")]
-    KnownMembers {
-        reply: oneshot::Sender<Vec<KnownMember>>,
-    },
-    Stats {
-        reply: oneshot::Sender<Stats>,
-    },
-    Explain {
-        name: Box<str>,
-        reply: oneshot::Sender<Option<Explanation>>,
-    },
-    Health {
-        reply: oneshot::Sender<Health>,
-    },
-    Settings {
-        reply: oneshot::Sender<Config>,
-    },
-    Reconfigure {
-        settings: Box<Config>,
-        reply: oneshot::Sender<Result<(), ReconfigureError>>,
-    },
-    RoundTrips {
-        reply: oneshot::Sender<Vec<(NodeId, Duration)>>,
-    },
-    Shutdown {
-        reply: oneshot::Sender<()>,
-    },
-
-    /// Asks whether members reach this node at its address.
-    IsReached {
-        reply: oneshot::Sender<Option<bool>>,
-    },
-    /// Reports the current address of this node, as the transport has found it.
-    OwnAddress {
-        found: io::Result<SocketAddr>,
-    },
-
     /// The caller of this join has stopped waiting.
-    CancelJoin {
-        id: OperationId,
-    },
+    CancelJoin(OperationId),
+    Leave(oneshot::Sender<()>),
+    /// The reply has a receiver that is ready once the meta has been sent to enough members.
+    UpdateMeta(Bytes, oneshot::Sender<Result<oneshot::Receiver<()>, MetaError>>),
+    /// The reply follows when the published view has the change.
+    UpdateState(StateBatch, oneshot::Sender<Result<(), StateError>>),
+    Ping(Peer, oneshot::Sender<Option<Duration>>),
+    Shutdown(oneshot::Sender<()>),
     /// A stream that the state machine requested has ended.
-    StreamDone {
-        id: OperationId,
-        response: StreamResponse,
-    },
-    /// Requests the answer to a peer's request on a stream.
-    Answer(Question),
+    StreamDone(OperationId, StreamResponse),
     /// Requests the answer to a push/pull, which may first wait in the queue.
     ServePushPull(QueuedPushPull),
     /// Requests that the primary key is sent to a peer that used another key.
     #[cfg(feature = "encryption")]
     SendPrimaryKey(Newcomer),
-    /// The idle stream of another member has ended.
-    WatcherEnded {
-        watcher: NodeId,
-        end: StreamEnd,
-    },
-    /// Counts data that was dropped before it reached the state machine.
-    CountDrop {
-        reason: DropReason,
-    },
-    /// A packet that arrived over a stream: see `large_packets`.
-    LargePacket {
-        from: Peer,
-        packet: Vec<u8>,
-    },
-    /// The push/pull with this peer has ended. `state` is the peer's state if the exchange succeeded.
-    FinishPushPull {
-        peer: Peer,
-        state: Option<RemoteState>,
-    },
+    /// A packet of this peer has arrived over a stream: see `exchange::large_packet`.
+    LargePacket(Peer, Vec<u8>),
 }
 
-/// Waits until a join ends. `None` stands for an exchange that is no join: this function then waits for ever.
-pub(crate) async fn join_cancelled(running: Option<mpsc::Sender<()>>) {
-    match running {
-        Some(running) => running.closed().await,
-        None => std::future::pending().await,
+/// Sends commands to the node's task. It does not keep the node alive, so the node ends with its last handle.
+#[derive(Clone)]
+pub(crate) struct Commands(pub(crate) mpsc::WeakSender<Box<Command>>);
+
+impl Commands {
+    /// Queues a command. After a shutdown, the command is dropped.
+    pub(crate) async fn tell(&self, command: Command) {
+        if let Some(sender) = self.0.upgrade() {
+            let _ = sender.send(Box::new(command)).await;
+        }
+    }
+
+    /// Queues a command, and returns its reply.
+    pub(crate) async fn ask<R>(
+        &self,
+        command: impl FnOnce(oneshot::Sender<R>) -> Command,
+    ) -> Result<R, Closed> {
+        let (reply, answer) = oneshot::channel();
+        self.tell(command(reply)).await;
+        answer.await.map_err(|_| Closed)
+    }
+
+    /// Calls the state machine, and returns the result.
+    pub(crate) async fn call<R: Send + 'static>(
+        &self,
+        call: impl FnOnce(&mut Membership, Instant) -> R + Send + 'static,
+    ) -> Result<R, Closed> {
+        self.ask(|reply| Command::Call(Box::new(|machine, now| _ = reply.send(call(machine, now)))))
+            .await
+    }
+
+    /// Queues a call of the state machine, and does not wait for it.
+    pub(crate) async fn queue(&self, call: impl FnOnce(&mut Membership, Instant) + Send + 'static) {
+        self.tell(Command::Call(Box::new(call))).await;
+    }
+
+    /// Counts data that was dropped before it reached the state machine.
+    pub(crate) async fn count_drop(&self, reason: DropReason) {
+        self.queue(move |machine, _| machine.count_drop(reason)).await;
+    }
+
+    /// Lets the state machine contact these seeds, if they are no members.
+    pub(crate) async fn check_seeds(&self, seeds: Vec<Peer>) {
+        self.queue(|machine, now| machine.check_seeds(seeds, now)).await;
+    }
+}
+
+#[cfg(test)]
+impl Default for Commands {
+    /// Returns the commands of a node that is shut down.
+    fn default() -> Self {
+        Self(mpsc::channel(1).0.downgrade())
     }
 }

@@ -46,7 +46,6 @@
 #[cfg(any(feature = "net", feature = "tcp", feature = "quic"))]
 pub mod any_transport;
 mod blocking;
-mod clock;
 mod command;
 mod config;
 mod delegate;
@@ -97,9 +96,11 @@ pub use exchange::reliable::inbox::Messages;
 pub use exchange::request::{IncomingRequest, IncomingRequests, RequestError};
 pub use handle::Memberlist;
 pub use handle::builder::Builder;
+#[cfg(feature = "encryption")]
+pub use handle::keys::Keys;
 pub use handle::weak::WeakMemberlist;
 #[cfg(feature = "encryption")]
-pub use keys::{HeldKey, KeyAnswer, KeyFailure, KeyReport, KeyUse, Keys, KeysError};
+pub use keys::{HeldKey, KeyAnswer, KeyFailure, KeyReport, KeyUse, KeysError};
 pub use layers::LayerError;
 #[doc(inline)]
 pub use memberlist_protocol as protocol;

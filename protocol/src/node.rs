@@ -339,6 +339,11 @@ impl Peer {
     pub fn named(addr: SocketAddr, name: NodeId) -> Self {
         Self { addr: canonical(addr), name: Some(name) }
     }
+
+    /// Returns the name and the address of a node as a peer.
+    pub fn of(node: &Node) -> Self {
+        Self::named(node.addr, node.id.clone())
+    }
 }
 
 impl From<SocketAddr> for Peer {

@@ -7,7 +7,7 @@ use memberlist_protocol::{Event as MembershipEvent, Shown};
 use memberlist_transport::Transport;
 
 use super::Driver;
-use crate::clock::now;
+use super::now;
 use crate::command::Answered;
 use crate::delegate::UserMessage;
 use crate::events::{Event, Notice, StateSource};
@@ -21,13 +21,13 @@ impl<T: Transport> Driver<T> {
             MembershipEvent::UserMessage { from, origin, payload } => {
                 let message = UserMessage { payload, from, origin, reliable: false };
                 let delivery = Delivery { message, _share: Default::default() }.into();
-                if self.messages.try_send(delivery).is_err() {
-                    self.context.drops.messages.add_one();
+                if self.inbox.try_send(delivery).is_err() {
+                    self.shared.context.drops.messages.add_one();
                 }
             }
-            MembershipEvent::Converged { after } => self.context.meter.converged(after),
+            MembershipEvent::Converged { after } => self.shared.context.meter.converged(after),
             MembershipEvent::PingCompleted { node, rtt, payload } => {
-                self.context.meter.round_trip(rtt);
+                self.shared.context.meter.round_trip(rtt);
                 self.shared.hub.publish(Notice::PingCompleted { node, rtt, payload });
             }
             MembershipEvent::UserState { from, state, join } => {
@@ -40,13 +40,12 @@ impl<T: Transport> Driver<T> {
                     }
                     _ => StateSource::Joiner,
                 };
-                let Some(merged) = self.context.user_states.merge_pushed(from, state, source)
-                else {
+                let Some(merged) = self.shared.app_states.merge_pushed(from, state, source) else {
                     return;
                 };
                 // The digest is computed in another task, because a state of 20 MiB would block this task for too long.
-                let user_states = Arc::clone(&self.context.user_states);
-                self.streams.spawn(async move { user_states.remember(merged) });
+                let shared = Arc::clone(&self.shared);
+                self.streams.spawn(async move { shared.app_states.remember(merged) });
             }
             MembershipEvent::PingDone { id, rtt } => {
                 self.waiting.pings.remove(&id).map(|reply| reply.send(rtt));
@@ -66,7 +65,7 @@ impl<T: Transport> Driver<T> {
                 debug!(error = %Shown(error), "state exchange failed");
             }
             MembershipEvent::Disagreement { member, since } => {
-                self.log.disagreement(&self.shared.id, &member, since, now());
+                self.log.disagreement(&self.shared.context.own, &member, since, now());
             }
             MembershipEvent::PacketsLost { node, stray_ack } => {
                 self.log.packets_lost(&node, stray_ack);
@@ -80,7 +79,7 @@ impl<T: Transport> Driver<T> {
                 _ => self.shared.hub.set_member_state(&member, state),
             },
             MembershipEvent::MemberStateRejected(member) => self.log.state_rejected(&member),
-            MembershipEvent::StopWatching(id) => drop(self.watches.remove(&id)),
+            MembershipEvent::StopWatching(id) => drop(self.idle_streams.remove(&id)),
             MembershipEvent::AddressFault(error) => self.log.address_error(&error),
             MembershipEvent::Restored => {
                 warn!(
@@ -116,7 +115,7 @@ impl<T: Transport> Driver<T> {
             MembershipEvent::NameLost { owner } => {
                 error!(owner = %owner.addr,
                     "another process keeps this node's name; this node is silent until that process is gone");
-                self.shared.watchers.close();
+                self.shared.idle_streams.close();
                 Event::NameLost { owner }
             }
             MembershipEvent::HealthChanged(score) => {
@@ -126,7 +125,7 @@ impl<T: Transport> Driver<T> {
             MembershipEvent::Renewed(member) => return self.shared.hub.replace(member),
             MembershipEvent::Refuted { accusation, by, incarnation } => {
                 debug!(%accusation, ?by, incarnation, "refuted an update about this node");
-                self.shared.hub.renew(self.shared.id.as_str(), incarnation);
+                self.shared.hub.renew(self.shared.context.own.as_str(), incarnation);
                 Event::Refuted { accusation, by, incarnation }
             }
             _ => return,

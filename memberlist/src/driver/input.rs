@@ -33,15 +33,14 @@ pub(super) enum Input {
 impl<T: Transport> Driver<T> {
     /// Waits for an input. `due` is the time of the state machine's next timer.
     pub(super) async fn next_input(&mut self, due: Option<Instant>) -> Input {
-        let Self { machine, log, transport, context, commands, streams, first_source, .. } = self;
+        let Self { machine, log, transport, shared, commands, streams, first_source, .. } = self;
         *first_source = (*first_source + 1) % SOURCES;
         let receive_paused_until = self.receive_paused_until;
-        let layers = (&*context.layers, &*context.large_packets);
         let mut receiving = pin!(async {
             if let Some(at) = receive_paused_until {
                 sleep_until(at).await;
             }
-            poll_fn(|cx| receive(cx, &**transport, layers, machine, log)).await
+            poll_fn(|cx| receive(cx, &**transport, shared, machine, log)).await
         });
         let mut timer = pin!(async {
             match due {

@@ -1,48 +1,39 @@
 //! The work of the node's task for keys.
 
 use std::sync::Arc;
-use std::time::Instant;
 
-use memberlist_protocol::NodeState;
+use memberlist_protocol::{ExchangeError, NodeState, StreamResponse};
 use memberlist_transport::Transport;
 use tracing::Instrument;
 
 use super::Driver;
-use crate::command::{Command, Newcomer};
-use crate::keys::roster::Roster;
-use crate::layers::KnownMember;
+use crate::command::Newcomer;
+use crate::keys::{self, mismatches::Mismatch};
 
 impl<T: Transport> Driver<T> {
-    fn roster(&self) -> Roster {
-        Roster { shared: Arc::clone(&self.shared), commands: self.sender.clone() }
-    }
-
     /// Starts the task that follows the keyring file and repairs key mismatches.
     pub(super) fn maintain_keys(&mut self) {
-        if self.context.layers.sealing.has_keys() {
-            let task = crate::keys::maintain(
-                Arc::clone(&self.transport),
-                self.context.clone(),
-                self.roster(),
-            );
-            self.streams.spawn(task.in_current_span());
+        if self.shared.keys.is_none() {
+            return;
         }
+        let (transport, shared) = (Arc::clone(&self.transport), Arc::clone(&self.shared));
+        let task = async move {
+            let Some(local) = &shared.keys else { return };
+            keys::maintain(&*transport, &shared.context, local).await;
+        };
+        self.streams.spawn(task.in_current_span());
     }
 
-    pub(super) fn known_members(&self, now: Instant) -> Vec<KnownMember> {
-        let timeout = self.machine.config().reconnect_timeout;
-        let members = self.machine.members().map(|member| (member.node, member.state, true));
-        let reaped = self.machine.tombstones().map(|tombstone| {
-            let is_recent = now.saturating_duration_since(tombstone.since) <= timeout;
-            (Arc::clone(&tombstone.node), tombstone.state, is_recent)
-        });
-        let all = members.chain(reaped).map(|(node, state, is_recent)| KnownMember {
-            name: node.id.clone(),
-            addr: node.addr,
-            state,
-            may_return: state == NodeState::Dead && is_recent,
-        });
-        all.collect()
+    /// Starts a comparison of keys if no key of the peer has opened a stream of this node.
+    pub(super) fn note_rejected_key(&self, response: &StreamResponse) {
+        let StreamResponse::Failed(ExchangeError::Refused { message, peer }) = response else {
+            return;
+        };
+        if let Some(keys) =
+            self.shared.keys.as_ref().filter(|_| message.ends_with(crate::layers::WRONG_KEY_TEXT))
+        {
+            keys.mismatches.push(Mismatch::Rejected(peer.clone()));
+        }
     }
 
     /// Sends the primary key to a peer. A failed member is then joined at once, without waiting for a reconnect.
@@ -54,14 +45,14 @@ impl<T: Transport> Driver<T> {
             Some(member) => Some(member.state),
             None => self.machine.tombstone(name).map(|tombstone| tombstone.state),
         });
-        let transport = Arc::clone(&self.transport);
-        let context = self.context.clone();
-        let roster = self.roster();
+        let (transport, shared) = (Arc::clone(&self.transport), Arc::clone(&self.shared));
         let task = async move {
             let _permit = permit;
-            let is_sent = crate::keys::send_primary_key(&*transport, &context, newcomer).await;
+            let Some(local) = &shared.keys else { return };
+            let is_sent =
+                keys::send_primary_key(&*transport, &shared.context, local, newcomer).await;
             if is_sent && state == Some(NodeState::Dead) {
-                roster.send(Command::CheckSeeds(vec![peer])).await;
+                shared.commands.check_seeds(vec![peer]).await;
             }
         };
         self.streams.spawn(task.in_current_span());

@@ -13,7 +13,6 @@
 //! | two that notify the `Delegate`: one of messages, one of everything else | [`notify`] |
 //! | one that follows changes of the node's address | [`own_address`] |
 
-mod diagnosis;
 mod events;
 mod input;
 #[cfg(feature = "encryption")]
@@ -27,16 +26,13 @@ mod timers;
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::io;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use memberlist_protocol::wire::Dialect;
 use memberlist_protocol::{
-    BroadcastError, ExchangeError, Membership, MetaError, OperationId, Peer, Priority, Relation,
-    StateBatch, StateError, StreamResponse, Tombstone,
+    ExchangeError, Membership, MetaError, OperationId, Peer, StateBatch, StateError, StreamResponse,
 };
 use memberlist_transport::{Backoff, RecvError, SendError, Transport};
 use tokio::sync::{mpsc, oneshot};
@@ -46,18 +42,14 @@ use tracing::Instrument;
 use self::input::Input;
 use self::packets::{send_within, take_packet};
 use self::push_pull_queue::PushPullQueue;
-use crate::clock::now;
-use crate::command::{Answered, Broadcasted, Cancelled, Command};
-use crate::exchange::idle::Watches;
-use crate::exchange::large_packet;
-use crate::exchange::large_packet::paths::Route;
-use crate::exchange::reliable::inbox::Delivery;
-use crate::exchange::shared::{Shared, destination};
+use crate::command::{Answered, Cancelled, Command};
+use crate::exchange::large_packet::{self, paths::Route};
+use crate::exchange::reliable::inbox::Inbox;
+use crate::exchange::shared::Shared;
 use crate::layers::Wrapping;
 use crate::log::RateLimitedLog;
-use crate::log::macros::debug;
 use crate::metrics::sample::Sample;
-use crate::stream::context::StreamContext;
+use crate::stream::open::destination;
 
 /// The maximum number of commands that are handled before the next packets.
 const COMMANDS_PER_TURN: usize = 64;
@@ -71,6 +63,11 @@ const MAX_KEY_TRANSFERS: usize = 8;
 thread_local! {
     /// One buffer per worker thread for outgoing packets, however many nodes the thread runs.
     static SEND_BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+}
+
+/// Returns the time of the runtime's clock, which tests can pause.
+pub(crate) fn now() -> Instant {
+    tokio::time::Instant::now().into_std()
 }
 
 /// Callers that wait for the end of an operation. The maps are ordered, so that a shutdown wakes the callers in a fixed order.
@@ -90,17 +87,13 @@ pub(crate) struct Driver<T: Transport> {
     transport: Arc<T>,
     shared: Arc<Shared>,
     commands: mpsc::Receiver<Box<Command>>,
-    /// Lets the stream tasks send commands. The reference is weak, so that the node ends when its last handle is
-    /// dropped.
-    sender: mpsc::WeakSender<Box<Command>>,
-    messages: mpsc::Sender<Box<Delivery>>,
-    context: StreamContext,
+    inbox: Inbox,
     /// The task that accepts streams.
     accepting: JoinHandle<()>,
     /// The tasks of the streams that this node opens, and other short tasks.
     streams: JoinSet<()>,
-    /// The idle streams that this node has opened.
-    watches: Watches,
+    /// The idle streams that this node has opened. Dropping a sender closes its stream with a goodbye.
+    idle_streams: BTreeMap<OperationId, oneshot::Sender<()>>,
     waiting: Waiting,
     /// Push/pulls that peers have started, and that wait until earlier ones have finished.
     push_pulls: PushPullQueue,
@@ -125,15 +118,12 @@ enum Flow {
 }
 
 impl<T: Transport> Driver<T> {
-    #[allow(clippy::too_many_arguments, reason = "called once, by the builder")]
     pub(crate) fn new(
         machine: Membership,
         transport: Arc<T>,
         shared: Arc<Shared>,
         commands: mpsc::Receiver<Box<Command>>,
-        sender: mpsc::WeakSender<Box<Command>>,
-        messages: mpsc::Sender<Box<Delivery>>,
-        context: StreamContext,
+        inbox: Inbox,
         accepting: JoinHandle<()>,
     ) -> Self {
         Self {
@@ -141,12 +131,10 @@ impl<T: Transport> Driver<T> {
             transport,
             shared,
             commands,
-            sender,
-            messages,
-            context,
+            inbox,
             accepting,
             streams: JoinSet::new(),
-            watches: Watches::default(),
+            idle_streams: BTreeMap::new(),
             waiting: Waiting::default(),
             push_pulls: PushPullQueue::default(),
             wrapping: None,
@@ -175,13 +163,13 @@ impl<T: Transport> Driver<T> {
         self.publish_metrics(true);
         self.accepting.abort();
         self.streams.abort_all();
-        self.shared.watchers.abort();
+        self.shared.idle_streams.abort();
         // Callers that wait for a reply must get `Closed`, and not the error of a stream that failed with the
         // transport.
         self.commands.close();
         self.transport.close().await;
         // The transport's gauges are zero now.
-        self.context.meter.write_metrics_of(&*self.transport);
+        self.shared.context.meter.write_metrics_of(&*self.transport);
         // All resources must be free before the caller continues.
         drop(self);
         // The caller may have stopped waiting.
@@ -206,41 +194,40 @@ impl<T: Transport> Driver<T> {
     /// Updates the metrics, if an update is due or the node ends.
     fn publish_metrics(&mut self, is_last: bool) {
         let now = now();
-        if !self.context.meter.is_due(self.metered_at, now) && !is_last {
+        if !self.shared.context.meter.is_due(self.metered_at, now) && !is_last {
             return;
         }
         self.metered_at = Some(now);
-        let messages = self.messages.max_capacity() - self.messages.capacity();
-        let sample = Sample {
+        let messages = self.inbox.max_capacity() - self.inbox.capacity();
+        #[cfg_attr(not(feature = "encryption"), allow(unused_mut))]
+        let mut sample = Sample {
             stats: self.machine.stats(),
             gauges: self.machine.gauges(now),
             has_left: self.machine.has_left(),
-            drops: self.context.drops.snapshot(),
-            messages_delayed: self.context.reliable.delayed(),
+            drops: self.shared.context.drops.snapshot(),
+            messages_delayed: self.shared.reliable.delayed(),
             commands: self.commands.len(),
             messages,
             events: self.shared.hub.waiting_events(),
-            keys: self.context.layers.sealing.key_counts(),
-            keyring: self
-                .context
-                .layers
-                .sealing
-                .keyring_status()
-                .filter(|_| !is_last)
-                .unwrap_or_default(),
+            keys: self.shared.context.layers.sealing.key_counts(),
+            keyring: Default::default(),
             certificates: self
                 .transport
                 .certificate_status()
                 .filter(|_| !is_last)
                 .unwrap_or_default(),
         };
-        self.context.meter.publish(&sample);
-        self.context.meter.write_metrics_of(&*self.transport);
+        #[cfg(feature = "encryption")]
+        if let Some(keys) = self.shared.keys.as_ref().filter(|_| !is_last) {
+            sample.keyring = keys.status();
+        }
+        self.shared.context.meter.publish(&sample);
+        self.shared.context.meter.write_metrics_of(&*self.transport);
         if is_last {
             // A gauge keeps its last value for ever, so it is set to zero.
             let (gauges, keys) = (Default::default(), Vec::new());
             let nothing = Sample { gauges, keys, commands: 0, messages: 0, events: 0, ..sample };
-            self.context.meter.publish(&nothing);
+            self.shared.context.meter.publish(&nothing);
         }
     }
 
@@ -281,96 +268,41 @@ impl<T: Transport> Driver<T> {
     fn take_command(&mut self, command: Command) -> Flow {
         let now = now();
         match command {
+            Command::Call(call) => call(&mut self.machine, now),
             // A node that has left must not join again by itself.
             Command::Join { automatic: true, reply, .. } if self.machine.has_left() => {
                 let _ = reply.send(Err(ExchangeError::Cancelled));
             }
-            Command::Join { peer, cancelled, reply, .. } => self.join(peer, cancelled, reply),
-            Command::CheckSeeds(seeds) => self.machine.check_seeds(seeds, now),
-            Command::StopReconnecting { name, reply } => {
-                self.machine.stop_reconnecting(&name);
-                let _ = reply.send(());
+            Command::Join { peer, cancelled, reply, .. } => {
+                let id = self.machine.join(peer);
+                self.waiting.joins.insert(id, reply);
+                self.watch_join(id, cancelled);
             }
-            Command::Leave { reply } => self.leave(reply, now),
-            Command::UpdateMeta { meta, reply } => {
-                let _ = reply.send(self.update_meta(meta, now));
+            Command::CancelJoin(id) => {
+                self.machine.cancel_join(id);
+                // This ends the stream of the join.
+                self.waiting.running_joins.remove(&id);
             }
-            Command::UpdateState { batch, reply } => {
-                drop(reply.send(self.update_state(&batch, now)))
+            Command::Leave(reply) => {
+                let id = self.machine.leave(now);
+                self.shared.idle_streams.close();
+                self.waiting.broadcasts.entry(id).or_default().push(reply);
             }
-            Command::Ping { peer, reply } => {
-                let id = self.machine.ping(peer, now);
-                self.waiting.pings.insert(id, reply);
+            Command::UpdateMeta(meta, reply) => _ = reply.send(self.update_meta(meta, now)),
+            Command::UpdateState(batch, reply) => _ = reply.send(self.update_state(&batch, now)),
+            Command::Ping(peer, reply) => {
+                _ = self.waiting.pings.insert(self.machine.ping(peer, now), reply)
             }
-            Command::Broadcast { payload, relation, priority, reply } => {
-                let _ = reply.send(self.broadcast(&payload, relation, priority));
-            }
-            Command::UnsentBroadcasts { reply } => {
-                let _ = reply.send(self.machine.unsent_broadcasts());
-            }
-            Command::Send { to, payload, reply } => drop(reply.send(self.send(to, payload))),
-            Command::Dialect { peer, reply } => drop(reply.send(self.machine.dialect_for(&peer))),
-            Command::Tombstone { name, reply } => drop(reply.send(self.tombstone(&name))),
-            #[cfg(feature = "encryption")]
-            Command::KnownMembers { reply } => drop(reply.send(self.known_members(now))),
-            Command::BroadcastsAvailable => self.machine.user_broadcasts_available(now),
-            Command::CheckSettled { reply } => drop(reply.send(self.machine.check_settled(now))),
-            Command::Stats { reply } => drop(reply.send(*self.machine.stats())),
-            Command::Explain { name, reply } => drop(reply.send(self.explain(&name, now))),
-            Command::LargePacket { from, packet } => self.take_large_packet(&from, packet),
-            Command::Health { reply } => drop(reply.send(self.health(now))),
-            Command::Settings { reply } => drop(reply.send(self.machine.config().clone())),
-            Command::Reconfigure { settings, reply } => {
-                let _ = reply.send(self.machine.reconfigure(*settings, now));
-            }
-            Command::RoundTrips { reply } => {
-                drop(reply.send(self.machine.round_trips().collect()));
-            }
-            Command::Shutdown { reply } => return Flow::Shutdown(Some(reply)),
-            Command::IsReached { reply } => _ = reply.send(self.machine.is_reached(now)),
-            Command::OwnAddress { found } => self.take_own_address(found, now),
+            Command::Shutdown(reply) => return Flow::Shutdown(Some(reply)),
+            Command::StreamDone(id, response) => self.finish_stream(id, response, now),
+            Command::ServePushPull(queued) => self.push_pulls.push(queued, &mut self.machine, now),
             #[cfg(feature = "encryption")]
             Command::SendPrimaryKey(newcomer) => self.send_primary_key(newcomer),
-            Command::WatcherEnded { watcher, end } => {
-                self.machine.handle_watcher_end(&watcher, end, now);
-            }
-            Command::CountDrop { reason } => self.machine.count_drop(reason),
-            Command::CancelJoin { id } => self.cancel_join(id),
-            Command::StreamDone { id, response } => self.finish_stream(id, response, now),
-            Command::Answer(question) => question.answer(&mut self.machine, now),
-            Command::ServePushPull(queued) => self.push_pulls.push(queued, &mut self.machine, now),
-            Command::FinishPushPull { peer, state } => {
-                self.machine.finish_push_pull(peer, state, now);
+            Command::LargePacket(from, mut packet) => {
+                take_packet(&from, &mut packet, &self.shared, &mut self.machine, &self.log);
             }
         }
         Flow::Continue
-    }
-
-    fn join(
-        &mut self,
-        peer: Peer,
-        cancelled: Cancelled,
-        reply: oneshot::Sender<Result<Answered, ExchangeError>>,
-    ) {
-        let id = self.machine.join(peer);
-        self.waiting.joins.insert(id, reply);
-        self.watch_join(id, cancelled);
-    }
-
-    fn cancel_join(&mut self, id: OperationId) {
-        self.machine.cancel_join(id);
-        // This ends the stream of the join.
-        self.waiting.running_joins.remove(&id);
-    }
-
-    fn leave(&mut self, reply: oneshot::Sender<()>, now: Instant) {
-        let id = self.machine.leave(now);
-        self.shared.watchers.close();
-        self.waiting.broadcasts.entry(id).or_default().push(reply);
-    }
-
-    fn tombstone(&self, name: &str) -> Option<Tombstone> {
-        self.machine.tombstones().find(|tombstone| tombstone.node.id.as_str() == name).cloned()
     }
 
     /// Returns a receiver that is ready once the meta has been sent to enough members.
@@ -393,78 +325,32 @@ impl<T: Transport> Driver<T> {
     }
 
     fn finish_stream(&mut self, id: OperationId, response: StreamResponse, now: Instant) {
-        self.watches.remove(&id);
+        self.idle_streams.remove(&id);
         if let StreamResponse::Failed(ExchangeError::Layer { reason, .. }) = &response {
             self.machine.count_drop(*reason);
         }
-        if let StreamResponse::Failed(ExchangeError::Refused { message, peer }) = &response {
-            if message.ends_with(crate::layers::WRONG_KEY_TEXT) {
-                self.context.layers.sealing.note_rejected_key(peer);
-            }
+        #[cfg(feature = "encryption")]
+        self.note_rejected_key(&response);
+        if let StreamResponse::Failed(ExchangeError::Refused { message, .. }) = &response {
             self.log.join_waits(message);
         }
         self.machine.handle_stream_response(id, response, now);
     }
 
-    fn take_own_address(&mut self, found: io::Result<SocketAddr>, now: Instant) {
-        match found {
-            Ok(addr) => self.machine.set_advertise_addr(addr, now),
-            Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => {
-                self.machine.lose_advertise_addr();
-            }
-            Err(error) => debug!(%error, "could not check the address of this node"),
-        }
-    }
-
-    fn take_large_packet(&mut self, from: &Peer, mut packet: Vec<u8>) {
-        let (layers, log) = (&self.context.layers, &self.log);
-        take_packet(from, &mut packet, layers, &mut self.machine, log);
-    }
-
     /// Cancels a join when its caller stops waiting. A separate task watches the caller, because a join has no stream
     /// while it waits for its next attempt.
     fn watch_join(&mut self, id: OperationId, cancelled: Cancelled) {
-        let sender = self.sender.clone();
+        let commands = self.shared.commands.clone();
         let (running, receiver) = mpsc::channel(1);
         self.waiting.running_joins.insert(id, (running.clone(), receiver));
         self.streams.spawn(async move {
             tokio::select! {
                 biased;
-                () = running.closed() => return,
+                () = running.closed() => {}
                 // Nothing is ever sent on this channel. It ends when the caller drops the other end.
-                _ = cancelled => {}
-            }
-            if let Some(sender) = sender.upgrade() {
-                // An error means that the node is shut down, which ends its joins.
-                let _ = sender.send(Command::CancelJoin { id }.into()).await;
+                _ = cancelled => commands.tell(Command::CancelJoin(id)).await,
             }
         });
-    }
-
-    /// Queues a broadcast. If there is no room, the relation is returned, because the caller needs it for the
-    /// next attempt.
-    fn broadcast(
-        &mut self,
-        payload: &[u8],
-        relation: Relation<Arc<str>>,
-        priority: Priority,
-    ) -> Broadcasted {
-        match self.machine.broadcast_delay(now()) {
-            Some(delay) => Broadcasted::Later(relation, delay),
-            None => Broadcasted::Done(self.machine.broadcast(payload, relation, priority, now())),
-        }
-    }
-
-    /// Sends a message in one packet. The state machine has one size limit for all peers, but the packets to this peer
-    /// may have to be smaller.
-    fn send(&mut self, to: Peer, payload: Bytes) -> Result<(), BroadcastError> {
-        let room = self.transport.max_packet_bytes(&destination(&to));
-        let missing = self.machine.config().max_packet_bytes.saturating_sub(room);
-        let limit = self.machine.max_user_message_bytes().saturating_sub(missing);
-        match payload.len() {
-            len if len > limit => Err(BroadcastError::TooLarge { len, limit }),
-            _ => self.machine.send(to, payload),
-        }
     }
 
     // ---- outputs ------------------------------------------------------------------------------
@@ -484,7 +370,7 @@ impl<T: Transport> Driver<T> {
     /// The state machine omits its checksum from encrypted packets. So it must know whether packets are encrypted. The
     /// builder calls this method as well.
     pub(crate) fn update_wrapping(&mut self) -> Wrapping {
-        let wrapping = self.context.layers.wrapping();
+        let wrapping = self.shared.context.layers.wrapping();
         if self.wrapping != Some(wrapping) {
             self.wrapping = Some(wrapping);
             self.machine.set_outer_layers(wrapping.head + wrapping.tail, wrapping.sealed);
@@ -513,23 +399,27 @@ impl<T: Transport> Driver<T> {
             let transport = &*self.transport;
             let mut room = |to: &Peer| wrapping.room(transport.max_packet_bytes(&destination(to)));
             let Some(transmit) = self.machine.poll_transmit(&mut packet, &mut room) else { break };
-            if let Err(error) = self.context.layers.wrap(&mut packet, wrapping) {
-                self.context.drops.packets.add_one();
-                self.context.layers.warn(transmit.to.addr, "dropped an outgoing packet", &error);
+            if let Err(error) = self.shared.context.layers.wrap(&mut packet, wrapping) {
+                self.shared.context.drops.packets.add_one();
+                self.shared.context.layers.warn(
+                    transmit.to.addr,
+                    "dropped an outgoing packet",
+                    &error,
+                );
                 continue;
             }
             let to = destination(&transmit.to);
             if let Some(rtt) = uses_rtt.then(|| self.transport.rtt(&to)).flatten() {
                 self.machine.handle_rtt(&transmit.to, rtt);
             }
-            if self.context.large_packets.is_large(packet.len())
+            if self.shared.large_packets.is_large(packet.len())
                 && !self.route_large(&transmit.to, &packet)
             {
                 continue;
             }
             let sending = self.transport.send_packet(&to, &packet);
             match send_within(&mut wait_budget, sending).await {
-                None => self.context.drops.packets.add_one(),
+                None => self.shared.context.drops.packets.add_one(),
                 Some(Ok(()) | Err(SendError::Closed)) => {}
                 Some(Err(error)) => {
                     self.machine.handle_send_error(&transmit.to, now());
@@ -546,17 +436,17 @@ impl<T: Transport> Driver<T> {
         if self.machine.dialect_for(to) != Dialect::Native {
             return true;
         }
-        let (place, is_also_sent_as_packet) = match self.context.large_packets.route(to.addr) {
+        let (place, is_also_sent_as_packet) = match self.shared.large_packets.route(to.addr) {
             Route::Packet => return true,
             Route::Dropped => {
-                self.context.drops.packets.add_one();
+                self.shared.context.drops.packets.add_one();
                 return false;
             }
             Route::Checked(place) => (place, true),
             Route::Stream(place) => (place, false),
         };
-        let (transport, context) = (Arc::clone(&self.transport), self.context.clone());
-        let sending = large_packet::send(transport, context, to.clone(), packet.to_vec(), place);
+        let (transport, shared) = (Arc::clone(&self.transport), Arc::clone(&self.shared));
+        let sending = large_packet::send(transport, shared, to.clone(), packet.to_vec(), place);
         self.streams.spawn(sending.in_current_span());
         is_also_sent_as_packet
     }
@@ -566,9 +456,9 @@ impl<T: Transport> Driver<T> {
 impl<T: Transport> Drop for Driver<T> {
     fn drop(&mut self) {
         self.accepting.abort();
-        self.shared.watchers.abort();
+        self.shared.idle_streams.abort();
         self.shared.hub.close();
-        self.context.handler.close();
-        self.context.reliable.close();
+        self.shared.handler.close();
+        self.shared.reliable.close();
     }
 }

@@ -7,39 +7,16 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-use memberlist_transport::{RateLimit, Transport};
+use memberlist_transport::RateLimit;
 use tokio::sync::mpsc;
 
 use crate::blocking::ApplicationCalls;
 use crate::delegate::Delegate;
-use crate::error::Closed;
 use crate::events::subscription::NoticeStream;
 use crate::events::{Notice, StateSource};
-use crate::exchange::app_state::merged::UserStates;
 use crate::exchange::reliable::inbox::Delivery;
-use crate::handle::Memberlist;
+use crate::exchange::shared::Shared;
 use crate::log::macros::error;
-
-impl<T: Transport> Memberlist<T> {
-    /// Waits until the delegate has merged all states of other members that have arrived so far.
-    ///
-    /// Call this method after [`join`](Self::join), before the application uses its shared data. The state of the seed
-    /// arrives during the join. [`merge_remote_state`](Delegate::merge_remote_state) is called for it in another task,
-    /// and may still run when `join` returns. If no state has arrived, this method returns at once.
-    ///
-    /// Do not wait for this method in a notification of the delegate: it returns only after the notification has ended.
-    ///
-    /// # Errors
-    /// Fails after shutdown.
-    pub async fn wait_for_remote_states(&self) -> Result<(), Closed> {
-        self.check_open()?;
-        let (fence, mut passed) = mpsc::channel(1);
-        self.inner.shared.hub.publish(Notice::Fence(fence));
-        // Nothing is ever sent, so this returns when the last clone of the sender is dropped.
-        passed.recv().await;
-        self.check_open()
-    }
-}
 
 /// Calls the delegate for each message.
 pub(crate) async fn notify_messages(
@@ -73,12 +50,12 @@ pub(crate) async fn drop_messages(mut messages: mpsc::Receiver<Box<Delivery>>) {
 pub(crate) async fn notify_rest(
     mut notices: NoticeStream,
     delegate: Arc<dyn Delegate>,
-    user_states: Arc<UserStates>,
+    shared: Arc<Shared>,
 ) {
     let panics = Arc::<RateLimit>::default();
     let calls = ApplicationCalls::new();
     while let Some(first) = notices.next().await {
-        let (delegate, user_states) = (Arc::clone(&delegate), Arc::clone(&user_states));
+        let (delegate, shared) = (Arc::clone(&delegate), Arc::clone(&shared));
         let panics = Arc::clone(&panics);
         let notifying = calls.run(move || {
             let mut next = Some(first);
@@ -90,7 +67,7 @@ pub(crate) async fn notify_rest(
                 if let (false, Some(peer)) =
                     (catch_panic(&panics, || notify(&*delegate, notice)), whose)
                 {
-                    user_states.forget(&peer);
+                    shared.app_states.forget(&peer);
                 }
                 next = notices.try_next();
             }

@@ -2,92 +2,49 @@
 
 use std::sync::Arc;
 
-use memberlist_protocol::{
-    ExchangeError, OperationId, Peer, StreamRequest, StreamRequestKind, StreamResponse,
-};
+use futures_util::future::OptionFuture;
+use memberlist_protocol::{ExchangeError, StreamRequest, StreamRequestKind, StreamResponse};
 use memberlist_transport::Transport;
+use tokio::sync::mpsc::Sender;
 use tokio::sync::oneshot;
 use tracing::{Instrument, debug_span};
 
 use super::Driver;
-use crate::command::{Command, join_cancelled};
-use crate::exchange::app_state;
-use crate::exchange::idle::watch;
-use crate::handle::member_state;
-use crate::stream::open::{catch_panic, check_process, push_pull, stream_ping, sync};
+use crate::command::Command;
+use crate::exchange::{self, idle};
+use crate::stream::open::catch_panic;
 
 impl<T: Transport> Driver<T> {
-    /// Opens an idle stream. Its task uses less memory than that of an exchange.
-    fn open_watch(&mut self, id: OperationId, peer: Peer) {
-        let sender = self.sender.clone();
-        let (transport, context) = (Arc::clone(&self.transport), self.context.clone());
-        let (stop, stopped) = oneshot::channel();
-        self.watches.insert(id, stop);
-        let task = async move {
-            let result = watch(transport, context, peer, stopped).await;
-            let response = result.unwrap_or_else(StreamResponse::Failed);
-            if let Some(sender) = sender.upgrade() {
-                // An error means that the node is shut down.
-                let _ = sender.send(Command::StreamDone { id, response }.into()).await;
-            }
-        };
-        self.streams.spawn(task.in_current_span());
-    }
-
     pub(super) fn open_stream(&mut self, request: StreamRequest) {
+        let (transport, shared) = (Arc::clone(&self.transport), Arc::clone(&self.shared));
+        let (id, peer) = (request.id, request.to.clone());
+        // An idle stream has a task of another type, which needs less memory than that of an exchange.
         if request.kind == StreamRequestKind::Watch {
-            return self.open_watch(request.id, request.to);
+            let (stop, stopped) = oneshot::channel();
+            self.idle_streams.insert(id, stop);
+            let task = async move {
+                let result = idle::open(&*transport, &shared.context, peer, stopped).await;
+                let response = result.unwrap_or_else(StreamResponse::Failed);
+                shared.commands.tell(Command::StreamDone(id, response)).await;
+            };
+            self.streams.spawn(task.in_current_span());
+            return;
         }
-        // The reference is weak, so that an exchange with a silent peer does not keep the node alive after its last
-        // handle was dropped.
-        let sender = self.sender.clone();
-        let cancelled =
-            self.waiting.running_joins.get(&request.id).map(|(running, _)| running.clone());
-        let transport = Arc::clone(&self.transport);
-        let context = self.context.clone();
-        let (id, peer, dialect) = (request.id, request.to.clone(), request.dialect);
+        let join = self.waiting.running_joins.get(&id).map(|(running, _)| running.clone());
         let records = match request.kind {
             StreamRequestKind::PushPull { .. } => self.machine.local_state(),
             _ => Vec::new(),
         };
         let span = debug_span!("exchange", kind = kind_of(&request.kind), %peer);
         let task = async move {
-            let exchange = async {
-                match request.kind {
-                    StreamRequestKind::PushPull { join } => {
-                        push_pull(&*transport, &context, &peer, dialect, join, records).await
-                    }
-                    StreamRequestKind::Ping { sequence, timeout } => {
-                        let source = transport.advertise_addr();
-                        let to = (&peer, dialect);
-                        stream_ping(&*transport, &context, to, sequence, source, timeout).await
-                    }
-                    StreamRequestKind::Sync { body } => {
-                        sync(&*transport, &context, &peer, dialect, body).await
-                    }
-                    StreamRequestKind::MemberState { body } => {
-                        member_state::pull(&*transport, &context, &peer, body).await
-                    }
-                    StreamRequestKind::Dial => {
-                        check_process(&*transport, &peer, request.timeout).await
-                    }
-                    StreamRequestKind::UserState => {
-                        app_state::exchange(&*transport, &context, &peer).await
-                    }
-                    _ => Err(ExchangeError::Cancelled),
-                }
-            };
-            let exchange = catch_panic(exchange, |error| error.into_exchange_error(peer.clone()));
+            let exchange = exchange::start(&*transport, &shared, request, records);
             let result = tokio::select! {
                 biased;
-                result = exchange => result,
-                () = join_cancelled(cancelled) => Err(ExchangeError::Cancelled),
+                result = catch_panic(exchange, |error| error.into_exchange_error(peer)) => result,
+                Some(()) = OptionFuture::from(join.as_ref().map(Sender::closed)) => Err(ExchangeError::Cancelled),
             };
             let response = result.unwrap_or_else(StreamResponse::Failed);
-            if let Some(sender) = sender.upgrade() {
-                // An error means that the node is shut down.
-                let _ = sender.send(Command::StreamDone { id, response }.into()).await;
-            }
+            shared.commands.tell(Command::StreamDone(id, response)).await;
         };
         // If the log level disables `span`, the task would lose the parent spans as well. So the task also gets the
         // current span.

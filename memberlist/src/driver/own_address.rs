@@ -5,43 +5,45 @@
 //! 30 s.
 
 use std::io;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use memberlist_protocol::Membership;
 use memberlist_transport::Transport;
-use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
-use crate::command::Command;
+use crate::command::Commands;
+use crate::error::Closed;
+use crate::log::macros::debug;
 
 /// The longest time between two checks of the address.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Sends this node's address to the node's task after each change, and at regular intervals. Ends with the node.
-pub(crate) async fn follow_address<T: Transport>(
-    transport: Arc<T>,
-    commands: mpsc::WeakSender<Box<Command>>,
-) {
+/// Checks this node's address after each change, and at regular intervals. Ends with the node.
+pub(crate) async fn follow_address(transport: Arc<impl Transport>, commands: Commands) {
     loop {
         // A timeout is no error. The check below then finds changes that were not reported.
         let _ = timeout(CHECK_INTERVAL, transport.interfaces_changed()).await;
-        let Some(commands) = commands.upgrade() else { return };
         if check_address(&*transport, &commands).await.is_err() {
             return;
         }
     }
 }
 
-/// Determines this node's current address and sends it to the node's task. Fails after shutdown.
-pub(crate) async fn check_address<T: Transport>(
-    transport: &T,
-    commands: &mpsc::Sender<Box<Command>>,
-) -> Result<(), mpsc::error::SendError<Box<Command>>> {
-    let (reply, is_reached) = oneshot::channel();
-    commands.send(Command::IsReached { reply }.into()).await?;
-    // Without a reply, the node is shut down, and the next command fails.
-    transport.set_reached(is_reached.await.unwrap_or_default());
-    let found: io::Result<SocketAddr> = transport.renew_advertise_addr();
-    commands.send(Command::OwnAddress { found }.into()).await
+/// Determines this node's current address, and passes it to the state machine.
+pub(crate) async fn check_address(
+    transport: &impl Transport,
+    commands: &Commands,
+) -> Result<(), Closed> {
+    transport.set_reached(commands.call(|machine, now| machine.is_reached(now)).await?);
+    let found = transport.renew_advertise_addr();
+    let apply = |machine: &mut Membership, now| match found {
+        Ok(addr) => machine.set_advertise_addr(addr, now),
+        Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => {
+            machine.lose_advertise_addr()
+        }
+        Err(error) => debug!(%error, "could not check the address of this node"),
+    };
+    commands.queue(apply).await;
+    Ok(())
 }

@@ -8,11 +8,10 @@ use std::time::Duration;
 use memberlist_protocol::{DropReason, Membership, Peer};
 use memberlist_transport::{RecvError, Transport};
 
-use crate::clock::now;
-use crate::exchange::large_packet::paths::LargePackets;
-use crate::exchange::shared::peer_of;
-use crate::layers::Layers;
+use super::now;
+use crate::exchange::shared::Shared;
 use crate::log::RateLimitedLog;
+use crate::stream::open::peer_of;
 
 /// The largest packet that any transport can receive.
 const RECEIVE_BUFFER_BYTES: usize = 64 * 1024;
@@ -28,7 +27,7 @@ thread_local! {
 pub(crate) fn receive<T: Transport>(
     cx: &mut Context<'_>,
     transport: &T,
-    (layers, large): (&Layers, &LargePackets),
+    shared: &Shared,
     machine: &mut Membership,
     log: &RateLimitedLog,
 ) -> Poll<Result<(), RecvError>> {
@@ -41,7 +40,9 @@ pub(crate) fn receive<T: Transport>(
                         continue;
                     };
                     let packet = &mut buf[..len];
-                    if !large.is_copy(packet) && take_packet(&peer, packet, layers, machine, log) {
+                    if !shared.large_packets.is_copy(packet)
+                        && take_packet(&peer, packet, shared, machine, log)
+                    {
                         transport.confirm_packet(&source);
                     }
                 }
@@ -58,10 +59,11 @@ pub(crate) fn receive<T: Transport>(
 pub(crate) fn take_packet(
     peer: &Peer,
     packet: &mut [u8],
-    layers: &Layers,
+    shared: &Shared,
     machine: &mut Membership,
     log: &RateLimitedLog,
 ) -> bool {
+    let layers = &shared.context.layers;
     match layers.unwrap(packet) {
         Ok(packet) => {
             let accepted = machine.accept_packet(peer, packet, now());
@@ -69,8 +71,9 @@ pub(crate) fn take_packet(
         }
         Err(error) => {
             machine.count_drop(error.reason());
-            if error.reason() == DropReason::WrongKey {
-                layers.sealing.note_wrong_key(peer.addr);
+            #[cfg(feature = "encryption")]
+            if let (Some(keys), DropReason::WrongKey) = (&shared.keys, error.reason()) {
+                keys.mismatches.push(crate::keys::mismatches::Mismatch::Packet(peer.addr));
             }
             layers.warn(peer.addr, "rejected a packet", &error);
             false

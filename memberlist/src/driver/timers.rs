@@ -14,8 +14,8 @@ use memberlist_transport::Transport;
 use tokio::task::coop::unconstrained;
 
 use super::Driver;
+use super::now;
 use super::packets::receive;
-use crate::clock::now;
 
 /// The maximum number of packet batches that are handled before due timers.
 const CATCH_UP_TURNS: usize = 64;
@@ -45,7 +45,7 @@ impl<T: Transport> Driver<T> {
 
     fn note_stall(&mut self, late: Duration) {
         if late >= STALLED {
-            self.context.meter.stalled(late);
+            self.shared.context.meter.stalled(late);
             self.machine.handle_stall(late, now());
             self.log.stalled(late, self.machine.config().probe_timeout);
         }
@@ -57,8 +57,8 @@ impl<T: Transport> Driver<T> {
         for _ in 0..CATCH_UP_TURNS {
             let (machine, log) = (&mut self.machine, &self.log);
             let transport = &*self.transport;
-            let layers = (&*self.context.layers, &*self.context.large_packets);
-            let received = poll_fn(|cx| Poll::Ready(receive(cx, transport, layers, machine, log)));
+            let received =
+                poll_fn(|cx| Poll::Ready(receive(cx, transport, &self.shared, machine, log)));
             if !matches!(unconstrained(received).await, Poll::Ready(Ok(()))) {
                 return;
             }

@@ -7,18 +7,16 @@ use std::task::{Context, Poll, ready};
 
 use futures_util::{Stream, StreamExt};
 use memberlist_protocol::{Member, MemberState, NodeId, RunId};
-use memberlist_transport::Transport;
 
 use super::member_watch::looks_the_same;
 use crate::events::follow::{Current, Follower};
-use crate::handle::Memberlist;
 
 /// The run id in a member's last record that had extensions, or `None` if no record had any. Release 0.1.1 has extensions
 /// without a run id. A record without any extensions may have lost them on the way.
 type Run = Option<Option<RunId>>;
 type Filter = Box<dyn FnMut(&Member, &MemberState) -> bool + Send>;
 
-/// A change of the set of members that pass a filter: see [`Memberlist::member_changes`].
+/// A change of the set of members that pass a filter: see [`Memberlist::member_changes`](crate::Memberlist::member_changes).
 #[derive(Clone, PartialEq, Debug)]
 pub enum MemberChange {
     /// The member is new in the set. It has joined, has restarted, or passes the filter now.
@@ -29,7 +27,7 @@ pub enum MemberChange {
     Remove(Member),
 }
 
-/// The changes of the members that pass a filter: see [`Memberlist::member_changes`].
+/// The changes of the members that pass a filter: see [`Memberlist::member_changes`](crate::Memberlist::member_changes).
 ///
 /// It is also a [`Stream`] of these changes.
 pub struct MemberChanges {
@@ -40,6 +38,10 @@ pub struct MemberChanges {
 }
 
 impl MemberChanges {
+    pub(crate) fn new(follower: Follower, filter: Filter) -> Self {
+        Self { follower, filter, members: BTreeMap::new(), ready: VecDeque::new() }
+    }
+
     /// Waits for the next change. Returns `None` after shutdown.
     ///
     /// If the future is dropped, no change is lost.
@@ -90,46 +92,5 @@ impl fmt::Debug for MemberChanges {
         f.debug_struct("MemberChanges")
             .field("members", &self.members.keys())
             .finish_non_exhaustive()
-    }
-}
-
-impl<T: Transport> Memberlist<T> {
-    /// Returns the changes of the set of live members that pass a filter. This node is a member too.
-    ///
-    /// Use it to keep one client or connection for each member. The stream starts with an insert for each current member.
-    /// A [restart](Member::run_id) is a removal and an insert, even if the member was never declared dead.
-    ///
-    /// The filter gets a member and its [state](Self::member_state), whenever one of them changes. It runs in the task
-    /// that reads the stream. For a slow reader, the changes of a member are combined. The state of a new member is empty
-    /// at first, so test for a key such as `ready`, and not for its absence.
-    ///
-    /// ```
-    /// use memberlist::MemberChange;
-    ///
-    /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let node = memberlist::Memberlist::bind("127.0.0.1:0", memberlist::Config::lan("a")).await?;
-    /// # node.set_state("ready", "").await?;
-    /// let mut ready = node.member_changes(|_, state| state.contains_key("ready"));
-    /// while let Some(change) = ready.next().await {
-    ///     match change {
-    ///         MemberChange::Insert(member) => println!("connect to {}", member.addr()),
-    ///         MemberChange::Update(member) => println!("{} has changed", member.id()),
-    ///         MemberChange::Remove(member) => println!("disconnect from {}", member.addr()),
-    ///     }
-    /// #   break;
-    /// }
-    /// # Ok(()) }
-    /// ```
-    pub fn member_changes(
-        &self,
-        filter: impl FnMut(&Member, &MemberState) -> bool + Send + 'static,
-    ) -> MemberChanges {
-        MemberChanges {
-            follower: self.inner.shared.hub.follow(),
-            filter: Box::new(filter),
-            members: BTreeMap::new(),
-            ready: VecDeque::new(),
-        }
     }
 }

@@ -3,22 +3,13 @@
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
 
 use futures_util::{Stream, StreamExt};
 use memberlist_protocol::Member;
-use memberlist_transport::{Backoff, Transport};
-use tokio::time::{sleep, timeout};
 
-use crate::command::Command;
-use crate::error::WaitError;
 use crate::events::subscription::{Capacity, Hub, Subscription};
-use crate::handle::Memberlist;
 
-/// The longest time between two checks whether the view has settled.
-const MAX_SETTLING_CHECK_INTERVAL: Duration = Duration::from_millis(200);
-
-/// The current live members, and each change of them: see [`Memberlist::watch_members`].
+/// The current live members, and each change of them: see [`Memberlist::watch_members`](crate::Memberlist::watch_members).
 ///
 /// It is also a [`Stream`] of these lists.
 #[derive(Debug)]
@@ -30,6 +21,11 @@ pub struct MemberWatch {
 }
 
 impl MemberWatch {
+    pub(crate) fn new(hub: &Arc<Hub>) -> Self {
+        let events = Subscription(hub.subscribe(Capacity { events: 1, others: None }));
+        Self { hub: Arc::clone(hub), events, last: None }
+    }
+
     /// Returns the live members now, sorted by name.
     pub fn current(&self) -> Vec<Member> {
         self.hub.live_members()
@@ -70,85 +66,4 @@ fn has_changed(last: &[Member], members: &[Member]) -> bool {
 pub(super) fn looks_the_same(a: &Member, b: &Member) -> bool {
     (a.state, a.id(), a.addr(), a.zone()) == (b.state, b.id(), b.addr(), b.zone())
         && (&a.node.meta, a.node.versions) == (&b.node.meta, b.node.versions)
-}
-
-impl<T: Transport> Memberlist<T> {
-    /// Watches the live members.
-    ///
-    /// Use it if you need the current list and not each event. It shows neither member state nor quick restarts; see
-    /// [`member_changes`](Self::member_changes) for those.
-    ///
-    /// ```
-    /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let node = memberlist::Memberlist::bind("127.0.0.1:0", memberlist::Config::lan("a")).await?;
-    /// let mut watch = node.watch_members();
-    /// while let Some(members) = watch.changed().await {
-    ///     println!("{} members", members.len());
-    /// #   break;
-    /// }
-    /// # Ok(()) }
-    /// ```
-    pub fn watch_members(&self) -> MemberWatch {
-        let hub = Arc::clone(&self.inner.shared.hub);
-        let events = Subscription(hub.subscribe(Capacity { events: 1, others: None }));
-        MemberWatch { hub, events, last: None }
-    }
-
-    /// Waits until this node lists at least `count` live members, including itself.
-    ///
-    /// # Errors
-    /// Fails if that takes longer than `max_time`, or after shutdown.
-    pub async fn wait_for_members(
-        &self,
-        count: usize,
-        max_time: Duration,
-    ) -> Result<(), WaitError> {
-        self.check_open()?;
-        let mut watch = self.watch_members();
-        let enough = async {
-            while let Some(members) = watch.changed().await {
-                if members.len() >= count {
-                    return Ok(());
-                }
-            }
-            Err(WaitError::Closed(crate::Closed))
-        };
-        match timeout(max_time, enough).await {
-            Ok(result) => result,
-            Err(_) => {
-                let found = self.member_count();
-                Err(WaitError::TooFew { found, wanted: count, waited: max_time })
-            }
-        }
-    }
-
-    /// Waits until other members have confirmed this node's list of live members.
-    ///
-    /// Call it after a join, before you divide work among the members. Three members must have exactly the same list, or
-    /// all others in a smaller cluster. This node also loads their [member state](Self::member_state) first. This usually
-    /// takes a few round trips. Members that join later change the list again, so
-    /// [follow](Self::member_changes) it afterwards.
-    ///
-    /// Running joins must end first, so a silent seed can delay the result by `stream_timeout`. In a cluster of up to four
-    /// members, a member that hangs delays it until the member is declared dead.
-    ///
-    /// A node without other members never settles. If no member can compare lists, as in Go's format or without
-    /// `delta_sync`, the list must stay unchanged for about six gossip intervals instead. In a mixed cluster, a member can
-    /// compare lists once it has exchanged a ping with this node.
-    ///
-    /// # Errors
-    /// Fails if that takes longer than `max_time`, or after shutdown.
-    pub async fn wait_until_settled(&self, max_time: Duration) -> Result<(), WaitError> {
-        let settling = async {
-            let mut backoff = Backoff::default();
-            while !self.ask(|reply| Command::CheckSettled { reply }).await? {
-                sleep(backoff.next_delay().min(MAX_SETTLING_CHECK_INTERVAL)).await;
-            }
-            Ok(())
-        };
-        let unsettled =
-            |_| Err(WaitError::Unsettled { found: self.member_count(), waited: max_time });
-        timeout(max_time, settling).await.unwrap_or_else(unsettled)
-    }
 }

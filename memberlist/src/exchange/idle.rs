@@ -3,26 +3,25 @@
 //! A stream begins with a request and its response. After that, it carries single bytes: keepalives, and a
 //! goodbye before it is closed on purpose. Each stream has a task of its own, which needs little memory.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use memberlist_protocol::wire::Dialect;
-use memberlist_protocol::wire::stream::{MessageFrames, StreamItem};
-use memberlist_protocol::{
-    ExchangeError, NodeId, OperationId, Peer, StreamEnd, StreamResponse, WATCH_TOPIC,
-};
+use futures_util::FutureExt;
+use memberlist_protocol::wire::topics;
+use memberlist_protocol::{DropReason, ExchangeError, NodeId, Peer, StreamEnd, StreamResponse};
 use memberlist_transport::{IdleStream, Transport, lock};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::command::Command;
+use super::Shared;
+use crate::log::macros::debug;
+use crate::stream::channel::Channel;
 use crate::stream::context::StreamContext;
 use crate::stream::error::ChannelError;
-use crate::stream::open::{DONE, destination, open, unexpected};
+use crate::stream::open::{DONE, destination};
 
 /// The time between two keepalives of the opener. Many proxies close a connection after 30 s without data.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(25);
@@ -33,20 +32,17 @@ const GOODBYE: u8 = 1;
 /// The longest time to send a goodbye.
 const GOODBYE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum number of idle streams that other members may open. Normally there are three.
-const MAX_WATCHERS: usize = 64;
-
-/// The idle streams that this node has opened. Dropping a sender closes its stream with a goodbye.
-pub(crate) type Watches = BTreeMap<OperationId, oneshot::Sender<()>>;
+const MAX_ACCEPTED: usize = 64;
 
 /// The idle streams that other members have opened.
 #[derive(Default)]
-pub(crate) struct Watchers {
+pub(crate) struct IdleStreams {
     tasks: Mutex<JoinSet<()>>,
     /// Closes all streams with a goodbye.
-    closing: Notify,
+    closing: Arc<Notify>,
 }
 
-impl Watchers {
+impl IdleStreams {
     /// Closes all streams with a goodbye, because this node leaves.
     pub(crate) fn close(&self) {
         self.closing.notify_waiters();
@@ -58,68 +54,65 @@ impl Watchers {
     }
 
     /// Returns whether another stream may be opened.
-    pub(crate) fn have_room(&self) -> bool {
+    fn have_room(&self) -> bool {
         let mut tasks = lock(&self.tasks);
         while tasks.try_join_next().is_some() {}
-        tasks.len() < MAX_WATCHERS
-    }
-
-    /// Keeps a stream of this member until it ends, and reports the end.
-    pub(crate) fn keep(
-        self: &Arc<Self>,
-        stream: IdleStream,
-        watcher: NodeId,
-        commands: mpsc::WeakSender<Box<Command>>,
-    ) {
-        let watchers = Arc::clone(self);
-        let task = async move {
-            let end = keep_open(stream, Side::Acceptor, watchers.closing.notified()).await;
-            // The task must not keep itself alive after the node has ended.
-            drop(watchers);
-            if let Some(commands) = commands.upgrade() {
-                // An error means that the node is shut down.
-                let _ = commands.send(Command::WatcherEnded { watcher, end }.into()).await;
-            }
-        };
-        lock(&self.tasks).spawn(task);
+        tasks.len() < MAX_ACCEPTED
     }
 }
 
-/// Opens an idle stream to a peer, and waits for its end.
-pub(crate) async fn watch<T: Transport>(
-    transport: Arc<T>,
-    context: StreamContext,
+/// Keeps the idle stream of another member, in a task of its own. So the stream does not count as served.
+pub(super) async fn accept<T: Transport>(
+    transport: &T,
+    mut channel: Channel<T::Stream>,
+    shared: &Shared,
+    peer: &Peer,
+    name: &[u8],
+) {
+    let name = std::str::from_utf8(name).ok().and_then(|name| NodeId::new(name).ok());
+    let is_verified = |name: &NodeId| peer.name.as_ref().is_none_or(|verified| verified == name);
+    let Some(opener) = name.filter(is_verified) else {
+        return shared.commands.count_drop(DropReason::IdentityMismatch).await;
+    };
+    if !transport.shows_crashes() || !shared.idle_streams.have_room() {
+        shared.context.drops.streams.add_one();
+        let _ = channel.send_error("this node accepts no further idle streams").await;
+        return;
+    }
+    let opening = async {
+        channel.respond(DONE, "").await?;
+        Ok::<_, ChannelError>(transport.make_idle(channel.into_stream(), None).await?)
+    };
+    let stream = match opening.await {
+        Ok(stream) => stream,
+        Err(error) => return debug!(%peer, %error, "an idle stream could not be opened"),
+    };
+    let closing = Arc::clone(&shared.idle_streams.closing);
+    let commands = shared.commands.clone();
+    lock(&shared.idle_streams.tasks).spawn(async move {
+        let end = keep_open(stream, Side::Acceptor, closing.notified()).await;
+        commands.queue(move |machine, now| machine.handle_watcher_end(&opener, end, now)).await;
+    });
+}
+
+/// Opens an idle stream to a peer, and waits for its end. When the sender of `stop` is dropped, it closes the stream with a goodbye.
+pub(crate) async fn open(
+    transport: &impl Transport,
+    context: &StreamContext,
     peer: Peer,
     stop: oneshot::Receiver<()>,
 ) -> Result<StreamResponse, ExchangeError> {
-    // The exchange needs much more memory than the idle stream. It is freed before the long wait.
-    let opening = async move { open_idle(&*transport, &context, &peer).await };
-    let stream = Box::pin(opening).await?;
-    let stopped = async {
-        // Nothing is ever sent. The sender is dropped to close the stream.
-        let _ = stop.await;
+    let opening = async move {
+        let mut channel = context.open(transport, &peer).await?;
+        channel
+            .request(&peer, topics::IDLE, Bytes::copy_from_slice(context.own.as_bytes()))
+            .await?;
+        let idle = transport.make_idle(channel.into_stream(), Some(&destination(&peer))).await;
+        idle.map_err(|error| ChannelError::Io(error).into_exchange_error(peer))
     };
-    Ok(StreamResponse::Ended(keep_open(stream, Side::Opener, stopped).await))
-}
-
-async fn open_idle<T: Transport>(
-    transport: &T,
-    context: &StreamContext,
-    peer: &Peer,
-) -> Result<IdleStream, ExchangeError> {
-    let mut channel =
-        open(transport, context, peer, Dialect::Native, context.timeout, None).await?;
-    let failed = |error: ChannelError| error.into_exchange_error(peer.clone());
-    let own = Bytes::copy_from_slice(context.own.as_str().as_bytes());
-    channel.ask(MessageFrames::request(WATCH_TOPIC, own)).await.map_err(failed)?;
-    match channel.receive().await.map_err(failed)? {
-        StreamItem::Response { status: DONE, .. } => {
-            let idle = transport.make_idle(channel.into_stream(), Some(&destination(peer))).await;
-            idle.map_err(|error| failed(error.into()))
-        }
-        StreamItem::Error(message) => Err(ExchangeError::Refused { peer: peer.clone(), message }),
-        other => Err(unexpected(peer, &other)),
-    }
+    // The exchange needs much more memory than the idle stream. The box frees it before the long wait.
+    let stream = Box::pin(opening).await?;
+    Ok(StreamResponse::Ended(keep_open(stream, Side::Opener, stop.map(drop)).await))
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]

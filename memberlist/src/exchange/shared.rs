@@ -1,44 +1,105 @@
-//! The state that the handle and the tasks of a node share.
+//! The state that the handle and all tasks of a node share.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
+use std::time::Duration;
 
-use memberlist_protocol::{NodeId, Peer};
-use memberlist_transport::{Destination, Source};
+use memberlist_protocol::wire::{Dialect, WireFormat};
+use memberlist_protocol::{ExchangeError, Peer};
 
+use super::app_state::merged::AppStates;
+use super::idle::IdleStreams;
+use super::large_packet::paths::LargePackets;
+use super::reliable::state::Reliable;
+use super::request::Handler;
+use crate::command::Commands;
+use crate::config::Config;
+use crate::delegate::Delegate;
+use crate::error::Closed;
 use crate::events::subscription::Hub;
-use crate::exchange::idle::Watchers;
-use crate::metrics::Meter;
+use crate::stream::context::StreamContext;
 
-/// The counters and the published view of a node. The node's tasks write them, and the handle reads them.
+/// The state of a node outside of its state machine. It does not keep the node alive.
 pub(crate) struct Shared {
+    pub(crate) context: StreamContext,
+    pub(crate) commands: Commands,
     pub(crate) hub: Arc<Hub>,
-    pub(crate) id: NodeId,
     pub(crate) health: AtomicU32,
-    pub(crate) watchers: Arc<Watchers>,
+    /// The setting at the start of the node.
+    pub(crate) probe_timeout: Duration,
+    pub(crate) idle_streams: IdleStreams,
+    pub(crate) app_states: AppStates,
+    pub(crate) reliable: Reliable,
+    pub(crate) handler: Handler,
+    pub(crate) large_packets: LargePackets,
+    #[cfg(feature = "encryption")]
+    pub(crate) keys: Option<crate::keys::local::LocalKeys>,
 }
 
 impl Shared {
-    pub(crate) fn new(id: NodeId, meter: Meter) -> Self {
+    /// Creates the state of a node without a handler for requests. `id_secret` is the key of its message identifiers.
+    pub(crate) fn new(
+        config: &Config,
+        context: StreamContext,
+        commands: Commands,
+        delegate: Arc<dyn Delegate>,
+        safe_packet_bytes: Option<usize>,
+        id_secret: [u8; 16],
+    ) -> Self {
+        let hub = Arc::new(Hub::new(context.meter.clone(), Arc::clone(&context.drops)));
         Self {
-            hub: Arc::new(Hub::new(meter, Arc::default())),
-            id,
             health: AtomicU32::new(0),
-            watchers: Arc::default(),
+            probe_timeout: config.protocol.probe_timeout,
+            idle_streams: IdleStreams::default(),
+            app_states: AppStates::new(Arc::clone(&hub), delegate, config.protocol.max_push_pulls),
+            reliable: Reliable::new(id_secret),
+            handler: Handler::default(),
+            large_packets: LargePackets::new(safe_packet_bytes, Arc::clone(&context.drops)),
+            #[cfg(feature = "encryption")]
+            keys: config.encryption.as_ref().map(|encryption| {
+                let own = context.own.clone();
+                let roster = crate::keys::roster::Roster {
+                    own,
+                    hub: Arc::clone(&hub),
+                    commands: commands.clone(),
+                };
+                crate::keys::local::LocalKeys::new(encryption, roster)
+            }),
+            context,
+            commands,
+            hub,
+        }
+    }
+
+    /// Returns the format in which this node sends to a peer.
+    pub(crate) async fn dialect_for(&self, peer: &Peer) -> Result<Dialect, Closed> {
+        if self.context.format != WireFormat::Mixed {
+            return Ok(self.context.format.for_unknown_peers());
+        }
+        let peer = peer.clone();
+        self.commands.call(move |machine, _| machine.dialect_for(&peer)).await
+    }
+
+    /// If an exchange failed because of its label or key, counts this among the state machine's dropped data.
+    pub(crate) async fn count_layer_error(&self, error: &ExchangeError) {
+        if let ExchangeError::Layer { reason, .. } = error {
+            self.commands.count_drop(*reason).await;
         }
     }
 }
 
-/// Converts the source of a packet or stream into a peer.
-///
-/// Returns `None` if the transport has verified a name that no member can have. Without the name, the peer
-/// would count as unverified, and could send messages in the name of any member.
-pub(crate) fn peer_of(source: &Source) -> Option<Peer> {
-    let name = source.authenticated_name.as_deref().map(NodeId::new).transpose().ok()?;
-    Some(Peer { name, ..Peer::from(source.addr) })
-}
-
-/// Converts a peer into the destination of a packet or stream.
-pub(crate) fn destination(peer: &Peer) -> Destination {
-    Destination { addr: peer.addr, name: peer.name.as_ref().map(|name| name.to_eco_string()) }
+#[cfg(test)]
+impl Shared {
+    /// Creates the state of a node without a driver.
+    pub(crate) fn testing(own: &str, delegate: impl Delegate) -> Self {
+        let context = StreamContext::testing(own, Default::default());
+        Self::new(
+            &Config::lan(own),
+            context,
+            Commands::default(),
+            Arc::new(delegate),
+            None,
+            [7; 16],
+        )
+    }
 }

@@ -1,21 +1,19 @@
-//! Member state for the application: the methods of the handle, the watch, and the owner of a key.
+//! Member state for the application: its writes, reads and watch, and the owner of a key.
 //!
 //! The rules are in the state machine. The driver copies each new version of a map to the published view, which shares
 //! its memory with the state machine.
 
-use bytes::Bytes;
-use memberlist_protocol::wire::Dialect;
-use memberlist_protocol::{
-    ExchangeError, MEMBER_STATE_TOPIC, MemberState, Peer, StateBatch, StateError, StreamResponse,
-};
-use memberlist_transport::Transport;
+use std::hash::Hasher;
 
+use memberlist_protocol::{Member, MemberState, NodeId, StateBatch, StateError};
+use memberlist_transport::Transport;
+use siphasher::sip::SipHasher13;
+
+use super::Memberlist;
 use crate::command::Command;
 use crate::events::state_watch::StateWatch;
-use crate::handle::Memberlist;
-use crate::stream::context::StreamContext;
-use crate::stream::open::ask_once;
 
+/// # Member state
 impl<T: Transport> Memberlist<T> {
     /// Sets a key in this node's [member state](crate::guide::applications#member-state).
     ///
@@ -55,7 +53,7 @@ impl<T: Transport> Memberlist<T> {
     /// Fails if a key, a value, this node's map or the maps of all members would be too large. Also fails if this node
     /// uses only HashiCorp's format, or after shutdown. Then no key changes.
     pub async fn update_state(&self, batch: StateBatch) -> Result<(), StateError> {
-        let updating = self.ask(|reply| Command::UpdateState { batch, reply });
+        let updating = self.commands().ask(|reply| Command::UpdateState(batch, reply));
         updating.await.unwrap_or(Err(StateError::Closed))
     }
 
@@ -91,16 +89,46 @@ impl<T: Transport> Memberlist<T> {
     pub fn watch_state(&self, prefix: impl Into<String>) -> StateWatch {
         StateWatch::new(self.inner.shared.hub.follow(), prefix.into())
     }
+
+    /// Returns the owner of a key, among the live members whose [state](Self::member_state) has the key `flag`.
+    ///
+    /// Keys are divided evenly, by rendezvous hashing. If a member joins or goes, only its own keys get another owner. Nodes
+    /// with the same members and flags compute the same owner, on all platforms and in all releases. Suspects keep their
+    /// keys. Returns `None` if no member has the flag.
+    ///
+    /// Each call computes one hash for each member. [The manual](crate::guide::applications#a-sharded-service) has an example.
+    pub fn owner_of(&self, key: impl AsRef<[u8]>, flag: &str) -> Option<Member> {
+        let members = self.known_members();
+        let mut owner: Option<(u64, &Member)> = None;
+        for member in members.iter().filter(|member| member.state.is_live()) {
+            let weight = weight(member.id(), key.as_ref());
+            // The state is behind a lock, so it is read only for the few members that would win.
+            if owner.is_none_or(|(highest, _)| weight > highest)
+                && self.member_state(member.id()).contains_key(flag)
+            {
+                owner = Some((weight, member));
+            }
+        }
+        owner.map(|(_, member)| member.clone())
+    }
 }
 
-/// Pulls member state from a peer.
-pub(crate) async fn pull<T: Transport>(
-    transport: &T,
-    context: &StreamContext,
-    peer: &Peer,
-    body: Bytes,
-) -> Result<StreamResponse, ExchangeError> {
-    let request = (MEMBER_STATE_TOPIC, body);
-    let (_, answer) = ask_once(transport, context, peer, Dialect::Native, request).await?;
-    Ok(StreamResponse::MemberState(answer))
+/// Returns the claim of a member to a key. It must never change, since several releases can share a cluster.
+fn weight(member: &NodeId, key: &[u8]) -> u64 {
+    let mut hasher = SipHasher13::new();
+    hasher.write(&[member.len() as u8]);
+    hasher.write(member.as_bytes());
+    hasher.write(key);
+    hasher.finish()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The value comes from another implementation of SipHash-1-3, with a key of zeros.
+    #[test]
+    fn the_weight_never_changes() {
+        assert_eq!(weight(&"db".parse().unwrap(), b"user/7"), 0xd32b_6717_1ea4_ea0b);
+    }
 }

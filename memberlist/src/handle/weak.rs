@@ -1,7 +1,7 @@
 //! A handle that does not keep its node running.
 
 use std::fmt;
-use std::sync::{Arc, Weak};
+use std::sync::Weak;
 
 use memberlist_transport::Transport;
 
@@ -10,7 +10,7 @@ use super::{Inner, Memberlist};
 macro_rules! weak_handle {
     ($($default:tt)*) => {
         /// A handle that does not keep its node running: see [`Memberlist::downgrade`].
-        pub struct WeakMemberlist<T: Transport $($default)*>(Weak<Inner<T>>);
+        pub struct WeakMemberlist<T: Transport $($default)*>(pub(super) Weak<Inner<T>>);
     };
 }
 
@@ -18,16 +18,6 @@ macro_rules! weak_handle {
 weak_handle!(= memberlist_transport_net::NetTransport);
 #[cfg(not(feature = "net"))]
 weak_handle!();
-
-impl<T: Transport> Memberlist<T> {
-    /// Returns a handle that does not keep this node running.
-    ///
-    /// A node owns its [`Delegate`](crate::Delegate). So a delegate that stores a `Memberlist` keeps its own node running
-    /// until [`shutdown`](Self::shutdown). Store this handle instead.
-    pub fn downgrade(&self) -> WeakMemberlist<T> {
-        WeakMemberlist(Arc::downgrade(&self.inner))
-    }
-}
 
 impl<T: Transport> WeakMemberlist<T> {
     /// Returns a handle to the node, or `None` if all its handles were dropped.

@@ -16,12 +16,11 @@ use memberlist_security::KeyInfo;
 use memberlist_transport::Transport;
 use tokio::time::sleep;
 
-use super::roster::Roster;
+use super::local::LocalKeys;
+use super::mismatches::Mismatch;
 use super::serve::{apply, newer_primary, succeeds_primary};
 use super::{KeyFailure, KeyRequest, status};
 use crate::command::{Command, Newcomer};
-use crate::keys::mismatches::Mismatch;
-use crate::layers::Keys;
 use crate::log::macros::{debug, info};
 use crate::stream::context::StreamContext;
 
@@ -30,24 +29,19 @@ const CONCURRENCY: usize = 4;
 const SPACING: Duration = Duration::from_millis(500);
 
 /// Handles mismatches until the future is dropped.
-pub(super) async fn run<T: Transport>(
-    transport: &T,
-    context: &StreamContext,
-    keys: &Keys,
-    roster: &Roster,
-) {
+pub(super) async fn run<T: Transport>(transport: &T, context: &StreamContext, keys: &LocalKeys) {
     let mismatches = stream::repeat(()).then(|()| keys.mismatches.next());
     let handle = |mismatch| async move {
         // After a rejection, only another key than the primary can help.
         let (peer, skipped) = match mismatch {
             Mismatch::Packet(addr) => {
-                (roster.at(addr).await.map(|name| Peer::named(addr, name)), 0)
+                (keys.roster.at(addr).await.map(|name| Peer::named(addr, name)), 0)
             }
             Mismatch::Rejected(peer) => (Some(peer), 1),
         };
         if let Some(peer) = peer.filter(|peer| keys.mismatches.remember(peer.addr)) {
-            if roster.is_native(&peer).await {
-                compare(transport, context, keys, roster, &peer, skipped).await;
+            if keys.roster.is_native(&peer).await {
+                compare(transport, context, keys, &peer, skipped).await;
             }
         }
         sleep(SPACING).await;
@@ -58,8 +52,7 @@ pub(super) async fn run<T: Transport>(
 async fn compare<T: Transport>(
     transport: &T,
     context: &StreamContext,
-    keys: &Keys,
-    roster: &Roster,
+    keys: &LocalKeys,
     peer: &Peer,
     skipped: usize,
 ) {
@@ -72,13 +65,13 @@ async fn compare<T: Transport>(
                 let is_peers_primary =
                     status.keys.iter().any(|theirs| theirs.primary && theirs.id == key.to_bytes());
                 if is_lacking && is_peers_primary && activate_if_newer(keys, &held).await {
-                    return roster.send(Command::CheckSeeds(vec![peer.clone()])).await;
+                    return keys.roster.commands.check_seeds(vec![peer.clone()]).await;
                 }
                 is_lacking.then_some(status.name)
             }
             // An earlier release sends its key only after a push/pull.
             Ok(None) if held.primary => {
-                return roster.send(Command::CheckSeeds(vec![peer.clone()])).await;
+                return keys.roster.commands.check_seeds(vec![peer.clone()]).await;
             }
             Ok(None) => peer.name.clone(),
             Err(KeyFailure::Exchange(ExchangeError::Refused { .. })) => None,
@@ -88,8 +81,9 @@ async fn compare<T: Transport>(
         };
         if let Some(name) = lacking {
             let peer = Peer::named(peer.addr, name);
-            roster
-                .send(Command::SendPrimaryKey(Newcomer {
+            keys.roster
+                .commands
+                .tell(Command::SendPrimaryKey(Newcomer {
                     peer,
                     key,
                     keys_at_start: context.layers.sealing.begin_stream(),
@@ -101,7 +95,7 @@ async fn compare<T: Transport>(
 }
 
 /// Activates a key that succeeds the primary key, unless the primary key may be sent under it. Returns whether it has.
-async fn activate_if_newer(keys: &Keys, held: &KeyInfo) -> bool {
+async fn activate_if_newer(keys: &LocalKeys, held: &KeyInfo) -> bool {
     let key = held.fingerprint;
     if !succeeds_primary(keys, key) || newer_primary(keys, key).is_some() {
         return false;

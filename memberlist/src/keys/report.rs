@@ -26,14 +26,14 @@ pub struct HeldKey {
 
 impl HeldKey {
     /// Converts a key from an answer. Returns `None` if no key has the reported length.
-    pub(super) fn from_reported(held: &keys::HeldKey) -> Option<Self> {
+    pub(crate) fn from_reported(held: &keys::HeldKey) -> Option<Self> {
         let keys::HeldKey { id, len, primary, retired, revision } = *held;
         let sizes = [KeySize::Bits128, KeySize::Bits192, KeySize::Bits256];
         let size = sizes.into_iter().find(|size| size.bytes() == usize::from(len))?;
         Some(Self { fingerprint: Fingerprint::from_bytes(id), size, primary, retired, revision })
     }
 
-    pub(super) fn to_reported(self) -> keys::HeldKey {
+    pub(crate) fn to_reported(self) -> keys::HeldKey {
         let Self { fingerprint, size, primary, retired, revision } = self;
         let (id, len) = (fingerprint.to_bytes(), size.bytes() as u8);
         keys::HeldKey { id, len, primary, retired, revision }
@@ -87,12 +87,12 @@ impl KeyAnswer {
         self.held(key).is_some()
     }
 
-    pub(super) fn held(&self, key: &Fingerprint) -> Option<&HeldKey> {
+    pub(crate) fn held(&self, key: &Fingerprint) -> Option<&HeldKey> {
         self.result.iter().flatten().find(|held| held.fingerprint == *key)
     }
 
     /// Returns whether the member can activate the key.
-    pub(super) fn may_activate(&self, key: &Fingerprint) -> bool {
+    pub(crate) fn may_activate(&self, key: &Fingerprint) -> bool {
         self.held(key).is_some_and(|held| !held.retired)
     }
 
@@ -153,19 +153,19 @@ impl KeyReport {
         keys
     }
 
-    pub(super) fn members_where(&self, wanted: impl Fn(&KeyAnswer) -> bool) -> BTreeSet<NodeId> {
+    pub(crate) fn members_where(&self, wanted: impl Fn(&KeyAnswer) -> bool) -> BTreeSet<NodeId> {
         let wanted = self.answers.iter().filter(|(_, answer)| wanted(answer));
         wanted.map(|(id, _)| id.clone()).collect()
     }
 
     /// Returns the revision of a key at each member that answered, and `None` where the key is missing.
-    pub(super) fn revisions(&self, key: &Fingerprint) -> BTreeMap<NodeId, Option<u64>> {
+    pub(crate) fn revisions(&self, key: &Fingerprint) -> BTreeMap<NodeId, Option<u64>> {
         let revision = |answer: &KeyAnswer| answer.held(key).map(|held| held.revision);
         self.answers.iter().map(|(id, answer)| (id.clone(), revision(answer))).collect()
     }
 
     /// Returns the keys for the rules of [`memberlist_protocol::keys`]. A member that did not answer has none.
-    pub(super) fn table(&self) -> KeyTable {
+    pub(crate) fn table(&self) -> KeyTable {
         let keys = |answer: &KeyAnswer| {
             answer.result.iter().flatten().map(|held| held.to_reported()).collect()
         };
@@ -173,7 +173,7 @@ impl KeyReport {
     }
 
     /// Checks that all members answered and fulfil the condition for a step.
-    pub(super) fn check(
+    pub(crate) fn check(
         self,
         step: &'static str,
         key: Fingerprint,
@@ -187,7 +187,7 @@ impl KeyReport {
         Err(KeysError::WouldCutOff { step, key, members, report: Box::new(self) })
     }
 
-    pub(super) fn complete(self, step: &'static str) -> Result<Self, KeysError> {
+    pub(crate) fn complete(self, step: &'static str) -> Result<Self, KeysError> {
         match self.is_complete() {
             true => Ok(self),
             false => Err(KeysError::Incomplete { step, report: Box::new(self) }),
@@ -259,7 +259,7 @@ pub enum KeysError {
     },
 }
 
-pub(super) fn names(members: &[NodeId]) -> String {
+pub(crate) fn names(members: &[NodeId]) -> String {
     members.iter().map(NodeId::as_str).collect::<Vec<_>>().join(", ")
 }
 

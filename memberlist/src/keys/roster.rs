@@ -2,41 +2,30 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use memberlist_protocol::wire::Dialect;
-use memberlist_protocol::{NodeId, NodeState, Peer};
-use tokio::sync::{mpsc, oneshot};
+use memberlist_protocol::{Membership, NodeId, NodeState, Peer};
 
-use crate::command::Command;
-use crate::exchange::shared::Shared;
-use crate::layers::KnownMember;
+use super::expected::KnownMember;
+use crate::command::Commands;
+use crate::events::subscription::Hub;
 
 /// Reads members from the node's task, without keeping the node alive. After a shutdown, there are none.
-#[derive(Clone)]
 pub(crate) struct Roster {
-    pub(crate) shared: Arc<Shared>,
-    pub(crate) commands: mpsc::WeakSender<Box<Command>>,
+    pub(crate) own: NodeId,
+    pub(crate) hub: Arc<Hub>,
+    pub(crate) commands: Commands,
 }
 
 impl Roster {
-    pub(crate) async fn send(&self, command: Command) {
-        if let Some(commands) = self.commands.upgrade() {
-            // An error means that the node is shut down.
-            let _ = commands.send(command.into()).await;
-        }
-    }
-
-    pub(super) async fn all(&self) -> Vec<KnownMember> {
-        let (reply, answer) = oneshot::channel();
-        self.send(Command::KnownMembers { reply }).await;
-        answer.await.unwrap_or_default()
+    /// Returns all members, including reaped ones.
+    pub(crate) async fn all(&self) -> Vec<KnownMember> {
+        self.commands.call(|machine, now| known_members(machine, now)).await.unwrap_or_default()
     }
 
     pub(super) async fn reconnect_timeout(&self) -> Option<Duration> {
-        let (reply, answer) = oneshot::channel();
-        self.send(Command::Settings { reply }).await;
-        answer.await.ok().map(|settings| settings.reconnect_timeout)
+        self.commands.call(|machine, _| machine.config().reconnect_timeout).await.ok()
     }
 
     /// Returns the member at this address, unless it has left.
@@ -50,8 +39,24 @@ impl Roster {
     }
 
     pub(super) async fn is_native(&self, peer: &Peer) -> bool {
-        let (reply, answer) = oneshot::channel();
-        self.send(Command::Dialect { peer: peer.clone(), reply }).await;
-        answer.await == Ok(Dialect::Native)
+        let peer = peer.clone();
+        self.commands.call(move |machine, _| machine.dialect_for(&peer)).await
+            == Ok(Dialect::Native)
     }
+}
+
+fn known_members(machine: &Membership, now: Instant) -> Vec<KnownMember> {
+    let timeout = machine.config().reconnect_timeout;
+    let members = machine.members().map(|member| (member.node, member.state, true));
+    let reaped = machine.tombstones().map(|tombstone| {
+        let is_recent = now.saturating_duration_since(tombstone.since) <= timeout;
+        (Arc::clone(&tombstone.node), tombstone.state, is_recent)
+    });
+    let all = members.chain(reaped).map(|(node, state, is_recent)| KnownMember {
+        name: node.id.clone(),
+        addr: node.addr,
+        state,
+        may_return: state == NodeState::Dead && is_recent,
+    });
+    all.collect()
 }

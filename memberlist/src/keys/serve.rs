@@ -6,23 +6,23 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use memberlist_protocol::keys::{Answering, Asking, KeyResult};
 use memberlist_protocol::wire::Dialect;
-use memberlist_protocol::wire::stream::{MessageFrames, StreamItem};
+use memberlist_protocol::wire::stream::{MessageFrames, RemoteState, StreamItem};
 use memberlist_protocol::{ExchangeError, Peer, Shown};
 use memberlist_security::{
     Fingerprint, Keyring, KeyringError, KeyringFile, KeyringFileError, SecretKey,
 };
-use memberlist_transport::{Transport, lock};
-use tokio::io::{AsyncRead, AsyncWrite};
+use memberlist_transport::{ReadWrite, Transport, lock};
 
+use super::local::{Changes, LocalKeys, fingerprints};
 use super::{HeldKey, KeyFailure, KeyRequest, TOPIC};
 use crate::command::Newcomer;
-use crate::layers::{Changes, Keys, StreamKeys, fingerprints};
+use crate::layers::StreamKeys;
 use crate::log::macros::{info, warn};
 use crate::stream::challenge::random_nonce;
 use crate::stream::channel::Channel;
 use crate::stream::context::StreamContext;
 use crate::stream::error::ChannelError;
-use crate::stream::open::{open, unexpected};
+use crate::stream::open::unexpected;
 
 /// Sends a key request to a member over an encrypted stream.
 ///
@@ -39,7 +39,8 @@ pub(crate) async fn ask<T: Transport>(
     let primary = context.layers.sealing.keys().map(|keys| keys.keyring.primary());
     // Key requests are always encrypted, even if `encrypt_outgoing` is off.
     let key = key.or(primary);
-    let mut channel = open(transport, context, peer, Dialect::Native, context.timeout, key).await?;
+    let mut channel =
+        context.open_with(transport, peer, Dialect::Native, context.timeout, key).await?;
     if let Some(keys_at_start) = keys_at_start {
         channel.set_keys_at_start(keys_at_start);
     }
@@ -47,14 +48,11 @@ pub(crate) async fn ask<T: Transport>(
 }
 
 /// Sends a request over an open stream: see [`Asking`].
-pub(crate) async fn ask_over<S>(
-    channel: &mut Channel<S>,
+pub(crate) async fn ask_over(
+    channel: &mut Channel<impl ReadWrite>,
     peer: &Peer,
     request: &KeyRequest,
-) -> Result<Vec<HeldKey>, KeyFailure>
-where
-    S: AsyncRead + AsyncWrite + Unpin,
-{
+) -> Result<Vec<HeldKey>, KeyFailure> {
     let bad = |_| KeyFailure::BadAnswer;
     let Some(to) = &peer.name else { return Err(ExchangeError::Cancelled.into()) };
     let greeting = random_nonce().map_err(|error| error.into_exchange_error(peer.clone()))?;
@@ -74,15 +72,12 @@ where
     }
 }
 
-pub(super) async fn exchange<S>(
-    channel: &mut Channel<S>,
+pub(crate) async fn exchange(
+    channel: &mut Channel<impl ReadWrite>,
     peer: &Peer,
     topic: u16,
     body: Vec<u8>,
-) -> Result<(u8, Bytes), KeyFailure>
-where
-    S: AsyncRead + AsyncWrite + Unpin,
-{
+) -> Result<(u8, Bytes), KeyFailure> {
     let failed = |error: ChannelError| error.into_exchange_error(peer.clone());
     let message = MessageFrames::request(topic, body.into());
     channel.ask(message).await.map_err(failed)?;
@@ -97,17 +92,13 @@ where
 }
 
 /// Carries out a peer's key request, which must come over an encrypted stream.
-pub(crate) async fn serve<S>(
-    channel: &mut Channel<S>,
-    context: &StreamContext,
+pub(crate) async fn serve(
+    channel: &mut Channel<impl ReadWrite>,
+    keys: Option<&LocalKeys>,
     peer: &Peer,
     body: &[u8],
-) -> Result<(), ChannelError>
-where
-    S: AsyncRead + AsyncWrite + Unpin,
-{
-    let keys = context.layers.sealing.keys().filter(|_| channel.opened_with().is_some());
-    let Some(keys) = keys else {
+) -> Result<(), ChannelError> {
+    let Some(keys) = keys.filter(|_| channel.opened_with().is_some()) else {
         let text = "key requests are accepted over encrypted streams only";
         return channel.send_error(text).await;
     };
@@ -116,12 +107,12 @@ where
         return channel.send_error(text).await;
     };
     let (status, body) = answering.challenge();
-    channel.send(MessageFrames::response(status, body.into())).await?;
+    channel.respond(status, body).await?;
     let StreamItem::Request { topic: TOPIC, body } = channel.receive().await? else {
         let text = "only a key request may follow the challenge";
         return channel.send_error(text).await;
     };
-    let request = answering.read_request(&body, &context.own);
+    let request = answering.read_request(&body, &keys.roster.own);
     let request =
         request.and_then(|request| request.try_map(|key| SecretKey::from_bytes(key).ok()));
     let done = match request {
@@ -147,11 +138,11 @@ where
         Err(other) => KeyResult::Refused(other.to_string()),
     };
     let (status, body) = answering.answer(&result);
-    channel.send(MessageFrames::response(status, body.into())).await
+    channel.respond(status, body).await
 }
 
 fn note_change(
-    keys: &Keys,
+    keys: &LocalKeys,
     peer: &Peer,
     request: &KeyRequest,
     done: &Result<Vec<HeldKey>, KeyFailure>,
@@ -162,15 +153,18 @@ fn note_change(
 }
 
 /// Carries out a request on this node's keyring, and updates the keyring file.
-pub(crate) async fn apply(keys: &Keys, request: &KeyRequest) -> Result<Vec<HeldKey>, KeyFailure> {
+pub(crate) async fn apply(
+    keys: &LocalKeys,
+    request: &KeyRequest,
+) -> Result<Vec<HeldKey>, KeyFailure> {
     change_keyring(keys, request, Origin::Network)?;
     saved(keys).await
 }
 
 /// Adds a key that the operator gives to each node directly. This node never sends the key to a peer with an older key,
 /// because the older key may be exposed.
-pub(super) async fn install_by_hand(
-    keys: &Keys,
+pub(crate) async fn install_by_hand(
+    keys: &LocalKeys,
     key: SecretKey,
 ) -> Result<Vec<HeldKey>, KeyFailure> {
     change_keyring(keys, &KeyRequest::Install(key), Origin::Operator)?;
@@ -179,7 +173,7 @@ pub(super) async fn install_by_hand(
 
 /// The source of a change.
 #[derive(Clone, Copy, PartialEq)]
-pub(super) enum Origin {
+pub(crate) enum Origin {
     Network,
     Operator,
     /// The keyring file, so the change needs no saving.
@@ -187,8 +181,8 @@ pub(super) enum Origin {
 }
 
 /// Carries out a request on the keyring, without saving it.
-pub(super) fn change_keyring(
-    keys: &Keys,
+pub(crate) fn change_keyring(
+    keys: &LocalKeys,
     request: &KeyRequest,
     origin: Origin,
 ) -> Result<(), KeyFailure> {
@@ -216,7 +210,7 @@ pub(super) fn change_keyring(
 ///
 /// An earlier change may not be in the file yet. Every request fails until it is. Otherwise, a key that was reported as
 /// removed could return with the next start.
-async fn saved(keys: &Keys) -> Result<Vec<HeldKey>, KeyFailure> {
+async fn saved(keys: &LocalKeys) -> Result<Vec<HeldKey>, KeyFailure> {
     save(keys).await?;
     Ok(keys.keyring.list().into_iter().map(HeldKey::from).collect())
 }
@@ -253,7 +247,7 @@ fn change(ring: &Keyring, request: &KeyRequest) -> Result<bool, KeyringError> {
 }
 
 /// Waits until the keyring file has all changes.
-async fn save(keys: &Keys) -> Result<(), KeyFailure> {
+async fn save(keys: &LocalKeys) -> Result<(), KeyFailure> {
     let Some(path) = keys.file.clone() else { return Ok(()) };
     if !keys.status().is_unsaved {
         return Ok(());
@@ -309,6 +303,22 @@ fn write_files(
     Ok(())
 }
 
+/// Returns the sender of a push/pull, if it has used another key than this node's primary key.
+pub(crate) fn newcomer(
+    keys: &LocalKeys,
+    channel: &Channel<impl ReadWrite>,
+    state: &RemoteState,
+) -> Option<Newcomer> {
+    let key = channel.opened_with().filter(|key| *key != keys.keyring.primary())?;
+    let record = state.nodes.iter().find(|record| Some(&record.node.id) == state.from.as_ref())?;
+    Some(Newcomer {
+        peer: Peer::of(&record.node),
+        key,
+        keys_at_start: channel.keys_at_start(),
+        joins: state.join,
+    })
+}
+
 /// Sends this node's primary key to a peer that uses an older key, so that the peer can decrypt the messages of the
 /// others.
 ///
@@ -317,9 +327,9 @@ fn write_files(
 pub(crate) async fn send_primary_key<T: Transport>(
     transport: &T,
     context: &StreamContext,
+    keys: &LocalKeys,
     newcomer: Newcomer,
 ) -> bool {
-    let Some(keys) = context.layers.sealing.keys() else { return false };
     let Some(primary) = newer_primary(keys, newcomer.key) else { return false };
     let given = install_primary_key(transport, context, keys, &newcomer, primary).await;
     if matches!(given, Err(KeyFailure::Exchange(ExchangeError::Cancelled))) {
@@ -339,7 +349,7 @@ pub(crate) async fn send_primary_key<T: Transport>(
 async fn install_primary_key<T: Transport>(
     transport: &T,
     context: &StreamContext,
-    keys: &Keys,
+    keys: &LocalKeys,
     newcomer: &Newcomer,
     primary: SecretKey,
 ) -> Result<(), KeyFailure> {
@@ -360,7 +370,7 @@ async fn install_primary_key<T: Transport>(
 ///
 /// A key from the configuration may have to stay secret from nodes that have the old keys. And a member that missed a
 /// rotation must not send its old key to others.
-pub(super) fn newer_primary(keys: &Keys, than: Fingerprint) -> Option<SecretKey> {
+pub(crate) fn newer_primary(keys: &LocalKeys, than: Fingerprint) -> Option<SecretKey> {
     let held = keys.keyring.list();
     let primary = held.first().filter(|primary| primary.fingerprint != than)?;
     let other = held.iter().find(|held| held.fingerprint == than);
@@ -373,14 +383,14 @@ pub(super) fn newer_primary(keys: &Keys, than: Fingerprint) -> Option<SecretKey>
 
 /// Returns whether a key was installed after the primary key, and has encrypted nothing here. A member that failed since
 /// then still has the primary key.
-pub(super) fn was_never_activated(keys: &Keys, key: Fingerprint) -> bool {
+pub(crate) fn was_never_activated(keys: &LocalKeys, key: Fingerprint) -> bool {
     let is_unused =
         keys.keyring.list().iter().any(|held| held.fingerprint == key && held.sealed == 0);
     is_unused && succeeds_primary(keys, key)
 }
 
 /// Returns whether a key has arrived over the network after the primary key.
-pub(super) fn succeeds_primary(keys: &Keys, key: Fingerprint) -> bool {
+pub(crate) fn succeeds_primary(keys: &LocalKeys, key: Fingerprint) -> bool {
     let primary = keys.keyring.primary();
     lock(&keys.changes).successors.older_than(&key).is_some_and(|older| older.contains(&primary))
 }
@@ -389,11 +399,10 @@ pub(super) fn succeeds_primary(keys: &Keys, key: Fingerprint) -> bool {
 mod tests {
     use std::sync::atomic::{AtomicU64, Ordering};
 
-    use memberlist_security::Version;
     use tracing::span;
 
     use super::*;
-    use crate::layers::{KEY_LINES, Sealing};
+    use crate::keys::local::KEY_LINES;
 
     /// Counts log lines.
     struct Count(Arc<AtomicU64>);
@@ -422,8 +431,7 @@ mod tests {
         );
         let key = SecretKey::generate(memberlist_security::KeySize::Bits128).unwrap();
         let request = KeyRequest::Install(key.clone());
-        let sealing = Sealing::new(Some(&crate::Encryption::new(Keyring::new(key))), Version::V1);
-        let keys = sealing.keys().unwrap();
+        let keys = &LocalKeys::testing("a", &crate::Encryption::new(Keyring::new(key)));
         tracing::subscriber::with_default(Count(Arc::clone(&lines)), || {
             (0..1000).for_each(|_| note_change(keys, &peer, &request, &Ok(Vec::new())));
         });

@@ -7,29 +7,27 @@ use std::time::SystemTime;
 
 use memberlist_protocol::keys::status::{Question, Status, TOPIC};
 use memberlist_protocol::wire::Dialect;
-use memberlist_protocol::wire::stream::{MessageFrames, StreamError};
+use memberlist_protocol::wire::stream::StreamError;
 use memberlist_protocol::{NodeId, Peer};
 use memberlist_security::Fingerprint;
-use memberlist_transport::Transport;
-use tokio::io::{AsyncRead, AsyncWrite};
+use memberlist_transport::{ReadWrite, Transport};
 
-use super::roster::Roster;
+use super::local::LocalKeys;
+use super::mismatches::Mismatch;
 use super::serve::{exchange, succeeds_primary};
 use super::{HeldKey, KeyFailure};
 use crate::command::{Command, Newcomer};
-use crate::keys::mismatches::Mismatch;
-use crate::layers::Keys;
 use crate::log::macros::{debug, warn};
 use crate::stream::channel::Channel;
 use crate::stream::context::StreamContext;
 use crate::stream::error::ChannelError;
-use crate::stream::open::{DONE, open};
+use crate::stream::open::DONE;
 
 /// The status of the answer of a node with another name.
 const WRONG_NODE: u8 = 1;
 
 /// Requests the status of a peer under this key. Returns `None` if the peer has the key, but is of an earlier release.
-pub(super) async fn ask<T: Transport>(
+pub(crate) async fn ask<T: Transport>(
     transport: &T,
     context: &StreamContext,
     peer: &Peer,
@@ -39,7 +37,7 @@ pub(super) async fn ask<T: Transport>(
     let lacks_key = lacks_key.then(|| (context.own.clone(), transport.advertise_addr()));
     let question = Question { to: peer.name.clone(), lacks_key };
     let mut channel =
-        open(transport, context, peer, Dialect::Native, context.timeout, Some(key)).await?;
+        context.open_with(transport, peer, Dialect::Native, context.timeout, Some(key)).await?;
     match exchange(&mut channel, peer, TOPIC, question.encode()).await {
         Ok((DONE, body)) => Status::decode(&body).map(Some).ok_or(KeyFailure::BadAnswer),
         Ok(_) => Err(KeyFailure::Refused("another node has this address".to_owned())),
@@ -49,23 +47,23 @@ pub(super) async fn ask<T: Transport>(
 }
 
 /// Returns the status of this node.
-pub(super) async fn own(keys: &Keys, roster: &Roster) -> Status {
+pub(crate) async fn own(keys: &LocalKeys) -> Status {
     Status {
-        name: roster.shared.id.clone(),
+        name: keys.roster.own.clone(),
         is_saved: keys.file.is_some() && !keys.status().is_unsaved,
         keys: keys.keyring.list().into_iter().map(|key| HeldKey::from(key).to_reported()).collect(),
-        failed: failed_members(keys, roster).await.into_iter().collect(),
+        failed: failed_members(keys).await.into_iter().collect(),
     }
 }
 
 /// Returns the members that may return, and stores all members for the next run of this node.
-pub(super) async fn failed_members(keys: &Keys, roster: &Roster) -> BTreeSet<NodeId> {
+pub(crate) async fn failed_members(keys: &LocalKeys) -> BTreeSet<NodeId> {
     let mut expected = Arc::clone(&keys.expected).lock_owned().await;
     let before = expected.clone();
-    let mut known = roster.all().await;
-    known.retain(|member| member.name != roster.shared.id);
+    let mut known = keys.roster.all().await;
+    known.retain(|member| member.name != keys.roster.own);
     // After a shutdown, the roster is empty and has no settings.
-    if let Some(timeout) = roster.reconnect_timeout().await {
+    if let Some(timeout) = keys.roster.reconnect_timeout().await {
         expected.update(&known, SystemTime::now(), timeout);
     }
     let failed = expected.absent();
@@ -89,23 +87,19 @@ pub(super) async fn failed_members(keys: &Keys, roster: &Roster) -> BTreeSet<Nod
 }
 
 /// Answers a request, and starts a key transfer if the peer wants one.
-pub(crate) async fn serve<S>(
-    channel: &mut Channel<S>,
-    context: &StreamContext,
-    roster: Roster,
+pub(crate) async fn serve(
+    channel: &mut Channel<impl ReadWrite>,
+    keys: Option<&LocalKeys>,
     peer: &Peer,
     body: &[u8],
-) -> Result<(), ChannelError>
-where
-    S: AsyncRead + AsyncWrite + Unpin,
-{
-    let Some((keys, key)) = context.layers.sealing.keys().zip(channel.opened_with()) else {
+) -> Result<(), ChannelError> {
+    let Some((keys, key)) = keys.zip(channel.opened_with()) else {
         return channel.send_error("key requests are accepted over encrypted streams only").await;
     };
     let question = Question::decode(body)
         .ok_or(StreamError::Malformed("invalid request for the key status"))?;
-    if question.to.is_some_and(|to| to != context.own) {
-        return channel.send(MessageFrames::response(WRONG_NODE, Vec::new().into())).await;
+    if question.to.is_some_and(|to| to != keys.roster.own) {
+        return channel.respond(WRONG_NODE, "").await;
     }
     let sender = question
         .lacks_key
@@ -117,7 +111,7 @@ where
             keys.mismatches.push(Mismatch::Rejected(peer.clone()));
         }
         let newcomer = Newcomer { peer, key, keys_at_start: channel.keys_at_start(), joins: false };
-        roster.send(Command::SendPrimaryKey(newcomer)).await;
+        keys.roster.commands.tell(Command::SendPrimaryKey(newcomer)).await;
     }
-    channel.send(MessageFrames::response(DONE, own(keys, &roster).await.encode().into())).await
+    channel.respond(DONE, own(keys).await.encode()).await
 }

@@ -6,9 +6,11 @@ use futures_util::FutureExt;
 use memberlist_protocol::keys::{Asking, REFUSED};
 use memberlist_protocol::wire::Dialect;
 use memberlist_protocol::wire::stream::{MessageFrames, StreamItem};
-use memberlist_security::{Keyring, KeyringFile, Version};
+use memberlist_protocol::{NodeId, Peer};
+use memberlist_security::{Fingerprint, Keyring, KeyringFile, Version};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 
+use super::serve::apply;
 use super::*;
 use crate::config::Encryption;
 use crate::layers::Sealing;
@@ -23,26 +25,33 @@ fn name(n: u8) -> Fingerprint {
     key(n).fingerprint()
 }
 
-fn context(name: &str, keys: &[u8]) -> StreamContext {
+/// The streams and the keys of a node without a driver.
+#[derive(Clone)]
+struct Side {
+    context: StreamContext,
+    keys: Arc<LocalKeys>,
+}
+
+fn side(name: &str, keys: &[u8]) -> Side {
     let mut keys = keys.iter().map(|n| key(*n));
-    let keyring = Keyring::with_keys(keys.next().unwrap(), keys).unwrap();
-    let sealing = Sealing::new(Some(&Encryption::new(keyring)), Version::V1);
-    StreamContext::testing(name, sealing)
+    let encryption = Encryption::new(Keyring::with_keys(keys.next().unwrap(), keys).unwrap());
+    let context = StreamContext::testing(name, Sealing::new(Some(&encryption), Version::V1));
+    Side { context, keys: Arc::new(LocalKeys::testing(name, &encryption)) }
 }
 
 fn peer(name: &str) -> Peer {
     Peer::named("10.0.0.1:7946".parse().unwrap(), NodeId::new(name).unwrap())
 }
 
-fn holds(context: &StreamContext, n: u8) -> bool {
-    context.layers.sealing.keys().unwrap().keyring.contains(&key(n).fingerprint())
+fn holds(side: &Side, n: u8) -> bool {
+    side.keys.keyring.contains(&key(n).fingerprint())
 }
 
 /// Answers one key request.
-async fn answer(stream: DuplexStream, context: StreamContext) {
-    let mut channel = Channel::accepted(stream, context.clone());
+async fn answer(stream: DuplexStream, side: Side) {
+    let mut channel = Channel::accepted(stream, side.context);
     while let Ok(StreamItem::Request { topic: TOPIC, body }) = channel.receive().await {
-        if serve(&mut channel, &context, &peer("asker"), &body).await.is_err() {
+        if serve(&mut channel, Some(&side.keys), &peer("asker"), &body).await.is_err() {
             return;
         }
     }
@@ -50,8 +59,8 @@ async fn answer(stream: DuplexStream, context: StreamContext) {
 
 /// Sends a key request and records the traffic. Returns the answer and the bytes of both sides.
 async fn tapped(
-    asker: &StreamContext,
-    answerer: &StreamContext,
+    asker: &Side,
+    answerer: &Side,
     as_whom: &str,
     request: &KeyRequest,
 ) -> (Result<Vec<HeldKey>, KeyFailure>, [Vec<u8>; 2]) {
@@ -74,7 +83,7 @@ async fn tapped(
         recorded
     }
     let asking = async {
-        let mut channel = Channel::dialled(near, asker.clone(), Dialect::Native, None);
+        let mut channel = Channel::dialled(near, asker.context.clone(), Dialect::Native, None);
         let answer = serve::ask_over(&mut channel, &peer(as_whom), request).await;
         drop(channel);
         answer
@@ -86,10 +95,10 @@ async fn tapped(
 
 #[tokio::test]
 async fn captured_requests_cannot_be_replayed() {
-    let (asker, member) = (context("asker", &[1]), context("member", &[1]));
+    let (asker, member) = (side("asker", &[1]), side("member", &[1]));
     let (done, [asked, _]) = tapped(&asker, &member, "member", &KeyRequest::Install(key(2))).await;
     assert_eq!(done.unwrap().len(), 2);
-    let ring = &member.layers.sealing.keys().unwrap().keyring;
+    let ring = &member.keys.keyring;
     ring.remove(&name(2)).unwrap();
     // The attacker replays the same bytes.
     let (mut near, far) = duplex(1 << 16);
@@ -102,18 +111,18 @@ async fn captured_requests_cannot_be_replayed() {
 
 #[tokio::test]
 async fn captured_answers_cannot_be_replayed() {
-    let (asker, member) = (context("asker", &[1]), context("member", &[1]));
+    let (asker, member) = (side("asker", &[1]), side("member", &[1]));
     let (_, [_, answered]) = tapped(&asker, &member, "member", &KeyRequest::List).await;
     let (near, mut far) = duplex(1 << 16);
     far.write_all(&answered).await.unwrap();
-    let mut channel = Channel::dialled(near, asker.clone(), Dialect::Native, None);
+    let mut channel = Channel::dialled(near, asker.context.clone(), Dialect::Native, None);
     let answer = serve::ask_over(&mut channel, &peer("member"), &KeyRequest::List).await;
     assert!(answer.is_err(), "{answer:?}");
 }
 
 #[tokio::test]
 async fn a_request_is_accepted_only_by_its_receiver() {
-    let (asker, other) = (context("asker", &[1]), context("other", &[1]));
+    let (asker, other) = (side("asker", &[1]), side("other", &[1]));
     let (refused, _) = tapped(&asker, &other, "member", &KeyRequest::Install(key(2))).await;
     assert!(matches!(refused, Err(KeyFailure::Refused(_))), "{refused:?}");
     assert!(!holds(&other, 2));
@@ -122,17 +131,17 @@ async fn a_request_is_accepted_only_by_its_receiver() {
 /// A stream that was opened before the removal continues, but cannot install a key.
 #[tokio::test]
 async fn a_removed_key_cannot_change_keys() {
-    let (thief, member) = (context("thief", &[1]), context("member", &[2, 1]));
+    let (thief, member) = (side("thief", &[1]), side("member", &[2, 1]));
     let (near, far) = duplex(1 << 16);
     tokio::spawn(answer(far, member.clone()));
-    let mut channel = Channel::dialled(near, thief.clone(), Dialect::Native, Some(name(1)));
+    let mut channel = Channel::dialled(near, thief.context.clone(), Dialect::Native, Some(name(1)));
     let request = |body: Vec<u8>| MessageFrames::request(TOPIC, body.into());
     let asking = Asking::new([7; 16]);
     channel.send(request(asking.greeting())).await.unwrap();
     let StreamItem::Response { status, body } = channel.receive().await.unwrap() else {
         panic!("expected a challenge");
     };
-    let held = member.layers.sealing.keys().unwrap();
+    let held = &member.keys;
     apply(held, &KeyRequest::Remove(name(1).to_bytes(), None)).await.unwrap();
     let (to, new) = (NodeId::new("member").unwrap(), key(6));
     let install = keys::KeyRequest::Install(new.expose_bytes());
@@ -146,8 +155,8 @@ async fn a_removed_key_cannot_change_keys() {
 
 #[tokio::test]
 async fn removing_a_missing_key_succeeds() {
-    let member = context("member", &[1, 2]);
-    let keys = member.layers.sealing.keys().unwrap();
+    let member = side("member", &[1, 2]);
+    let keys = &member.keys;
     let name = name(2);
     for request in [
         KeyRequest::Remove(name.to_bytes(), None),
@@ -166,8 +175,7 @@ async fn listing_keys_waits_for_the_file() {
     std::fs::create_dir_all(&dir).unwrap();
     let file = dir.join("keyring.json");
     let encryption = Encryption::from_file(&file, vec![key(2), key(1)]).unwrap();
-    let sealing = Sealing::new(Some(&encryption), Version::V1);
-    let keys = sealing.keys().unwrap();
+    let keys = &LocalKeys::testing("member", &encryption);
     // Another task writes the file.
     let turn = Arc::clone(&keys.saving).lock_owned().await;
     let remove = KeyRequest::Remove(name(1).to_bytes(), None);
@@ -186,12 +194,12 @@ async fn listing_keys_waits_for_the_file() {
 /// A member that missed a rotation, or has keys that were installed by hand, does not send its primary key.
 #[tokio::test]
 async fn only_a_newer_key_is_handed_over() {
-    let given = |member: &StreamContext, to: u8| {
-        let primary = serve::newer_primary(member.layers.sealing.keys().unwrap(), name(to));
+    let given = |member: &Side, to: u8| {
+        let primary = serve::newer_primary(&member.keys, name(to));
         primary.map(|key| key.fingerprint())
     };
-    let member = context("member", &[1]);
-    let keys = member.layers.sealing.keys().unwrap();
+    let member = side("member", &[1]);
+    let keys = &member.keys;
     apply(keys, &KeyRequest::Install(key(2))).await.unwrap();
     assert_eq!(given(&member, 2), None, "2 is newer");
     apply(keys, &KeyRequest::Activate(name(2).to_bytes(), None)).await.unwrap();
@@ -201,14 +209,14 @@ async fn only_a_newer_key_is_handed_over() {
     assert_eq!(given(&member, 1), Some(name(2)));
     apply(keys, &KeyRequest::Remove(name(1).to_bytes(), None)).await.unwrap();
     assert_eq!(given(&member, 1), Some(name(2)), "the exchange began before the removal");
-    assert_eq!(given(&context("member", &[2, 1]), 1), None, "from the configuration");
+    assert_eq!(given(&side("member", &[2, 1]), 1), None, "from the configuration");
 }
 
 /// The operator may distribute a key by hand because the old key is exposed.
 #[tokio::test]
 async fn a_key_installed_on_one_node_is_not_sent_under_an_older_key() {
-    let member = context("member", &[1]);
-    let keys = member.layers.sealing.keys().unwrap();
+    let member = side("member", &[1]);
+    let keys = &member.keys;
     serve::install_by_hand(keys, key(2)).await.unwrap();
     apply(keys, &KeyRequest::Activate(name(2).to_bytes(), None)).await.unwrap();
     assert!(serve::newer_primary(keys, name(1)).is_none());

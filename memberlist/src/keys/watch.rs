@@ -17,10 +17,9 @@ use memberlist_security::{Fingerprint, KeyringFile, MAX_KEYS, SecretKey};
 use memberlist_transport::{Backoff, Transport, lock};
 use tokio::time::{Instant, sleep};
 
-use super::roster::Roster;
+use super::local::{LocalKeys, fingerprints};
 use super::serve::{Origin, ask, change_keyring};
 use super::{CONCURRENCY, HeldKey, KeyRequest, status};
-use crate::layers::{Keys, fingerprints};
 use crate::log::macros::{info, warn};
 use crate::stream::context::StreamContext;
 
@@ -32,8 +31,7 @@ const MAX_ASKED: usize = 64;
 pub(super) struct Watcher<'a, T> {
     pub(super) transport: &'a T,
     pub(super) context: &'a StreamContext,
-    pub(super) keys: &'a Keys,
-    pub(super) roster: &'a Roster,
+    pub(super) keys: &'a LocalKeys,
 }
 
 impl<T: Transport> Watcher<'_, T> {
@@ -46,9 +44,9 @@ impl<T: Transport> Watcher<'_, T> {
         loop {
             sleep(CHECK_INTERVAL).await;
             // Each change of the members makes a new list.
-            let members = Arc::downgrade(&self.roster.shared.hub.members());
+            let members = Arc::downgrade(&self.keys.roster.hub.members());
             if !stored.replace(members.clone()).is_some_and(|stored| stored.ptr_eq(&members)) {
-                Box::pin(status::failed_members(self.keys, self.roster)).await;
+                Box::pin(status::failed_members(self.keys)).await;
             }
             let error = match self.read_change(path, waiting.is_some()).await {
                 Ok(None) => None,
@@ -114,7 +112,7 @@ impl<T: Transport> Watcher<'_, T> {
             let uses_it =
                 |held: &[HeldKey]| held.iter().any(|it| it.primary && it.fingerprint == key);
             self.check_members("remove", key, uses_it).await?;
-            let failed = status::own(self.keys, self.roster).await.failed;
+            let failed = status::own(self.keys).await.failed;
             if !failed.is_empty() {
                 let members = super::report::names(&failed);
                 warn!(%key, members = %Shown(members), "the keyring file removes a key; these failed members need the new file to return");
@@ -152,13 +150,13 @@ impl<T: Transport> Watcher<'_, T> {
         is_cut_off: impl Fn(&[HeldKey]) -> bool,
     ) -> Result<(), String> {
         let own = &self.context.own;
-        let mut others = self.roster.all().await;
+        let mut others = self.keys.roster.all().await;
         others.retain(|known| known.state.is_live() && known.name != *own);
         others.sort_by_key(|known| (known.name < *own, known.name.clone()));
         let stride = others.len().div_ceil(MAX_ASKED).max(1);
-        let list = |known: crate::layers::KnownMember| async move {
+        let list = |known: super::expected::KnownMember| async move {
             let peer = Peer::named(known.addr, known.name.clone());
-            self.roster.is_native(&peer).await.then_some(())?;
+            self.keys.roster.is_native(&peer).await.then_some(())?;
             let primary = self.keys.keyring.primary();
             let held = match status::ask(self.transport, self.context, &peer, primary, false)
                 .await

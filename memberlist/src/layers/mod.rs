@@ -38,11 +38,7 @@ use memberlist_security::{Label, LabelError};
 use memberlist_transport::RateLimit;
 
 #[cfg(feature = "encryption")]
-pub(crate) use crate::keys::expected::KnownMember;
-#[cfg(all(test, feature = "encryption"))]
-pub(crate) use sealing::KEY_LINES;
-#[cfg(feature = "encryption")]
-pub(crate) use sealing::{Changes, Keys, Rotating, fingerprints};
+pub(crate) use sealing::SealingKeys;
 pub(crate) use sealing::{KeyName, Sealing, StreamKeys};
 use sealing::{Place, StreamName, name_of};
 pub(crate) use stream::{StreamReader, StreamWriter};

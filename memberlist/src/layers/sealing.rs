@@ -3,30 +3,20 @@
 //! Two switches let a running cluster start to encrypt without downtime: see [the steps](crate::guide::rotation#introduce-keys).
 //! To end encryption, take these steps in reverse order.
 
-use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
-use std::time::SystemTime;
 
-use memberlist_protocol::Peer;
 use memberlist_protocol::wire::hashicorp::kind::CRC;
 use memberlist_protocol::wire::{Dialect, WireFormat};
 use memberlist_security::{
     DEFAULT_MAX_FRAME_BYTES, FRAME_HEAD, FRAME_HEADER, FRAME_TYPE, Fingerprint, FrameError,
-    FrameHeader, FramePlace, HEAD, KeyInfo, Keyring, KeyringFile, Label, OpenError, SealError,
-    Sealed, SecretKey, TAG, V0_MAX_OVERHEAD, Version, frame_nonce,
+    FrameHeader, FramePlace, HEAD, KeyInfo, Keyring, Label, OpenError, SealError, Sealed, TAG,
+    V0_MAX_OVERHEAD, Version, frame_nonce,
 };
-use memberlist_transport::{RateLimit, lock};
 
 use super::{LayerError, is_sealed};
 use crate::config::Encryption;
-use crate::keys::expected::ExpectedMembers;
-use crate::keys::mismatches::{Mismatch, Mismatches};
-use crate::keys::successors::Successors;
 use crate::log::macros::warn;
 use crate::metrics::sample::KeyCounts;
-use crate::metrics::sample::KeyringStatus;
 
 pub(crate) type KeyName = Fingerprint;
 /// The keys that this node had when a stream began. The stream may use them until it ends. So a message that the peer
@@ -47,100 +37,16 @@ const HIGHEST_VERSION: u8 = 1;
 
 /// The keys and how they are used, if this node has keys.
 #[derive(Default)]
-pub(crate) struct Sealing(Option<Keys>);
+pub(crate) struct Sealing(Option<SealingKeys>);
 
-pub(crate) struct Keys {
+/// The keyring, and the switches of the encryption.
+pub(crate) struct SealingKeys {
     pub(crate) keyring: Keyring,
     /// The encryption version of outgoing data.
     version: Version,
     pub(crate) encrypt_outgoing: AtomicBool,
     pub(crate) verify_incoming: AtomicBool,
     pub(crate) accept_v0: bool,
-    pub(crate) file: Option<PathBuf>,
-    pub(crate) mismatches: Mismatches,
-    /// This lock is held while the file is written.
-    pub(crate) saving: Arc<tokio::sync::Mutex<()>>,
-    /// This lock is held while the file of these members is written.
-    pub(crate) expected: Arc<tokio::sync::Mutex<ExpectedMembers>>,
-    /// This lock is held while the keyring is changed.
-    pub(crate) changes: Arc<Mutex<Changes>>,
-    /// An unfinished rotation that this node started.
-    pub(crate) rotating: Mutex<Option<Rotating>>,
-    pub(crate) log_limits: KeyLogLimits,
-}
-
-/// The maximum number of log lines of each kind about keys within one interval. A rotation causes a few such lines, but
-/// members could cause any number.
-pub(crate) const KEY_LINES: u64 = 30;
-
-/// The rate limits of log lines about keys.
-pub(crate) struct KeyLogLimits {
-    /// A member changed the keys.
-    pub(crate) changed: RateLimit,
-    /// The primary key was sent to a member, or could not be sent.
-    pub(crate) given: RateLimit,
-    /// The file was not written.
-    pub(crate) unsaved: RateLimit,
-}
-
-impl Default for KeyLogLimits {
-    fn default() -> Self {
-        let [changed, given, unsaved] = [(); 3].map(|()| RateLimit::of(KEY_LINES));
-        Self { changed, given, unsaved }
-    }
-}
-
-/// The history of the keyring, and the state of its file.
-pub(crate) struct Changes {
-    /// The number of changes to the keyring.
-    pub(crate) made: u64,
-    /// The number of changes that are in the file.
-    pub(crate) saved: u64,
-    /// The content of the file when this node last wrote it or applied it. `None` if it has never been readable.
-    pub(crate) in_file: Option<Vec<Fingerprint>>,
-    pub(crate) reload_error: Option<String>,
-    pub(crate) successors: Successors,
-    primary: (Fingerprint, SystemTime),
-}
-
-impl Changes {
-    fn at_start(encryption: &Encryption) -> Self {
-        let file = encryption.keyring_file.as_deref();
-        let modified = file.and_then(|file| file.metadata().ok()?.modified().ok());
-        Self {
-            made: 0,
-            saved: 0,
-            in_file: file
-                .and_then(|file| KeyringFile::load(file).ok())
-                .map(|file| fingerprints(&file.keys)),
-            reload_error: None,
-            successors: file.map(Successors::load).unwrap_or_default(),
-            primary: (encryption.keyring.primary(), modified.unwrap_or_else(SystemTime::now)),
-        }
-    }
-
-    /// Records the current primary key, and returns since when it has been primary.
-    pub(crate) fn note_primary(&mut self, key: Fingerprint) -> SystemTime {
-        if self.primary.0 != key {
-            self.primary = (key, SystemTime::now());
-        }
-        self.primary.1
-    }
-}
-
-/// Returns the fingerprints of the primary key, and of the other keys in ascending order.
-pub(crate) fn fingerprints(keys: &[SecretKey]) -> Vec<Fingerprint> {
-    let mut all: Vec<_> = keys.iter().map(SecretKey::fingerprint).collect();
-    if let [_, others @ ..] = &mut all[..] {
-        others.sort_unstable();
-    }
-    all
-}
-
-/// The new key of a rotation, and the primary key when the rotation began.
-pub(crate) struct Rotating {
-    pub(crate) key: SecretKey,
-    pub(crate) primary: Fingerprint,
 }
 
 impl Sealing {
@@ -148,28 +54,12 @@ impl Sealing {
     pub(crate) const FRAME_ROOM: usize = FRAME_HEAD;
 
     pub(crate) fn new(encryption: Option<&Encryption>, version: Version) -> Self {
-        Self(encryption.map(|encryption| {
-            Keys {
-                keyring: encryption.keyring.clone(),
-                version,
-                encrypt_outgoing: AtomicBool::new(encryption.encrypt_outgoing),
-                verify_incoming: AtomicBool::new(encryption.verify_incoming),
-                accept_v0: encryption.accept_v0,
-                file: encryption.keyring_file.as_deref().map(absolute_path),
-                mismatches: Mismatches::default(),
-                saving: Arc::default(),
-                expected: Arc::new(
-                    encryption
-                        .keyring_file
-                        .as_deref()
-                        .map(ExpectedMembers::load)
-                        .unwrap_or_default()
-                        .into(),
-                ),
-                changes: Arc::new(Mutex::new(Changes::at_start(encryption))),
-                rotating: Mutex::default(),
-                log_limits: KeyLogLimits::default(),
-            }
+        Self(encryption.map(|encryption| SealingKeys {
+            keyring: encryption.keyring.clone(),
+            version,
+            encrypt_outgoing: AtomicBool::new(encryption.encrypt_outgoing),
+            verify_incoming: AtomicBool::new(encryption.verify_incoming),
+            accept_v0: encryption.accept_v0,
         }))
     }
 
@@ -181,7 +71,7 @@ impl Sealing {
         }
     }
 
-    pub(crate) fn keys(&self) -> Option<&Keys> {
+    pub(crate) fn keys(&self) -> Option<&SealingKeys> {
         self.0.as_ref()
     }
 
@@ -194,31 +84,6 @@ impl Sealing {
             opened: key.opened,
         };
         list.into_iter().map(counts).collect()
-    }
-
-    pub(crate) fn keyring_status(&self) -> Option<KeyringStatus> {
-        self.0.as_ref().map(Keys::status)
-    }
-
-    /// Records that no key opens a packet from this address.
-    pub(crate) fn note_wrong_key(&self, from: SocketAddr) {
-        self.0.iter().for_each(|keys| keys.mismatches.push(Mismatch::Packet(from)));
-    }
-
-    /// Records that no key of the peer opens a stream of this node.
-    pub(crate) fn note_rejected_key(&self, by: &Peer) {
-        self.0.iter().for_each(|keys| keys.mismatches.push(Mismatch::Rejected(by.clone())));
-    }
-
-    /// Describes the latest key mismatch with a peer at an address that `wanted` accepts.
-    pub(crate) fn describe_mismatch(&self, wanted: impl Fn(SocketAddr) -> bool) -> Option<String> {
-        let keys = self.0.as_ref()?;
-        let peer = keys.mismatches.recent().into_iter().find(|addr| wanted(*addr))?;
-        Some(format!(
-            "this node (primary key {}) and {peer} have different keys, so one of them cannot decrypt the other. \
-             Compare `keys list` at both, and copy the current keyring file to the outdated node",
-            keys.keyring.primary()
-        ))
     }
 
     pub(crate) fn has_keys(&self) -> bool {
@@ -313,7 +178,7 @@ impl Sealing {
 
     /// Fails if data without encryption is rejected now.
     pub(crate) fn allow_plain(&self) -> Result<(), LayerError> {
-        self.0.as_ref().map_or(Ok(()), Keys::allow_plain)
+        self.0.as_ref().map_or(Ok(()), SealingKeys::allow_plain)
     }
 
     /// Returns the length of the first frame, if enough bytes have arrived.
@@ -351,28 +216,13 @@ impl Sealing {
     }
 }
 
-impl Keys {
-    pub(crate) fn status(&self) -> KeyringStatus {
-        let mut changes = lock(&self.changes);
-        KeyringStatus {
-            primary_age: changes.note_primary(self.keyring.primary()).elapsed().unwrap_or_default(),
-            is_unsaved: changes.made != changes.saved,
-            reload_error: changes.reload_error.clone(),
-        }
-    }
-
+impl SealingKeys {
     fn allow_plain(&self) -> Result<(), LayerError> {
         match self.verify_incoming.load(Ordering::Relaxed) {
             true => Err(LayerError::PlaintextRefused),
             false => Ok(()),
         }
     }
-}
-
-/// Makes the path absolute, so that it stays valid if the process changes its directory. If this fails, writing the file
-/// fails later and reports the reason.
-fn absolute_path(path: &Path) -> PathBuf {
-    std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
 }
 
 /// Warns once when a key has encrypted so many messages that it should be replaced.

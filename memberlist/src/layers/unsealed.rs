@@ -1,15 +1,11 @@
 //! Replaces encryption in builds without it: nothing is encrypted, and encrypted data is rejected with its
 //! own error.
 
-use std::net::SocketAddr;
-
-use memberlist_protocol::Peer;
 use memberlist_protocol::wire::WireFormat;
 use memberlist_security::Label;
 
 use super::{LayerError, is_sealed};
 use crate::metrics::sample::KeyCounts;
-use crate::metrics::sample::KeyringStatus;
 
 /// The first byte of a sealed frame.
 const FRAME_TYPE: u8 = 0x0A;
@@ -46,18 +42,6 @@ impl Sealing {
 
     pub(crate) fn key_counts(&self) -> Vec<KeyCounts> {
         Vec::new()
-    }
-
-    pub(crate) fn keyring_status(&self) -> Option<KeyringStatus> {
-        None
-    }
-
-    pub(crate) fn note_wrong_key(&self, _: SocketAddr) {}
-
-    pub(crate) fn note_rejected_key(&self, _: &Peer) {}
-
-    pub(crate) fn describe_mismatch(&self, _: impl Fn(SocketAddr) -> bool) -> Option<String> {
-        None
     }
 
     pub(crate) fn has_keys(&self) -> bool {

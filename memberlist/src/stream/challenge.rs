@@ -3,18 +3,16 @@
 //! The first frame announces that the opener answers a challenge. The acceptor then sends random bytes, and acts on the
 //! request only after the opener has returned them. Releases up to 0.1.1 ignore the announcement, and make none.
 
-use memberlist_protocol::keys::{self, Nonce};
+use memberlist_protocol::keys::Nonce;
 use memberlist_protocol::wire::stream::StreamItem;
+use memberlist_protocol::wire::topics;
 use rand::TryRng;
 
 use super::error::ChannelError;
 
-/// The topic of a challenge, and of its answer.
-pub(crate) const TOPIC: u16 = 7;
-
 /// Returns whether a request needs a challenge. A ping has no effect, and a key request has its own challenge.
 pub(crate) fn is_needed_for(request: &StreamItem) -> bool {
-    !matches!(request, StreamItem::Ping { .. } | StreamItem::Request { topic: keys::TOPIC, .. })
+    !matches!(request, StreamItem::Ping { .. } | StreamItem::Request { topic: topics::KEYS, .. })
 }
 
 pub(crate) fn random_nonce() -> Result<Nonce, ChannelError> {

@@ -11,9 +11,11 @@ use memberlist_protocol::wire::stream::{
     Busy, FrameNumber, Held, MessageFrames, MessageReader, StreamError, StreamItem, preamble,
 };
 use memberlist_protocol::wire::sync::SyncBody;
+use memberlist_protocol::wire::topics;
+use memberlist_transport::ReadWrite;
 use memberlist_transport::descriptors::{self, Spare};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 #[cfg(feature = "encryption")]
 use crate::layers::StreamKeys;
@@ -43,6 +45,9 @@ const RETRY_AFTER_SHORTAGE: Duration = Duration::from_millis(10);
 
 /// The memory that a decoded member needs in addition to its bytes on the wire.
 pub(crate) const NODE_BYTES: usize = 200;
+
+/// Status of a response: the application is slow, and the sender must keep waiting.
+pub(crate) const WAIT: u8 = 1;
 
 /// One stream of messages.
 pub(crate) struct Channel<S> {
@@ -76,7 +81,7 @@ pub(crate) struct Channel<S> {
     _open: Open,
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Channel<S> {
+impl<S: ReadWrite> Channel<S> {
     /// Creates a channel on a stream that this node opened. `key` replaces the primary key for encryption.
     pub(crate) fn dialled(
         stream: S,
@@ -265,9 +270,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Channel<S> {
         }
         let is_first_answer = self.dialled.is_some() && self.received == 0;
         let mut received = self.receive_any(self.context.timeout).await;
-        if let Ok(StreamItem::Request { topic: challenge::TOPIC, body }) = &received {
+        if let Ok(StreamItem::Request { topic: topics::CHALLENGE, body }) = &received {
             if is_first_answer && self.inbound.opened_with().is_some() {
-                self.send(MessageFrames::request(challenge::TOPIC, body.clone())).await?;
+                self.send(MessageFrames::request(topics::CHALLENGE, body.clone())).await?;
                 received = self.receive_any(self.context.timeout).await;
             }
         }
@@ -291,7 +296,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Channel<S> {
             return Ok(request);
         }
         let nonce = challenge::random_nonce()?;
-        self.send(MessageFrames::request(challenge::TOPIC, nonce.to_vec().into())).await?;
+        self.send(MessageFrames::request(topics::CHALLENGE, nonce.to_vec().into())).await?;
         // A state has taken the memory of its bytes along, so they must not count again.
         let counted = if matches!(request, StreamItem::PushPull(_)) {
             std::mem::take(&mut self.received)
@@ -301,7 +306,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Channel<S> {
         let excess = self.excess.clone();
         loop {
             match self.receive_any(self.context.timeout).await? {
-                StreamItem::Request { topic: challenge::TOPIC, body } if *body == nonce => break,
+                StreamItem::Request { topic: topics::CHALLENGE, body } if *body == nonce => break,
                 payload @ StreamItem::User(_) if self.early.is_none() => {
                     self.early = Some(payload.into())
                 }
@@ -351,10 +356,27 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Channel<S> {
             && self.stream.read(&mut [0]).now_or_never().is_none()
     }
 
-    /// Waits until the peer closes or resets the stream. The peer must have nothing to send, so a byte ends the wait too.
-    pub(crate) async fn wait_for_close(&mut self) {
-        // Each result means that the stream is no longer usable.
-        let _ = self.stream.read(&mut [0]).await;
+    /// Waits for slow work. Meanwhile, a native peer gets [`WAIT`] often enough that its timeout does not end.
+    ///
+    /// With `ends_with_stream`, this returns `None` when the peer closes or resets the stream, or sends anything.
+    pub(crate) async fn keep_peer_waiting<R>(
+        &mut self,
+        work: impl Future<Output = R>,
+        ends_with_stream: bool,
+    ) -> Result<Option<R>, ChannelError> {
+        let mut work = std::pin::pin!(work);
+        let mut byte = [0];
+        loop {
+            tokio::select! {
+                biased;
+                result = &mut work => return Ok(Some(result)),
+                _ = self.stream.read(&mut byte), if ends_with_stream => return Ok(None),
+                () = sleep(self.context.timeout / 3) => {}
+            }
+            if self.dialect() == Dialect::Native {
+                self.respond(WAIT, "").await?;
+            }
+        }
     }
 
     /// `within` limits the time until the first progress.
@@ -367,12 +389,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Channel<S> {
                     self.charge(state.nodes.len()).await?;
                     // `excess` stays set, because a peer that reads the answer slowly must also give way to other
                     // streams.
-                    self.settle();
+                    self.release_excess();
                     state.held = Held::new(std::mem::take(&mut self.share));
                     return Ok(StreamItem::PushPull(state));
                 }
                 Some(item) => {
-                    self.settle();
+                    self.release_excess();
                     return Ok(item);
                 }
                 None => self.charge(self.messages.pending_nodes()).await?,
@@ -469,7 +491,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Channel<S> {
     /// Reserves the memory of a step of a delta sync until it is merged.
     pub(crate) async fn hold_sync(&mut self, body: &mut SyncBody) -> Result<(), ChannelError> {
         self.charge(body.records()).await?;
-        self.settle();
+        self.release_excess();
         body.held = Held::new(self.take_share());
         Ok(())
     }
@@ -486,8 +508,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Channel<S> {
 
     /// Returns the right to exceed the memory limit, if it is no longer needed. This is called when a message is
     /// complete.
-    fn settle(&mut self) {
-        self.share.settle(&self.context.memory);
+    fn release_excess(&mut self) {
+        self.share.release_excess(&self.context.memory);
         self.excess = self.share.excess();
     }
 
@@ -554,7 +576,7 @@ fn refusal_in(received: Result<StreamItem, ChannelError>) -> ChannelError {
 #[cfg(all(test, feature = "encryption"))]
 mod tests {
     use memberlist_protocol::wire::WireFormat;
-    use tokio::io::duplex;
+    use tokio::io::{AsyncRead, duplex};
 
     use super::*;
     use crate::layers::Layers;

@@ -11,14 +11,14 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use memberlist_protocol::Peer;
-use memberlist_transport::{descriptors, lock};
-use tokio::io::{AsyncRead, AsyncWrite};
+use memberlist_protocol::{ExchangeError, Peer};
+use memberlist_transport::{ReadWrite, Transport, descriptors, lock};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
 use crate::stream::channel::Channel;
+use crate::stream::context::StreamContext;
 
 /// Half of the streams that a QUIC connection allows by default.
 pub(crate) const LANES: usize = 32;
@@ -31,7 +31,7 @@ const MAX_AGE: Duration = Duration::from_secs(60);
 const MAX_KEPT: usize = 256;
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A stream for reliable messages.
+/// A stream for reliable messages and requests.
 pub(crate) struct Lane<S> {
     pub(crate) channel: Channel<S>,
     opened_at: Instant,
@@ -68,7 +68,7 @@ struct State<S> {
 /// The lanes to all peers.
 pub(crate) struct Lanes<S>(Arc<Mutex<State<S>>>);
 
-impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> Lanes<S> {
+impl<S: ReadWrite + 'static> Lanes<S> {
     pub(crate) fn new() -> Self {
         let state = State { peers: HashMap::new(), kept: 0, sweeper: JoinSet::new() };
         Self(Arc::new(Mutex::new(state)))
@@ -93,6 +93,23 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> Lanes<S> {
         if let Some(lanes) = lock(&self.0).peers.get_mut(peer) {
             std::mem::replace(&mut lanes.turns, Arc::new(Semaphore::new(LANES))).close();
         }
+    }
+
+    /// Returns an unused stream to this peer if `may_reuse` allows that, or else a new one.
+    pub(crate) async fn take_or_open(
+        &self,
+        transport: &impl Transport<Stream = S>,
+        context: &StreamContext,
+        peer: &Peer,
+        may_reuse: bool,
+    ) -> Result<Box<Lane<S>>, ExchangeError> {
+        if let Some(lane) = may_reuse.then(|| self.take(peer, transport.advertise_addr())).flatten()
+        {
+            return Ok(lane);
+        }
+        // The box keeps the memory of a handshake out of each message's future.
+        let channel = Box::pin(context.open(transport, peer)).await?;
+        Ok(Lane::new(channel, transport.advertise_addr()))
     }
 
     /// Returns an open stream to this peer, if one is unused.

@@ -111,7 +111,7 @@ impl Share {
 
     /// Returns the right to exceed the limit, if the common memory has room for the message. The caller does this when
     /// the message is complete.
-    pub(crate) fn settle(&mut self, memory: &StreamMemory) {
+    pub(crate) fn release_excess(&mut self, memory: &StreamMemory) {
         if self.excess.is_some() && self.try_cover(memory) {
             self.excess = None;
         }
@@ -182,7 +182,7 @@ mod tests {
     use bytes::Bytes;
     use futures_util::future::join_all;
     use memberlist_protocol::wire::stream::{
-        FrameNumber, MessageFrames, SnapshotRecord, StreamItem, preamble,
+        FrameNumber, MessageFrames, PushPullStart, SnapshotRecord, StreamItem, preamble,
     };
     use memberlist_protocol::wire::{Dialect, WireFormat};
     use memberlist_protocol::{Node, NodeId, NodeState, Versions};
@@ -194,7 +194,6 @@ mod tests {
     use crate::stream::context::StreamContext;
     use crate::stream::context::testing::MEMORY_BYTES;
     use crate::stream::error::ChannelError;
-    use crate::stream::open::own_state;
 
     fn context() -> StreamContext {
         StreamContext::testing("own", Default::default())
@@ -228,7 +227,9 @@ mod tests {
     }
 
     async fn received_state(context: &StreamContext, nodes: usize) -> Received {
-        let state = own_state(context, Dialect::Native, None, false, records(nodes)).unwrap();
+        let start = PushPullStart { from: context.own.clone(), to: None, join: false };
+        let state =
+            MessageFrames::push_pull(Dialect::Native, start, records(nodes).into(), Bytes::new());
         received(context, state, Dialect::Native).await
     }
 
@@ -285,7 +286,7 @@ mod tests {
                     );
                     sleep(Duration::from_millis(1)).await;
                 }
-                share.settle(memory);
+                share.release_excess(memory);
                 sleep(Duration::from_millis(stream as u64)).await;
                 held.fetch_sub(len, Ordering::Relaxed);
             }

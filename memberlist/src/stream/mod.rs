@@ -1,11 +1,7 @@
-//! Streams, which carry the exchanges with peers.
+//! Streams and their messages. This module has no kind of exchange; `exchange` has all of them.
 //!
-//! An exchange of the protocol, such as a push/pull, has a stream and a task of its own. So neither a large state nor a
-//! slow peer delays the node. Reliable messages and requests are sent in the caller's task, and one stream can carry
-//! many of them in turn. The node that opens a stream chooses the format, and the peer answers in it; see `docs/WIRE.md`.
-//!
-//! [`channel`] sends and receives the messages of a stream, and [`open`] has the exchanges that this node starts.
-//! `driver::accept` serves those that peers start.
+//! The node that opens a stream chooses the format, and the peer answers in it; see `docs/WIRE.md`. [`open`] starts a
+//! stream, and [`channel`] sends and receives its messages. [`lanes`] keeps streams for further exchanges.
 
 pub(crate) mod challenge;
 pub(crate) mod channel;

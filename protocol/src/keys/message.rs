@@ -12,9 +12,8 @@ use std::collections::BTreeSet;
 
 use super::{HeldKey, KeyId, MAX_KEYS};
 use crate::node::NodeId;
+pub use crate::wire::topics::KEYS as TOPIC;
 
-/// The topic of key requests.
-pub const TOPIC: u16 = 1;
 /// The status of an answer: the request was carried out. The body has the member's keys.
 const DONE: u8 = 0;
 /// The status of an answer: the request was rejected. The body has the reason.

@@ -5,9 +5,8 @@ use std::net::SocketAddr;
 use super::HeldKey;
 use super::message::{ENTRY_BYTES, read_keys, write_keys};
 use crate::node::NodeId;
+pub use crate::wire::topics::KEY_STATUS as TOPIC;
 
-/// The topic of the request.
-pub const TOPIC: u16 = 6;
 /// The maximum number of failed members in an answer. One is enough to keep an old key.
 const MAX_FAILED: usize = 256;
 

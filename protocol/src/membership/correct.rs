@@ -134,7 +134,7 @@ impl Membership {
     ) {
         let known = self.members.known(source.node);
         if let Some(known) = known.filter(|it| it.state.is_gone() && it.node.addr == from.addr) {
-            let to = Peer::named(known.node.addr, known.node.id.clone());
+            let to = Peer::of(known.node);
             self.show_incarnation(to, known.incarnation, answers, now);
         }
     }
@@ -151,7 +151,7 @@ impl Membership {
         let is_outdated = dead.node == dead.from && dead.incarnation < record.incarnation();
         let is_from_member = from.addr == record.node.addr && !self.is_self(dead.node);
         if is_outdated && is_from_member && record.state().is_live() {
-            let to = Peer::named(record.node.addr, record.node.id.clone());
+            let to = Peer::of(&record.node);
             answers.old_leave = Some((to, record.incarnation()));
         }
     }
@@ -182,7 +182,7 @@ impl Membership {
         let Some(tombstone) = self.members.tombstone_mut(name) else { return };
         if tombstone.asked_at.is_none_or(|at| now.saturating_duration_since(at) >= spacing) {
             tombstone.asked_at = Some(now);
-            let to = Peer::named(tombstone.node.addr, tombstone.node.id.clone());
+            let to = Peer::of(&tombstone.node);
             let doubt = Doubt::Gone(tombstone.incarnation, Purpose::AskToRefute);
             self.show_record(to, doubt, now);
         }

@@ -56,6 +56,10 @@ use bytes::Bytes;
 use rand::RngExt;
 use rand::rngs::StdRng;
 
+#[doc(hidden)]
+pub use crate::wire::topics::{
+    IDLE as WATCH_TOPIC, MEMBER_STATE as MEMBER_STATE_TOPIC, SYNC as SYNC_TOPIC,
+};
 pub use application::Application;
 pub use event::{
     CrashEvidence, Death, Event, FailedProbe, Member, OperationId, RelayOutcome, StreamOutcome,
@@ -63,10 +67,7 @@ pub use event::{
 };
 pub use getters::Pending;
 pub use gossip::queue::{Encoded, Invalidates, Relation};
-pub use io::exchange::{
-    MEMBER_STATE_TOPIC, SYNC_TOPIC, StreamEnd, StreamRequest, StreamRequestKind, StreamResponse,
-    WATCH_TOPIC,
-};
+pub use io::exchange::{StreamEnd, StreamRequest, StreamRequestKind, StreamResponse};
 pub use io::outgoing::Transmit;
 pub use io::serve::{BUSY_TEXT, StreamAnswer, StreamQuestion};
 pub use join::seeds::SeedSchedule;

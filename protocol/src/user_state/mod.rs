@@ -43,9 +43,7 @@ pub use self::merged::{MergedStates, Pending};
 pub use self::message::{Answer, Digest, Question};
 use crate::drop_reason::DropReason;
 use crate::node::{NodeId, Peer};
-
-/// The topic of requests about the application's state.
-pub const TOPIC: u16 = 2;
+pub use crate::wire::topics::APP_STATE as TOPIC;
 
 /// The side that starts an exchange.
 #[derive(Clone, PartialEq, Eq, Debug)]

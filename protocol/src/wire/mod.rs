@@ -20,6 +20,7 @@ pub mod stream;
 pub mod sync;
 #[cfg(test)]
 mod tests;
+pub mod topics;
 
 pub use compress::CompressionError;
 pub use error::{BodyError, PacketError, StreamError};

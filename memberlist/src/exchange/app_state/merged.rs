@@ -1,24 +1,29 @@
 //! Passes the application states of peers to the delegate, and remembers the last state of each peer.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use memberlist_protocol::NodeId;
 use memberlist_protocol::user_state::{Digest, MergedStates, Pending};
-use memberlist_transport::lock;
+use memberlist_transport::{RateLimit, lock};
 
+use crate::delegate::Delegate;
 use crate::events::subscription::Hub;
 use crate::events::{Notice, StateSource};
+use crate::log::macros::error;
+use crate::stream::error::ChannelError;
 
-/// Passes the application states of peers to the delegate, and remembers the last state of each peer.
-#[derive(Debug)]
-#[cfg_attr(test, derive(Default))]
-pub(crate) struct UserStates {
+/// The states of this node's application and of its peers.
+pub(crate) struct AppStates {
     pub(super) hub: Arc<Hub>,
     merged: Mutex<MergedStates>,
     /// The number of requests that are being answered. Each request may hold a whole state.
     serving: AtomicUsize,
+    pub(super) max_serving: usize,
+    pub(super) delegate: Arc<dyn Delegate>,
+    panics: RateLimit,
 }
 
 /// A request that is being answered.
@@ -36,16 +41,37 @@ pub(crate) struct UnhashedState {
     state: Bytes,
 }
 
-impl UserStates {
-    pub(crate) fn new(hub: Arc<Hub>) -> Self {
-        Self { hub, merged: Mutex::default(), serving: AtomicUsize::new(0) }
+impl AppStates {
+    pub(crate) fn new(hub: Arc<Hub>, delegate: Arc<dyn Delegate>, max_serving: usize) -> Self {
+        let serving = AtomicUsize::new(0);
+        Self {
+            hub,
+            merged: Mutex::default(),
+            serving,
+            max_serving,
+            delegate,
+            panics: RateLimit::default(),
+        }
     }
 
-    /// Reserves a place to answer a request, if fewer than `most` are being answered.
-    pub(super) fn serving(&self, most: usize) -> Option<Serving<'_>> {
+    /// Returns the state of this node's application.
+    pub(crate) fn own(&self, join: bool) -> Result<Bytes, ChannelError> {
+        catch_unwind(AssertUnwindSafe(|| self.delegate.local_state(join))).map_err(|_| {
+            if let Some(more) = self.panics.allow() {
+                error!(
+                    more,
+                    "the application's delegate panicked in local_state; no states were exchanged"
+                );
+            }
+            ChannelError::NoState
+        })
+    }
+
+    /// Reserves a place to answer a request, unless too many are being answered.
+    pub(super) fn serving(&self) -> Option<Serving<'_>> {
         let taken = Serving(&self.serving);
         let others = self.serving.fetch_add(1, Ordering::Relaxed);
-        (others < most).then_some(taken)
+        (others < self.max_serving).then_some(taken)
     }
 
     /// Returns the digest of the state that was merged last from this peer.

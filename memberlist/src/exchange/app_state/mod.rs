@@ -10,30 +10,23 @@ pub(crate) mod merged;
 use std::io;
 
 use bytes::Bytes;
-use memberlist_protocol::user_state::{Question, Reply, Request};
-use memberlist_protocol::wire::Dialect;
-use memberlist_protocol::wire::stream::{MessageFrames, StreamError, StreamItem};
+use memberlist_protocol::user_state::{Question, Reply, Request, TOPIC};
+use memberlist_protocol::wire::stream::{StreamError, StreamItem};
 use memberlist_protocol::{DropReason, ExchangeError, Peer, StreamResponse};
-use memberlist_transport::Transport;
-use tokio::io::{AsyncRead, AsyncWrite};
+use memberlist_transport::{ReadWrite, Transport};
 
+use super::Shared;
 use crate::stream::channel::Channel;
-use crate::stream::context::StreamContext;
 use crate::stream::error::ChannelError;
-use crate::stream::open::{application_state, open, unexpected};
+use crate::stream::open::{DONE, body_of};
 
 #[cfg(test)]
 mod tests;
 
-pub(crate) use memberlist_protocol::user_state::TOPIC;
-
-/// The status of every response. Rejections are errors instead.
-const DONE: u8 = 0;
-
 /// Returns the state of this node's application.
-fn own_state(context: &StreamContext) -> Result<Bytes, ChannelError> {
-    let state = application_state(context, false)?;
-    let (len, limit) = (state.len(), context.limits.max_user_bytes);
+fn own_state(shared: &Shared) -> Result<Bytes, ChannelError> {
+    let state = shared.app_states.own(false)?;
+    let (len, limit) = (state.len(), shared.context.limits.max_user_bytes);
     if len > limit {
         // Without this check, the peer would read the whole state before it rejects the state.
         let text = format!("the state of this node's application has {len} bytes, over {limit}");
@@ -45,105 +38,78 @@ fn own_state(context: &StreamContext) -> Result<Bytes, ChannelError> {
 /// Exchanges the applications' states with a member. A node without a state opens no stream.
 pub(crate) async fn exchange<T: Transport>(
     transport: &T,
-    context: &StreamContext,
+    shared: &Shared,
     peer: &Peer,
 ) -> Result<StreamResponse, ExchangeError> {
-    let state = own_state(context).map_err(|error| error.into_exchange_error(peer.clone()))?;
+    let state = own_state(shared).map_err(|error| error.into_exchange_error(peer.clone()))?;
     if !state.is_empty() {
-        let within = context.timeout;
-        let mut channel = open(transport, context, peer, Dialect::Native, within, None).await?;
-        ask(&mut channel, context, peer, state).await?;
+        let mut channel = shared.context.open(transport, peer).await?;
+        ask(&mut channel, shared, peer, state).await?;
     }
     Ok(StreamResponse::UserState)
 }
 
-async fn ask<S>(
-    channel: &mut Channel<S>,
-    context: &StreamContext,
+async fn ask(
+    channel: &mut Channel<impl ReadWrite>,
+    shared: &Shared,
     peer: &Peer,
     state: Bytes,
-) -> Result<(), ExchangeError>
-where
-    S: AsyncRead + AsyncWrite + Unpin,
-{
-    let failed = |error: ChannelError| error.into_exchange_error(peer.clone());
+) -> Result<(), ExchangeError> {
     let bad = |message: &str| ExchangeError::BadAnswer {
         peer: peer.clone(),
         message: message.to_owned(),
     };
     // Merged states are remembered by name.
     let Some(to) = peer.name.clone() else { return Err(ExchangeError::Cancelled) };
-    let merged = context.user_states.held(&to);
-    let Some(request) = Request::new(context.own.clone(), to.clone(), state, merged) else {
+    let merged = shared.app_states.held(&to);
+    let Some(request) = Request::new(shared.context.own.clone(), to.clone(), state, merged) else {
         return Ok(());
     };
-    channel.ask(MessageFrames::request(TOPIC, request.body())).await.map_err(failed)?;
-    let answer = response(channel, peer).await?;
+    let answer = channel.request(peer, TOPIC, request.body()).await?;
     let next = request.read_answer(&answer).map_err(|error| bad(&error.to_string()))?;
     if let Some(digest) = next.follows {
-        let state = response(channel, peer).await?;
+        let state = body_of(peer, channel.receive_answer().await)?;
         if !digest.matches(&state) {
             return Err(bad("the application state does not match its digest"));
         }
         // If there is no room, the drop is counted, and the state arrives again.
-        let _ = context.user_states.merge(&to, digest, state);
+        let _ = shared.app_states.merge(&to, digest, state);
     }
     if let Some(state) = next.wanted {
-        channel.ask(MessageFrames::request(TOPIC, state)).await.map_err(failed)?;
-        if !response(channel, peer).await?.is_empty() {
+        if !channel.request(peer, TOPIC, state).await?.is_empty() {
             return Err(bad("unexpected data in the receipt for an application state"));
         }
     }
     Ok(())
 }
 
-async fn response<S>(channel: &mut Channel<S>, peer: &Peer) -> Result<Bytes, ExchangeError>
-where
-    S: AsyncRead + AsyncWrite + Unpin,
-{
-    match channel.receive().await {
-        Ok(StreamItem::Response { status: DONE, body }) => Ok(body),
-        Ok(StreamItem::Error(message)) => {
-            Err(ExchangeError::Refused { peer: peer.clone(), message })
-        }
-        Ok(other) => Err(unexpected(peer, &other)),
-        Err(error) => Err(error.into_exchange_error(peer.clone())),
-    }
-}
-
 /// Answers a request about application states, and receives the peer's state if it is needed.
 ///
 /// Returns the reason if the peer was rejected. The caller handles malformed content.
-pub(crate) async fn serve<S>(
-    channel: &mut Channel<S>,
-    context: &StreamContext,
+pub(crate) async fn serve(
+    channel: &mut Channel<impl ReadWrite>,
+    shared: &Shared,
     peer: &Peer,
     body: &[u8],
-) -> Result<Option<DropReason>, ChannelError>
-where
-    S: AsyncRead + AsyncWrite + Unpin,
-{
+) -> Result<Option<DropReason>, ChannelError> {
     let question = Question::decode(body)?;
-    if let Err((reason, text)) = question.check(&context.own, peer) {
+    if let Err((reason, text)) = question.check(&shared.context.own, peer) {
         return channel.send_error(&text).await.map(|()| Some(reason));
     }
-    let Some(_serving) = context.user_states.serving(context.max_user_states) else {
+    let Some(_serving) = shared.app_states.serving() else {
         let text = "too many exchanges of application states are in progress; retry later";
         return channel.send_error(text).await.map(|()| Some(DropReason::TooManyPushPulls));
     };
-    let state = match own_state(context) {
+    let state = match own_state(shared) {
         Ok(state) => state,
-        Err(error) => {
-            let sent = channel.send_error(&error.to_string()).await;
-            return sent.and(Err(error));
-        }
+        Err(error) => return channel.send_error(&error.to_string()).await.and(Err(error)),
     };
-    let states = &context.user_states;
+    let states = &shared.app_states;
     // The reply drops the state unless it is sent. So the state uses no memory while this node waits for the peer.
     let Reply { answer, state, wanted } = Reply::new(&question, state, states.held(&question.from));
-    channel.send(MessageFrames::response(DONE, answer)).await?;
+    channel.respond(DONE, answer).await?;
     if let Some(state) = state {
-        channel.send(MessageFrames::response(DONE, state)).await?;
+        channel.respond(DONE, state).await?;
     }
     let Some(digest) = wanted else { return Ok(None) };
     let StreamItem::Request { topic: TOPIC, body: state } = channel.receive().await? else {
@@ -158,5 +124,5 @@ where
         let text = "too many application states are queued at this node";
         return channel.send_error(text).await.map(|()| None);
     }
-    channel.send(MessageFrames::response(DONE, Bytes::new())).await.map(|()| None)
+    channel.respond(DONE, "").await.map(|()| None)
 }

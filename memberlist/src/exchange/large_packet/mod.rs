@@ -12,20 +12,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use memberlist_protocol::wire::Dialect;
 use memberlist_protocol::wire::stream::{MessageFrames, StreamItem};
+use memberlist_protocol::wire::topics;
 use memberlist_protocol::{ExchangeError, Peer, Shown};
-use memberlist_transport::Transport;
+use memberlist_transport::{ReadWrite, Transport};
 use tokio::time::sleep;
 
+use super::Shared;
+use crate::command::Command;
 use crate::exchange::large_packet::paths::Place;
 use crate::log::macros::debug;
+use crate::stream::channel::Channel;
 use crate::stream::context::StreamContext;
 use crate::stream::error::ChannelError;
-use crate::stream::open::{open, unexpected};
-
-/// The topic of requests that contain a packet.
-pub(crate) const TOPIC: u16 = 5;
+use crate::stream::open::unexpected;
 
 /// Status of an answer: the packet had already arrived.
 const ARRIVED: u8 = 0;
@@ -35,20 +35,29 @@ const TAKEN: u8 = 1;
 /// The time that a packet has to arrive before it is checked.
 const CHECK_AFTER: Duration = Duration::from_millis(200);
 
-/// Creates the answer to a request that contains a packet.
-pub(crate) fn answer(was_taken: bool) -> MessageFrames {
-    MessageFrames::response(if was_taken { TAKEN } else { ARRIVED }, Bytes::new())
+/// Handles the copy of a large packet, unless the packet itself has arrived. The answer reports which of the two applies.
+pub(super) async fn serve(
+    channel: &mut Channel<impl ReadWrite>,
+    shared: &Shared,
+    peer: &Peer,
+    body: Bytes,
+) -> Result<(), ChannelError> {
+    let Some((from, packet)) = shared.large_packets.read(peer, body)? else {
+        return channel.respond(ARRIVED, "").await;
+    };
+    shared.commands.tell(Command::LargePacket(from, packet)).await;
+    channel.respond(TAKEN, "").await
 }
 
 /// Sends a large packet over a stream, instead of the packet or to check whether the packet arrived.
 pub(crate) async fn send<T: Transport>(
     transport: Arc<T>,
-    context: StreamContext,
+    shared: Arc<Shared>,
     to: Peer,
     packet: Vec<u8>,
     place: Place,
 ) {
-    let large = &context.large_packets;
+    let large = &shared.large_packets;
     if place.is_check {
         sleep(CHECK_AFTER).await;
     }
@@ -59,7 +68,7 @@ pub(crate) async fn send<T: Transport>(
     }
     let mut body = transport.advertise_addr().port().to_be_bytes().to_vec();
     body.extend_from_slice(&packet);
-    match exchange(&*transport, &context, &to, body.into()).await {
+    match exchange(&*transport, &shared.context, &to, body.into()).await {
         Ok(ARRIVED) => large.note_arrival(to.addr.ip()),
         Ok(_) if place.is_check => large.note_loss(&to),
         Ok(_) => {}
@@ -77,12 +86,10 @@ async fn exchange<T: Transport>(
     to: &Peer,
     body: Bytes,
 ) -> Result<u8, ExchangeError> {
-    let mut channel = open(transport, context, to, Dialect::Native, context.timeout, None).await?;
-    let failed = |error: ChannelError| error.into_exchange_error(to.clone());
-    channel.ask(MessageFrames::request(TOPIC, body)).await.map_err(failed)?;
-    match channel.receive().await.map_err(failed)? {
+    let mut channel = context.open(transport, to).await?;
+    let answer = channel.call(MessageFrames::request(topics::LARGE_PACKET, body)).await;
+    match answer.map_err(|error| error.into_exchange_error(to.clone()))? {
         StreamItem::Response { status, .. } => Ok(status),
-        StreamItem::Error(message) => Err(ExchangeError::Refused { peer: to.clone(), message }),
         other => Err(unexpected(to, &other)),
     }
 }

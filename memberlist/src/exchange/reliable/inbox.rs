@@ -15,6 +15,9 @@ pub(crate) struct Delivery {
     pub(crate) _share: Share,
 }
 
+/// The sending end of the application's queue.
+pub(crate) type Inbox = mpsc::Sender<Box<Delivery>>;
+
 /// A queue of user messages, and a [`Stream`] of them: see [`Builder::messages`](crate::Builder::messages).
 pub struct Messages(pub(crate) mpsc::Receiver<Box<Delivery>>);
 

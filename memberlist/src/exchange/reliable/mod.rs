@@ -20,13 +20,11 @@ mod tests;
 
 use bytes::Bytes;
 use memberlist_protocol::NodeId;
-use memberlist_protocol::wire::stream::{MessageFrames, StreamError};
+use memberlist_protocol::wire::stream::StreamError;
 
 pub use id::MessageId;
-pub(crate) use serve::{MessageSlots, Outcome, deliver_without_head, serve};
-
-/// The topic of the head.
-pub(crate) const TOPIC: u16 = 4;
+pub(crate) use send::send_reliable;
+pub(super) use serve::{serve, serve_without_head};
 
 /// Bit 0 of a head's flags: the sender waits for an answer before it sends the message.
 const WAITS: u8 = 1;
@@ -37,8 +35,6 @@ const KEPT: &[u8] = &[1];
 
 /// Status of an answer: the application has the message.
 const TAKEN: u8 = 0;
-/// Status of an answer: the application is slow, and the sender must keep waiting.
-const WAIT: u8 = 1;
 /// Status of an answer: the receiver is ready for the message.
 const GO_ON: u8 = 2;
 /// Status of an answer: the message is for another node.
@@ -79,8 +75,4 @@ impl Head {
         };
         read().ok_or(StreamError::Malformed("the head of a reliable message"))
     }
-}
-
-fn answer(status: u8) -> MessageFrames {
-    MessageFrames::response(status, Bytes::new())
 }

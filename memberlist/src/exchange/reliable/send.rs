@@ -4,28 +4,25 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::Bytes;
-use memberlist_protocol::wire::Dialect;
 use memberlist_protocol::wire::stream::{MessageFrames, StreamItem};
+use memberlist_protocol::wire::{Dialect, topics};
 use memberlist_protocol::{ExchangeError, Peer};
-use memberlist_transport::{Backoff, Transport};
-use tokio::io::{AsyncRead, AsyncWrite};
+use memberlist_transport::{Backoff, ReadWrite, Transport};
 use tokio::time::{Instant, sleep};
 
 use super::id::MessageId;
 use super::state::{MessageForm, RETRY_HEADS_AFTER};
-use super::{GO_ON, Head, KEPT, NO_APPLICATION, TAKEN, TOPIC, WAIT, WRONG_NODE};
-use crate::error::{Closed, SendError};
-use crate::handle::Inner;
-use crate::stream::channel::Channel;
+use super::{GO_ON, Head, KEPT, NO_APPLICATION, TAKEN, WRONG_NODE};
+use crate::error::SendError;
+use crate::exchange::Shared;
+use crate::stream::channel::{Channel, WAIT};
 use crate::stream::context::StreamContext;
 use crate::stream::error::ChannelError;
 use crate::stream::lanes::{Lane, Lanes};
-use crate::stream::open::{open, unexpected};
+use crate::stream::open::unexpected;
 
 /// The reason why a message with a head has no receipt.
 enum Failure {
-    /// No stream could be opened.
-    Unreached(ExchangeError),
     /// The peer may have delivered the message, or is busy.
     Unconfirmed(ExchangeError),
     /// The peer does not support heads.
@@ -33,43 +30,42 @@ enum Failure {
     Refused(ExchangeError),
 }
 
-impl<T: Transport> Inner<T> {
-    /// See [`Memberlist::send_reliable`](crate::Memberlist::send_reliable).
-    pub(crate) async fn send_reliable(
-        &self,
-        to: Peer,
-        id: Option<MessageId>,
-        payload: Bytes,
-    ) -> Result<(), SendError> {
-        let (len, limit) = (payload.len(), self.context.limits.max_user_bytes);
-        if len > limit {
-            return Err(SendError::TooLarge { len, limit });
-        }
-        let dialect = self.dialect_for(&to).await?;
-        let sending = async {
-            let _turn = self.lanes.wait_for_turn(&to).await;
-            let sent =
-                send(&*self.transport, &self.context, &self.lanes, &to, dialect, id, payload).await;
-            if sent.as_ref().is_err_and(|error| !matches!(error, ExchangeError::Refused { .. })) {
-                self.lanes.release(&to);
-            }
-            sent
-        };
-        let warning = async {
-            sleep(self.context.timeout).await;
-            self.context.reliable.report_delay(&to, self.context.timeout);
-            std::future::pending::<Infallible>().await
-        };
-        tokio::select! {
-            biased;
-            () = self.commands.closed() => Err(Closed.into()),
-            sent = sending => {
-                self.count_layer_error(sent.as_ref().err()).await;
-                Ok(sent?)
-            }
-            never = warning => match never {},
-        }
+/// See [`Memberlist::send_reliable`](crate::Memberlist::send_reliable).
+pub(crate) async fn send_reliable<T: Transport>(
+    transport: &T,
+    shared: &Shared,
+    lanes: &Lanes<T::Stream>,
+    to: Peer,
+    id: Option<MessageId>,
+    payload: Bytes,
+) -> Result<(), SendError> {
+    let (len, limit) = (payload.len(), shared.context.limits.max_user_bytes);
+    if len > limit {
+        return Err(SendError::TooLarge { len, limit });
     }
+    let dialect = shared.dialect_for(&to).await?;
+    let sending = async {
+        let _turn = lanes.wait_for_turn(&to).await;
+        let sent = send(transport, shared, lanes, &to, dialect, id, payload).await;
+        if sent.as_ref().is_err_and(|error| !matches!(error, ExchangeError::Refused { .. })) {
+            lanes.release(&to);
+        }
+        sent
+    };
+    let warning = async {
+        sleep(shared.context.timeout).await;
+        shared.reliable.report_delay(&to, shared.context.timeout);
+        std::future::pending::<Infallible>().await
+    };
+    let sent = tokio::select! {
+        biased;
+        sent = sending => sent,
+        never = warning => match never {},
+    };
+    if let Err(error) = &sent {
+        shared.count_layer_error(error).await;
+    }
+    Ok(sent?)
 }
 
 /// Sends a message of the application and waits for its receipt.
@@ -78,14 +74,14 @@ impl<T: Transport> Inner<T> {
 /// may have used the identifier before.
 pub(super) async fn send<T: Transport>(
     transport: &T,
-    context: &StreamContext,
+    shared: &Shared,
     lanes: &Lanes<T::Stream>,
     peer: &Peer,
     dialect: Dialect,
     id: Option<MessageId>,
     payload: Bytes,
 ) -> Result<(), ExchangeError> {
-    let reliable = &*context.reliable;
+    let Shared { context, reliable, .. } = shared;
     let form = peer.name.as_ref().map(|name| (name, reliable.supported_form(name)));
     let (to, form) = match (dialect, form) {
         (Dialect::Hashicorp, _) | (_, None | Some((_, Some(MessageForm::WithoutHead { .. })))) => {
@@ -100,11 +96,16 @@ pub(super) async fn send<T: Transport>(
     let (mut give_up_at, mut backoff) = (None, Backoff::default());
     loop {
         // The cause of a failed attempt may have broken the other streams to this peer, too.
-        let kept = give_up_at.is_none().then(|| lanes.take(peer, transport.advertise_addr()));
-        let sent = send_with_head(transport, context, peer, kept.flatten(), &head, payload.clone());
-        let error = match sent.await {
+        let sent = match lanes.take_or_open(transport, context, peer, give_up_at.is_none()).await {
+            Ok(lane) => send_with_head(lane, peer, &head, payload.clone()).await,
+            Err(error) if give_up_at.is_none() => return Err(error),
+            Err(error) => Err(Failure::Unconfirmed(error)),
+        };
+        let error = match sent {
             Ok(kept) => {
-                kept.into_iter().for_each(|lane| lanes.keep(peer, lane));
+                if let Some(lane) = kept {
+                    lanes.keep(peer, lane);
+                }
                 reliable.remember(&head.to, MessageForm::WithHead);
                 return Ok(());
             }
@@ -115,8 +116,7 @@ pub(super) async fn send<T: Transport>(
                 return Ok(());
             }
             Err(Failure::Refused(error)) => return Err(error),
-            Err(Failure::Unreached(error)) if give_up_at.is_none() => return Err(error),
-            Err(Failure::Unreached(error) | Failure::Unconfirmed(error)) => error,
+            Err(Failure::Unconfirmed(error)) => error,
         };
         let delay = retry_delay(&error, &mut backoff);
         let give_up_at = *give_up_at.get_or_insert_with(|| Instant::now() + context.timeout);
@@ -136,27 +136,16 @@ fn retry_delay(error: &ExchangeError, backoff: &mut Backoff) -> Duration {
     }
 }
 
-/// Makes one attempt, over `kept` or a new stream. Returns the stream if the receiver keeps it.
-async fn send_with_head<T: Transport>(
-    transport: &T,
-    context: &StreamContext,
+/// Makes one attempt. Returns the stream if the receiver keeps it.
+async fn send_with_head<S: ReadWrite>(
+    mut lane: Box<Lane<S>>,
     peer: &Peer,
-    kept: Option<Box<Lane<T::Stream>>>,
     head: &Head,
     payload: Bytes,
-) -> Result<Option<Box<Lane<T::Stream>>>, Failure> {
-    let mut lane = match kept {
-        Some(lane) => lane,
-        None => {
-            // The box keeps the memory of a handshake out of each message's future.
-            let opening =
-                Box::pin(open(transport, context, peer, Dialect::Native, context.timeout, None));
-            Lane::new(opening.await.map_err(Failure::Unreached)?, transport.advertise_addr())
-        }
-    };
+) -> Result<Option<Box<Lane<S>>>, Failure> {
     let channel = &mut lane.channel;
     let failed = |error| failure(peer, error);
-    let first = MessageFrames::request(TOPIC, head.encode());
+    let first = MessageFrames::request(topics::RELIABLE, head.encode());
     if !head.waits {
         channel.hold_back(first).map_err(failed)?;
     } else {
@@ -174,15 +163,15 @@ async fn send_with_head<T: Transport>(
 }
 
 /// Reads the next answer of the receiver. Returns its body if the message was delivered.
-async fn receipt<S>(channel: &mut Channel<S>, peer: &Peer) -> Result<Option<Bytes>, Failure>
-where
-    S: AsyncRead + AsyncWrite + Unpin,
-{
+async fn receipt(
+    channel: &mut Channel<impl ReadWrite>,
+    peer: &Peer,
+) -> Result<Option<Bytes>, Failure> {
     let refused = |why: &str| {
         let (peer, message) = (peer.clone(), why.to_owned());
         Err(Failure::Refused(ExchangeError::Refused { peer, message }))
     };
-    match channel.receive().await.map_err(|error| failure(peer, error))? {
+    match channel.receive_answer().await.map_err(|error| failure(peer, error))? {
         StreamItem::Response { status: TAKEN, body } => Ok(Some(body)),
         StreamItem::Response { status: WAIT | GO_ON, .. } => Ok(None),
         StreamItem::Response { status: WRONG_NODE, .. } => {
@@ -191,7 +180,6 @@ where
         StreamItem::Response { status: NO_APPLICATION, .. } => {
             refused("its application no longer accepts messages")
         }
-        StreamItem::Error(_) => Err(Failure::HeadUnsupported),
         other => Err(Failure::Refused(unexpected(peer, &other))),
     }
 }
@@ -215,19 +203,16 @@ async fn send_without_head<T: Transport>(
     dialect: Dialect,
     payload: Bytes,
 ) -> Result<(), ExchangeError> {
-    let mut channel = open(transport, context, peer, dialect, context.timeout, None).await?;
+    let mut channel = context.open_with(transport, peer, dialect, context.timeout, None).await?;
     let failed = |error: ChannelError| error.into_exchange_error(peer.clone());
     channel.ask(MessageFrames::user(dialect, payload)).await.map_err(failed)?;
     if dialect == Dialect::Hashicorp {
         channel.finish().await.map_err(failed)?;
     }
     loop {
-        match channel.receive().await {
+        match channel.receive_answer().await {
             Ok(StreamItem::Response { status: TAKEN, .. }) => return Ok(()),
             Ok(StreamItem::Response { status: WAIT, .. }) => {}
-            Ok(StreamItem::Error(message)) => {
-                return Err(ExchangeError::Refused { peer: peer.clone(), message });
-            }
             Ok(other) => return Err(unexpected(peer, &other)),
             Err(ChannelError::Eof) if dialect == Dialect::Hashicorp => return Ok(()),
             Err(error) => return Err(failed(error)),

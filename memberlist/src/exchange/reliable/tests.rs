@@ -1,7 +1,9 @@
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use memberlist_protocol::wire::Dialect;
-use memberlist_protocol::wire::stream::StreamItem;
+use memberlist_protocol::wire::stream::{MessageFrames, StreamItem};
+use memberlist_protocol::wire::topics::RELIABLE as TOPIC;
 use memberlist_protocol::{DropReason, ExchangeError, Peer};
 use memberlist_transport::Transport;
 use memberlist_transport::memory::{MemoryNetwork, MemoryTransport};
@@ -15,7 +17,8 @@ use super::state::{RETRY_HEADS_AFTER, Reliable};
 use super::*;
 use crate::delegate::UserMessage;
 use crate::exchange::reliable::inbox::Delivery;
-use crate::stream::channel::Channel;
+use crate::exchange::{Server, Shared};
+use crate::stream::channel::{Channel, WAIT};
 use crate::stream::context::StreamContext;
 use crate::stream::error::ChannelError;
 use crate::stream::lanes;
@@ -32,13 +35,17 @@ fn context(own: &str) -> StreamContext {
     StreamContext::testing(own, Default::default())
 }
 
+fn answer(status: u8) -> MessageFrames {
+    MessageFrames::response(status, Bytes::new())
+}
+
 fn unverified() -> Peer {
     "10.0.0.1:50000".parse::<SocketAddr>().unwrap().into()
 }
 
 /// A receiver named "b", whose application has a queue of the given capacity.
 struct Receiver {
-    context: StreamContext,
+    shared: Arc<Shared>,
     application: mpsc::Sender<Box<Delivery>>,
     messages: mpsc::Receiver<Box<Delivery>>,
 }
@@ -48,27 +55,17 @@ type Served = JoinHandle<Result<Option<DropReason>, ChannelError>>;
 impl Receiver {
     fn new(capacity: usize) -> Self {
         let (application, messages) = mpsc::channel(capacity);
-        Self { context: context("b"), application, messages }
+        Self { shared: Arc::new(Shared::testing("b", ())), application, messages }
     }
 
     /// Serves a stream of this peer. Returns the peer's end.
     fn serve(&self, peer: Peer) -> (Channel<DuplexStream>, Served) {
         let (near, far) = duplex(1 << 16);
-        let (own, application) = (self.context.clone(), self.application.clone());
+        let server = Server::new(Arc::clone(&self.shared), self.application.clone(), 2);
         let served = tokio::spawn(async move {
-            let mut channel = Channel::accepted(near, own.clone());
-            let StreamItem::Request { topic: TOPIC, body } = channel.receive().await? else {
-                panic!("no head");
-            };
-            super::serve(
-                &mut channel,
-                &own,
-                &peer,
-                (TOPIC, body),
-                &application,
-                &MessageSlots::new(2),
-            )
-            .await
+            let mut channel = Channel::accepted(near, server.shared.context.clone());
+            let item = channel.receive().await?;
+            server.answer(&mut channel, &peer, item).await
         });
         (Channel::dialled(far, context("a"), Dialect::Native, None), served)
     }
@@ -128,7 +125,7 @@ async fn an_open_stream_accepts_no_message_after_the_shutdown() {
     assert_eq!(send_head(&mut channel, &Head { reuses: true, ..head(1) }).await, GO_ON);
     send_message(&mut channel).await;
     assert_eq!(status(&mut channel).await, TAKEN);
-    b.context.reliable.close();
+    b.shared.reliable.close();
     channel.send(MessageFrames::request(TOPIC, head(2).encode())).await.unwrap();
     assert!(matches!(channel.receive().await, Err(ChannelError::Eof)));
     served.await.unwrap().unwrap();
@@ -149,7 +146,7 @@ async fn a_message_whose_receipt_was_lost_is_delivered_once() {
     let message = b.next().unwrap();
     assert_eq!((message.origin, message.reliable), (Some(id("a")), true));
     assert!(b.next().is_none());
-    assert_eq!(b.context.drops.snapshot().repeated, 1);
+    assert_eq!(b.shared.context.drops.snapshot().repeated, 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -171,7 +168,7 @@ async fn a_copy_of_a_queued_message_gets_the_same_receipt() {
     }
     b.next().unwrap();
     assert!(b.next().is_none());
-    assert_eq!(b.context.drops.snapshot().repeated, 1);
+    assert_eq!(b.shared.context.drops.snapshot().repeated, 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -192,7 +189,7 @@ async fn a_copy_is_delivered_if_the_first_stream_breaks() {
     b.next().unwrap();
     while status(&mut copy).await == WAIT {}
     b.next().unwrap();
-    assert_eq!(b.context.drops.snapshot().repeated, 0);
+    assert_eq!(b.shared.context.drops.snapshot().repeated, 0);
 }
 
 #[tokio::test(start_paused = true)]
@@ -235,7 +232,7 @@ fn a_busy_source_displaces_only_its_own_identifiers() {
 // ---- sender
 
 struct Sender {
-    context: StreamContext,
+    shared: Shared,
     transport: MemoryTransport,
     receiver: MemoryTransport,
 }
@@ -245,16 +242,16 @@ impl Sender {
         let network = MemoryNetwork::new(1);
         let at = |addr: &str| network.bind(addr.parse().unwrap()).unwrap();
         let (transport, receiver) = (at("10.0.0.1:7946"), at("10.0.0.2:7946"));
-        Self { context: context("a"), transport, receiver }
+        Self { shared: Shared::testing("a", ()), transport, receiver }
     }
 
     async fn send(&self) -> Result<(), ExchangeError> {
         let to = Peer::named("10.0.0.2:7946".parse().unwrap(), id("b"));
-        let (transport, context) = (&self.transport, &self.context);
+        let lanes = lanes::Lanes::new();
         send::send(
-            transport,
-            context,
-            &lanes::Lanes::new(),
+            &self.transport,
+            &self.shared,
+            &lanes,
             &to,
             Dialect::Native,
             None,
@@ -309,7 +306,7 @@ async fn a_sender_gives_up_after_one_timeout_of_broken_streams() {
     let began = Instant::now();
     let sent = tokio::select! { sent = a.send() => sent, () = breaking => unreachable!() };
     sent.unwrap_err();
-    assert!(began.elapsed() <= 2 * a.context.timeout, "{:?}", began.elapsed());
+    assert!(began.elapsed() <= 2 * a.shared.context.timeout, "{:?}", began.elapsed());
 }
 
 /// Nodes of release 0.1.0 answer like this.
@@ -331,7 +328,7 @@ async fn a_peer_without_support_for_heads_gets_only_the_message() {
     assert_eq!(sent, (Ok(()), Ok(())));
     // The peer may have been upgraded.
     tokio::time::advance(RETRY_HEADS_AFTER).await;
-    assert_eq!(a.context.reliable.supported_form(&id("b")), None);
+    assert_eq!(a.shared.reliable.supported_form(&id("b")), None);
 }
 
 #[tokio::test(start_paused = true)]

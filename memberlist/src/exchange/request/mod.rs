@@ -21,10 +21,8 @@ use memberlist_protocol::wire::stream::StreamError;
 pub use error::RequestError;
 pub(crate) use inbox::Handler;
 pub use inbox::{IncomingRequest, IncomingRequests};
-pub(crate) use serve::serve_one;
-
-/// The topic of requests.
-pub(crate) const TOPIC: u16 = 8;
+pub(crate) use send::send;
+pub(super) use serve::serve;
 
 /// The longest head in bytes: flags, timeout, and two names with their lengths.
 const MAX_HEAD_BYTES: usize = 1 + 4 + 2 * 256;
@@ -34,8 +32,6 @@ const REUSES: u8 = 1;
 
 /// Status of a response: the body is the answer.
 const ANSWERED: u8 = 0;
-/// Status of a response: the handler is slow, and the sender must keep waiting.
-const WAIT: u8 = 1;
 /// Status of a response: the body is the answer, and the receiver waits for another request or message.
 const ANSWERED_AND_KEPT: u8 = 2;
 /// Status of a response: the request is for another node.

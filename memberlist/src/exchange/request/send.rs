@@ -4,176 +4,107 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use memberlist_protocol::wire::stream::{MessageFrames, StreamItem};
-use memberlist_protocol::wire::{Dialect, WireFormat};
-use memberlist_protocol::{ExchangeError, Member, Peer};
-use memberlist_transport::Transport;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::sync::oneshot;
+use memberlist_protocol::wire::{Dialect, WireFormat, topics};
+use memberlist_protocol::{ExchangeError, Peer};
+use memberlist_transport::{ReadWrite, Transport};
 use tokio::time::Instant;
 
 use super::{
     ANSWERED, ANSWERED_AND_KEPT, DROPPED, EXPIRED, Head, MAX_HEAD_BYTES, NO_HANDLER, RequestError,
-    TOPIC, WAIT, WRONG_NODE,
+    WRONG_NODE,
 };
 use crate::command::Command;
-use crate::error::Closed;
-use crate::handle::{Inner, Memberlist};
-use crate::stream::channel::Channel;
+use crate::exchange::Shared;
+use crate::stream::channel::{Channel, WAIT};
 use crate::stream::error::ChannelError;
-use crate::stream::lanes::Lane;
+use crate::stream::lanes::Lanes;
 use crate::stream::memory::Share;
-use crate::stream::open::{open, unexpected};
+use crate::stream::open::unexpected;
 
-impl<T: Transport> Memberlist<T> {
-    /// Sends a request to the application of a live member, and returns its answer.
-    ///
-    /// The member reads requests from the queue of [`Builder::requests`](crate::Builder::requests). The member may be
-    /// this node. The request is delivered at most once. The payload has at most 20 MiB less 517 bytes.
-    ///
-    /// `timeout` covers the whole call. At most 32 requests and reliable messages to one member are on their way, and
-    /// further calls wait. TCP and QUIC also end a stream after their own `stream_timeout`, 5 min by default.
-    ///
-    /// [The manual](crate::guide::applications#requests) has an example.
-    ///
-    /// # Errors
-    /// [`RequestError`] lists the cases. Go nodes have no handler, and neither have some
-    /// [older releases](crate::guide::upgrading).
-    pub async fn request(
-        &self,
-        name: &str,
-        payload: impl Into<Bytes>,
-        timeout: Duration,
-    ) -> Result<Bytes, RequestError> {
-        self.check_open()?;
-        let payload = payload.into();
-        let limit = self.inner.context.limits.max_user_bytes.saturating_sub(MAX_HEAD_BYTES);
-        if payload.len() > limit {
-            return Err(RequestError::TooLarge { len: payload.len(), limit });
-        }
-        let member = self.member(name).filter(|member| member.state.is_live());
-        let member = member.ok_or_else(|| RequestError::NotAMember(name.to_owned()))?;
-        let mut is_sent = false;
-        let asking = tokio::time::timeout(
-            timeout,
-            self.inner.request(&member, payload, timeout, &mut is_sent),
-        );
-        let result = tokio::select! {
-            biased;
-            () = self.inner.commands.closed() => return Err(Closed.into()),
-            result = asking => result,
-        };
-        match result {
-            Ok(Err(RequestError::NotDelivered(error))) => {
-                self.inner.count_layer_error(Some(&error)).await;
-                Err(RequestError::NotDelivered(error))
-            }
-            Ok(result) => result,
-            Err(_) if is_sent => Err(RequestError::Timeout(timeout)),
-            Err(_) => Err(RequestError::NotDelivered(ExchangeError::Timeout {
-                peer: peer_of(&member),
-                timeout,
-            })),
-        }
+/// See [`Memberlist::request`](crate::Memberlist::request).
+pub(crate) async fn send<T: Transport>(
+    transport: &T,
+    shared: &Shared,
+    lanes: &Lanes<T::Stream>,
+    name: &str,
+    payload: Bytes,
+    timeout: Duration,
+) -> Result<Bytes, RequestError> {
+    let Shared { context, hub, handler, .. } = shared;
+    let limit = context.limits.max_user_bytes.saturating_sub(MAX_HEAD_BYTES);
+    if payload.len() > limit {
+        return Err(RequestError::TooLarge { len: payload.len(), limit });
     }
-}
-
-impl<T: Transport> Inner<T> {
-    /// Sets `is_sent` before the first byte of the request can leave this node.
-    async fn request(
-        &self,
-        member: &Member,
-        payload: Bytes,
-        timeout: Duration,
-        is_sent: &mut bool,
-    ) -> Result<Bytes, RequestError> {
-        let Self { context, transport, lanes, .. } = self;
-        let began = Instant::now();
+    let member = hub.member(name).filter(|member| member.state.is_live());
+    let to = member.ok_or_else(|| RequestError::NotAMember(name.to_owned()))?.node;
+    let peer = Peer::of(&to);
+    let began = Instant::now();
+    // This is set before the first byte of the request can leave this node.
+    let mut is_sent = false;
+    let asking = async {
         let from = context.own.clone();
-        if *member.id() == from {
-            *is_sent = true;
-            return context
-                .handler
+        if to.id == from {
+            is_sent = true;
+            return handler
                 .ask(from, payload, Share::default(), context.limits.max_user_bytes)
                 .await;
         }
-        let peer = peer_of(member);
-        self.check_format(&peer).await?;
+        check_format(shared, &peer).await?;
         let _turn = lanes.wait_for_turn(&peer).await;
-        let mut lane = match lanes.take(&peer, transport.advertise_addr()) {
-            Some(lane) => lane,
-            None => {
-                // The box keeps the memory of a handshake out of each request's future.
-                let opening = Box::pin(open(
-                    &**transport,
-                    context,
-                    &peer,
-                    Dialect::Native,
-                    context.timeout,
-                    None,
-                ));
-                Lane::new(
-                    opening.await.map_err(RequestError::NotDelivered)?,
-                    transport.advertise_addr(),
-                )
-            }
-        };
+        let lane = lanes.take_or_open(transport, context, &peer, true).await;
+        let mut lane = lane.map_err(RequestError::NotDelivered)?;
+        let reuses = transport.streams_need_connections();
         let head = Head {
-            reuses: transport.streams_need_connections(),
+            reuses,
             timeout: timeout.saturating_sub(began.elapsed()),
             from,
-            to: member.id().clone(),
+            to: to.id.clone(),
         };
-        *is_sent = true;
-        let request = MessageFrames::request(TOPIC, head.encode(&payload));
+        is_sent = true;
+        let request = MessageFrames::request(topics::REQUEST, head.encode(&payload));
         lane.channel.ask(request).await.map_err(|error| failure(&peer, error))?;
         let (answer, is_kept) = read_answer(&mut lane.channel, &peer, timeout).await?;
-        if is_kept && head.reuses {
+        if is_kept && reuses {
             // The answer belongs to the caller now. An idle stream must not hold its share of the memory limit.
             drop(lane.channel.take_share());
             lanes.keep(&peer, lane);
         }
         Ok(answer)
-    }
-
-    /// Checks that the member reads the native format. Go's format has no requests.
-    async fn check_format(&self, peer: &Peer) -> Result<(), RequestError> {
-        if self.context.format == WireFormat::Mixed
-            && self.dialect_for(peer).await? != Dialect::Native
-        {
-            // A member shows its format in its acks, and may not have been probed yet.
-            let (reply, rtt) = oneshot::channel();
-            self.commands
-                .send(Command::Ping { peer: peer.clone(), reply }.into())
-                .await
-                .map_err(|_| Closed)?;
-            if rtt.await.map_err(|_| Closed)?.is_none() {
-                let timeout = self.config.protocol.probe_timeout;
-                return Err(RequestError::NotDelivered(ExchangeError::Timeout {
-                    peer: peer.clone(),
-                    timeout,
-                }));
-            }
+    };
+    match tokio::time::timeout(timeout, asking).await {
+        Ok(Err(RequestError::NotDelivered(error))) => {
+            shared.count_layer_error(&error).await;
+            Err(RequestError::NotDelivered(error))
         }
-        match self.dialect_for(peer).await? {
-            Dialect::Native => Ok(()),
-            Dialect::Hashicorp => Err(RequestError::NoHandler),
-        }
+        Ok(result) => result,
+        Err(_) if is_sent => Err(RequestError::Timeout(timeout)),
+        Err(_) => Err(RequestError::NotDelivered(ExchangeError::Timeout { peer, timeout })),
     }
 }
 
-fn peer_of(member: &Member) -> Peer {
-    Peer::named(member.addr(), member.id().clone())
+/// Checks that the member reads the native format. Go's format has no requests.
+async fn check_format(shared: &Shared, peer: &Peer) -> Result<(), RequestError> {
+    // A member shows its format in its acks, and may not have been probed yet.
+    let needs_ping = shared.context.format == WireFormat::Mixed
+        && shared.dialect_for(peer).await? != Dialect::Native;
+    if needs_ping
+        && shared.commands.ask(|reply| Command::Ping(peer.clone(), reply)).await?.is_none()
+    {
+        let late = ExchangeError::Timeout { peer: peer.clone(), timeout: shared.probe_timeout };
+        return Err(RequestError::NotDelivered(late));
+    }
+    match shared.dialect_for(peer).await? {
+        Dialect::Native => Ok(()),
+        Dialect::Hashicorp => Err(RequestError::NoHandler),
+    }
 }
 
 /// Returns the answer, and whether the receiver keeps the stream.
-async fn read_answer<S>(
-    channel: &mut Channel<S>,
+async fn read_answer(
+    channel: &mut Channel<impl ReadWrite>,
     peer: &Peer,
     timeout: Duration,
-) -> Result<(Bytes, bool), RequestError>
-where
-    S: AsyncRead + AsyncWrite + Unpin,
-{
+) -> Result<(Bytes, bool), RequestError> {
     loop {
         return match channel.receive().await.map_err(|error| failure(peer, error))? {
             StreamItem::Response { status: WAIT, .. } => continue,
@@ -181,7 +112,7 @@ where
             StreamItem::Response { status: ANSWERED_AND_KEPT, body } => Ok((body, true)),
             StreamItem::Response { status: NO_HANDLER, .. } => Err(RequestError::NoHandler),
             // Earlier releases name a topic that they do not know.
-            StreamItem::Error(text) if text.ends_with(&format!("topic {TOPIC}")) => {
+            StreamItem::Error(text) if text.ends_with(&format!("topic {}", topics::REQUEST)) => {
                 Err(RequestError::NoHandler)
             }
             StreamItem::Error(text) => Err(failure(peer, ChannelError::Refused(text))),

@@ -11,11 +11,10 @@ use std::net::ToSocketAddrs;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::task::ready;
-use std::time::Duration;
 
 use bytes::Bytes;
 use memberlist_protocol::wire::stream::RemoteRecord;
-use memberlist_protocol::{Application, Membership, Node, NodeId, Peer, Refusal};
+use memberlist_protocol::{Application, Membership, Node, Peer, Refusal};
 use memberlist_transport::memory::MemoryProcess;
 use memberlist_transport::{RateLimit, Transport};
 #[cfg(feature = "net")]
@@ -26,19 +25,17 @@ use tokio::sync::{Notify, Semaphore, mpsc};
 use tracing::{Instrument, Span, error_span};
 
 use self::check::{Checked, check};
+use crate::command::Commands;
 use crate::config::Config;
-use crate::config::validate::stream_limits;
 use crate::delegate::Delegate;
-use crate::driver::Driver;
 use crate::driver::notify::{drop_messages, notify_messages, notify_rest};
 use crate::driver::own_address::follow_address;
+use crate::driver::{Driver, now};
 use crate::error::StartError;
-use crate::events::subscription::{Capacity, Hub, OtherLimits};
+use crate::events::subscription::{Capacity, OtherLimits};
+use crate::exchange::Server;
 use crate::exchange::accept::accept_streams;
-use crate::exchange::app_state::merged::UserStates;
-use crate::exchange::large_packet::paths::LargePackets;
-use crate::exchange::reliable::inbox::{Delivery, Messages};
-use crate::exchange::reliable::state::Reliable;
+use crate::exchange::reliable::inbox::{Delivery, Inbox, Messages};
 use crate::exchange::request::{Handler, IncomingRequests};
 use crate::exchange::shared::Shared;
 use crate::handle::{Inner, Memberlist};
@@ -47,7 +44,6 @@ use crate::log::macros::error;
 use crate::seeds::resolve::Resolver;
 use crate::stream::context::StreamContext;
 use crate::stream::lanes::Lanes;
-use crate::stream::memory::StreamMemory;
 
 /// The number of commands that are queued for the node's task. Callers wait when the queue is full.
 const COMMAND_CAPACITY: usize = 256;
@@ -77,7 +73,7 @@ pub struct Builder {
     delegate: Arc<dyn Delegate>,
     /// Whether the application has set a delegate.
     observed: bool,
-    messages: Option<mpsc::Sender<Box<Delivery>>>,
+    messages: Option<Inbox>,
     handler: Handler,
 }
 
@@ -144,7 +140,7 @@ impl Builder {
             transport.advertise_addr(),
             meta.unwrap_or_else(|| config.meta.clone()),
             rng.random(),
-            crate::clock::now(),
+            now(),
             Box::new(Decisions::new(Arc::clone(&delegate), &transport, &layers)),
         )?;
         machine.set_assured_packet_bytes(assured_packet_bytes);
@@ -153,30 +149,35 @@ impl Builder {
         // The span has the level `error`, so that no filter removes the node's name from its log lines.
         let span = error_span!("memberlist", own = %id);
         transport.set_metrics_labels(&config.transport_labels());
-        let shared = Arc::new(Shared::new(id.clone(), config.meter()));
         let transport = Arc::new(transport);
-        let (commands, receiver) = mpsc::channel(COMMAND_CAPACITY);
-        let mut context =
-            stream_context(&config, id, &*transport, &delegate, layers, &shared, rng.random());
-        context.handler = Arc::new(handler);
-        let messages = messages.unwrap_or_else(|| {
+        let (alive, receiver) = mpsc::channel(COMMAND_CAPACITY);
+        let commands = Commands(alive.downgrade());
+        let context = StreamContext::new(&config, id, &*transport, layers);
+        let safe_bytes = transport.safe_packet_bytes();
+        let shared = Shared::new(
+            &config,
+            context,
+            commands.clone(),
+            Arc::clone(&delegate),
+            safe_bytes,
+            rng.random(),
+        );
+        let shared = Arc::new(Shared { handler, ..shared });
+        let inbox = messages.unwrap_or_else(|| {
             let (sender, receiver) = mpsc::channel(queue_capacity(&config));
             take_messages(receiver, observed.then_some(&delegate), &span);
             sender
         });
         if observed {
-            notify_delegate(&config, &shared.hub, delegate, &context, &span);
+            let notices = shared.hub.subscribe(notice_capacity(&config));
+            tokio::spawn(
+                notify_rest(notices, delegate, Arc::clone(&shared)).instrument(span.clone()),
+            );
         }
 
-        let accept = accept_streams(
-            Arc::clone(&transport),
-            context.clone(),
-            commands.downgrade(),
-            messages.clone(),
-            config.max_inbound_streams,
-            Arc::clone(&shared),
-        );
-        let follow = follow_address(Arc::clone(&transport), commands.downgrade());
+        let server = Server::new(Arc::clone(&shared), inbox.clone(), config.max_inbound_streams);
+        let accept = accept_streams(Arc::clone(&transport), server, config.max_inbound_streams);
+        let follow = follow_address(Arc::clone(&transport), commands);
         let accepting = async move {
             tokio::join!(accept, follow);
         };
@@ -186,9 +187,7 @@ impl Builder {
             Arc::clone(&transport),
             Arc::clone(&shared),
             receiver,
-            commands.downgrade(),
-            messages,
-            context.clone(),
+            inbox,
             accepting,
         );
         driver.update_wrapping();
@@ -200,9 +199,8 @@ impl Builder {
         let inner = Arc::new(Inner {
             transport,
             shared,
-            commands,
+            alive,
             config,
-            context,
             lanes: Lanes::new(),
             join_permits,
             broadcast_turn: Default::default(),
@@ -212,42 +210,6 @@ impl Builder {
         });
         inner.use_seeds(inner.config.seeds.clone());
         Ok(Memberlist::of(inner))
-    }
-}
-
-impl<T: Transport> Memberlist<T> {
-    /// Starts a node that uses this transport. The node has no other members until it joins a cluster.
-    ///
-    /// To set a delegate, use [`Builder`].
-    ///
-    /// # Errors
-    /// Fails if a setting cannot be used.
-    pub async fn start(transport: T, config: Config) -> Result<Self, StartError> {
-        Builder::new(config).start(transport).await
-    }
-}
-
-#[cfg(feature = "net")]
-impl Memberlist {
-    /// Starts a node on UDP and TCP at this address. Port 0 selects a free port.
-    ///
-    /// The transport has its default settings. For others, bind a [`NetTransport`](crate::net::NetTransport) and pass it
-    /// to [`start`](Self::start). A host name instead of an IP address blocks this thread until it is resolved.
-    ///
-    /// ```
-    /// use memberlist::{Config, Memberlist};
-    ///
-    /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// let node: Memberlist = Memberlist::bind("127.0.0.1:0", Config::lan("a")).await?;
-    /// # node.shutdown().await;
-    /// # Ok(()) }
-    /// ```
-    ///
-    /// # Errors
-    /// Fails if the address or a setting cannot be used.
-    pub async fn bind(addr: impl ToSocketAddrs, config: Config) -> Result<Self, StartError> {
-        Builder::new(config).bind(addr).await
     }
 }
 
@@ -286,19 +248,6 @@ fn resolver(config: &Config) -> Arc<Resolver> {
     ))
 }
 
-/// Starts the task that reports everything except messages to the delegate.
-fn notify_delegate(
-    config: &Config,
-    hub: &Arc<Hub>,
-    delegate: Arc<dyn Delegate>,
-    context: &StreamContext,
-    span: &Span,
-) {
-    let notices = hub.subscribe(notice_capacity(config));
-    let notifying = notify_rest(notices, delegate, Arc::clone(&context.user_states));
-    tokio::spawn(notifying.instrument(span.clone()));
-}
-
 /// Starts the task that passes messages to the delegate. Without a delegate, the task drops them.
 fn take_messages(
     messages: mpsc::Receiver<Box<Delivery>>,
@@ -325,43 +274,6 @@ fn notice_capacity(config: &Config) -> Capacity {
         user_state_bytes: config.max_waiting_state_bytes,
     };
     Capacity { events: config.event_capacity, others: Some(others) }
-}
-
-fn stream_context<T: Transport>(
-    config: &Config,
-    own: NodeId,
-    transport: &T,
-    delegate: &Arc<dyn Delegate>,
-    layers: Arc<Layers>,
-    shared: &Shared,
-    id_secret: [u8; 16],
-) -> StreamContext {
-    let timeout = config.protocol.stream_timeout.max(Duration::from_millis(1));
-    StreamContext {
-        own,
-        port: transport.advertise_addr().port(),
-        format: config.protocol.wire_format,
-        compression: config.protocol.compression,
-        limits: stream_limits(config),
-        sync_limits: config.protocol.sync_limits(),
-        max_question_bytes: usize::MAX,
-        max_user_states: config.protocol.max_push_pulls,
-        timeout,
-        uses_descriptors: transport.memory_process().is_none(),
-        memory: Arc::new(StreamMemory::new(config.max_buffered_stream_bytes, timeout)),
-        delegate: Arc::clone(delegate),
-        layers,
-        user_states: Arc::new(UserStates::new(Arc::clone(&shared.hub))),
-        reliable: Arc::new(Reliable::new(id_secret)),
-        handler: Arc::default(),
-        large_packets: Arc::new(LargePackets::new(
-            transport.safe_packet_bytes(),
-            Arc::clone(&shared.hub.drops),
-        )),
-        meter: shared.hub.meter.clone(),
-        drops: Arc::clone(&shared.hub.drops),
-        panics: Arc::default(),
-    }
 }
 
 /// Runs the driver, and pauses it while its simulated process is frozen.

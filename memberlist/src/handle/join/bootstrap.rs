@@ -22,13 +22,11 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tracing::{Instrument, error_span};
 
-use crate::command::Command;
-use crate::error::{Closed, JoinError, SeedError, SeedResult};
+use crate::error::{JoinError, SeedError, SeedResult};
 use crate::handle::join::parse_seed;
 use crate::handle::join::tasks::SeedTasks;
 use crate::handle::{Inner, Memberlist};
 use crate::log::macros::{debug, info, warn};
-use crate::seeds::Seeds;
 use crate::seeds::resolve::Resolver;
 
 /// The backoff after the first attempt. Each further backoff is twice as long.
@@ -46,11 +44,11 @@ async fn check_periodically<T: Transport>(
 ) {
     loop {
         sleep(schedule.next_delay()).await;
-        let Some(inner) = node.upgrade().filter(|inner| !inner.commands.is_closed()) else {
+        let Some(inner) = node.upgrade().filter(|inner| !inner.alive.is_closed()) else {
             return;
         };
         let resolver = Arc::clone(&inner.resolver);
-        let commands = inner.commands.downgrade();
+        let commands = inner.shared.commands.clone();
         let port = inner.config.default_port;
         let own_addr = inner.transport.advertise_addr();
         // This drops the reference, so that a slow lookup does not keep the node alive.
@@ -60,10 +58,7 @@ async fn check_periodically<T: Transport>(
         }
         let (resolved, _) = resolve_all(&resolver, &seeds, port).await;
         let peers = resolved.into_iter().flat_map(|seed| in_one_version(seed, own_addr)).collect();
-        let Some(commands) = commands.upgrade() else { return };
-        if commands.send(Command::CheckSeeds(peers).into()).await.is_err() {
-            return;
-        }
+        commands.check_seeds(peers).await;
     }
 }
 
@@ -133,7 +128,7 @@ async fn join_while_alone<T: Transport>(
     let mut is_first = true;
     loop {
         // This reference is dropped before the backoff, so that the node ends with the application's last handle.
-        let Some(inner) = node.upgrade().filter(|inner| !inner.commands.is_closed()) else {
+        let Some(inner) = node.upgrade().filter(|inner| !inner.alive.is_closed()) else {
             return;
         };
         let node = Memberlist::of(Arc::clone(&inner));
@@ -198,58 +193,6 @@ async fn attempt<T: Transport>(node: &Memberlist<T>, seeds: &[String], long: boo
     node.inner.seed_results_changed.notify_waiters();
 }
 
-impl<T: Transport> Memberlist<T> {
-    /// Replaces the list of [`Config::seeds`](crate::Config::seeds).
-    ///
-    /// The node joins the new seeds at once, unless it has left. [`seed_results`](Self::seed_results) waits for this
-    /// attempt. An empty list ends all retries and checks.
-    ///
-    /// # Errors
-    /// Fails if a seed is not written as `[name/]host[:port]`. The former seeds then stay.
-    pub fn set_seeds<Form>(&self, seeds: impl Seeds<Form>) -> Result<(), SeedError> {
-        let seeds = seeds.into_texts();
-        for seed in &seeds {
-            parse_seed(seed, self.inner.config.default_port)?;
-        }
-        self.inner.use_seeds(seeds);
-        Ok(())
-    }
-
-    /// Ends this node's reconnects to a dead member, such as one that an operator has removed for good.
-    ///
-    /// Seed checks also skip its address. The member can still return by its own join, or through other members that
-    /// reconnect. The call has no effect on a member in another state.
-    ///
-    /// # Errors
-    /// Fails after shutdown.
-    pub async fn stop_reconnecting(&self, name: &str) -> Result<(), Closed> {
-        let name = name.to_owned();
-        self.ask(|reply| Command::StopReconnecting { name, reply }).await
-    }
-
-    /// Returns the results of the latest attempt to join [`Config::seeds`](crate::Config::seeds).
-    ///
-    /// The node makes the first attempt when it starts. This method waits until that attempt has ended. Without seeds,
-    /// the list is empty. Do not call [`join`](Self::join) with the same seeds, because the node would join them twice.
-    ///
-    /// # Errors
-    /// Fails after shutdown.
-    pub async fn seed_results(&self) -> Result<Vec<SeedResult>, Closed> {
-        self.check_open()?;
-        loop {
-            let changed = self.inner.seed_results_changed.notified();
-            if let Some(results) = &lock(&self.inner.seed_tasks).results {
-                return Ok(results.clone());
-            }
-            tokio::select! {
-                biased;
-                () = changed => {}
-                () = self.inner.commands.closed() => return Err(Closed),
-            }
-        }
-    }
-}
-
 impl<T: Transport> Inner<T> {
     /// Returns the addresses of the current seeds, and the seeds that could not be resolved.
     #[cfg(feature = "encryption")]
@@ -271,7 +214,7 @@ impl<T: Transport> Inner<T> {
         if seeds.is_empty() {
             return;
         }
-        let span = error_span!("memberlist", own = %self.shared.id);
+        let span = error_span!("memberlist", own = %self.shared.context.own);
         if !self.config.seed_check_interval.is_zero() {
             let schedule = SeedSchedule::new(self.config.seed_check_interval, rng.random());
             let task = check_periodically(Arc::downgrade(self), seeds.clone(), schedule);

@@ -56,7 +56,7 @@ impl<T: Transport> Memberlist<T> {
         automatic: bool,
     ) -> Result<Vec<SeedResult>, JoinError> {
         self.check_open()?;
-        check_address(&*self.inner.transport, &self.inner.commands).await.map_err(|_| Closed)?;
+        check_address(&*self.inner.transport, self.commands()).await?;
         let mut running: FuturesUnordered<_> = (seeds.into_iter())
             .enumerate()
             .map(|(at, seed)| async move { (at, self.join_seed(seed, automatic).await) })
@@ -70,7 +70,7 @@ impl<T: Transport> Memberlist<T> {
             let next = tokio::select! {
                 biased;
                 next = running.next() => next,
-                () = self.inner.commands.closed() => return Err(Closed.into()),
+                () = self.inner.alive.closed() => return Err(Closed.into()),
             };
             let Some((at, result)) = next else { break };
             results.push((at, result?));
@@ -180,9 +180,12 @@ impl<T: Transport> Memberlist<T> {
         // Dropping `_alive` cancels the join.
         let (_alive, cancelled) = oneshot::channel();
         let peer = Peer { addr, name };
-        let answer = self.ask(|reply| Command::Join { peer, automatic, cancelled, reply }).await?;
+        let answer = self
+            .commands()
+            .ask(|reply| Command::Join { peer, automatic, cancelled, reply })
+            .await?;
         let by = answer.as_ref().ok().and_then(|answered| answered.by.as_ref());
-        let is_own = by == Some(&self.inner.shared.id);
+        let is_own = by == Some(&self.inner.shared.context.own);
         let was_known =
             by.is_some_and(|by| known.iter().any(|m| m.state.is_live() && m.id() == by));
         let attempt = Attempt { addr, result: answer.map(|answered| answered.records), is_own };

@@ -159,7 +159,7 @@ impl Membership {
 
     /// Reports to a member that this node is alive, and repeats the report `times - 1` times.
     fn send_life_sign(&mut self, to: &Node, times: u32, now: Instant) {
-        let peer = Peer::named(to.addr, to.id.clone());
+        let peer = Peer::of(to);
         let (own, incarnation) = (self.local.id().clone(), self.local.incarnation());
         self.send_crash_check(peer, CrashStep::Alive, own, incarnation);
         if times > 1 {

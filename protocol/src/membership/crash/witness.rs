@@ -64,7 +64,7 @@ impl Membership {
         if self.crash.dials.len() >= MAX_DIALS {
             return self.count_drop(DropReason::TooManyRelays);
         }
-        let member = Peer::named(record.node.addr, record.node.id.clone());
+        let member = Peer::of(&record.node);
         self.dial(member, check.incarnation, Some(asker));
     }
 

@@ -66,16 +66,6 @@ pub enum StreamRequestKind {
     },
 }
 
-/// The topic of pulls of member state. See [`Membership::serve_member_state`].
-pub const MEMBER_STATE_TOPIC: u16 = 10;
-
-/// The topic of requests for delta sync. See [`Membership::serve_sync`].
-pub const SYNC_TOPIC: u16 = 3;
-
-/// The topic of requests for an idle stream. Both sides then call
-/// [`handle_watcher_end`](Membership::handle_watcher_end) or return [`StreamResponse::Ended`] when the stream ends.
-pub const WATCH_TOPIC: u16 = 9;
-
 /// How an idle stream has ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum StreamEnd {

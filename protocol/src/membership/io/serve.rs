@@ -4,15 +4,14 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
-use super::exchange::{MEMBER_STATE_TOPIC, SYNC_TOPIC};
 use crate::error::ExchangeError;
 use crate::membership::Membership;
 use crate::message::Ack;
 use crate::node::{NodeId, Peer};
 use crate::stats::DropReason;
-use crate::wire::Dialect;
 use crate::wire::stream::{MessageFrames, RemoteState, SnapshotRecord, StreamItem};
 use crate::wire::sync::{SyncBody, SyncLimits};
+use crate::wire::{Dialect, topics};
 
 /// The busy answer to peers that can read only a string.
 #[doc(hidden)]
@@ -59,10 +58,12 @@ impl StreamQuestion {
                 Ok(Self::Ping { sequence, node, source: source.map(|(name, _)| name) })
             }
             StreamItem::PushPull(state) => Ok(Self::PushPull(state)),
-            StreamItem::Request { topic: SYNC_TOPIC, body } => {
+            StreamItem::Request { topic: topics::SYNC, body } => {
                 Ok(Self::Sync(SyncBody::read(&body, limits)))
             }
-            StreamItem::Request { topic: MEMBER_STATE_TOPIC, body } => Ok(Self::MemberState(body)),
+            StreamItem::Request { topic: topics::MEMBER_STATE, body } => {
+                Ok(Self::MemberState(body))
+            }
             other => Err(Box::new(other)),
         }
     }

@@ -229,7 +229,7 @@ impl Membership {
         }
         let record = self.members.at_mut(position);
         record.tenancy = Tenancy::Checking;
-        let to = Peer::named(record.node.addr, record.node.id.clone());
+        let to = Peer::of(&record.node);
         self.ping_owner(to, claim.map(Box::new), OWNER_PINGS, now);
     }
 

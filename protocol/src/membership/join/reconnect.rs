@@ -72,7 +72,7 @@ impl Membership {
         };
         (self.members.gone())
             .filter(|known| wanted(known.state, known.since) && !known.is_abandoned)
-            .map(|known| (Peer::named(known.node.addr, known.node.id.clone()), known.incarnation))
+            .map(|known| (Peer::of(known.node), known.incarnation))
             .collect()
     }
 

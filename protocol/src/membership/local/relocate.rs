@@ -140,7 +140,7 @@ impl Membership {
         let is_receiver = |id: &NodeId| *id != self.local.id && self.needs_leave_message(id);
         let receivers: Vec<Peer> = (self.members.iter())
             .filter(|record| record.state().is_live() && is_receiver(&record.node.id))
-            .map(|record| Peer::named(record.node.addr, record.node.id.clone()))
+            .map(|record| Peer::of(&record.node))
             .collect();
         for to in receivers {
             let dialect = self.dialect_for(&to);
@@ -173,7 +173,7 @@ impl Membership {
     fn needs_leave_message(&self, member: &NodeId) -> bool {
         let record = self.members.get(member.as_str());
         let sees_former_addrs = |record: &Record| {
-            let peer = Peer::named(record.node.addr, record.node.id.clone());
+            let peer = Peer::of(&record.node);
             record.node.supports(Capability::AcceptsMoves)
                 && self.dialect_for(&peer) == Dialect::Native
         };

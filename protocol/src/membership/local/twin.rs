@@ -127,7 +127,7 @@ impl Membership {
         if twin.has_won {
             if twin.since + interval * CHECK_INTERVALS <= now && !stays_out {
                 twin.since = now;
-                let to = Peer::named(twin.node.addr, twin.node.id.clone());
+                let to = Peer::of(&twin.node);
                 let kind =
                     StreamRequestKind::Ping { sequence: 0, timeout: interval * UNLISTED_INTERVALS };
                 self.start_exchange(to, kind, ExchangePurpose::WinnerPing);
@@ -135,7 +135,7 @@ impl Membership {
         } else if twin.since + interval * CONTEST_INTERVALS <= now || self.local.has_left {
             self.local.twin = None;
         } else {
-            let to = Peer::named(twin.node.addr, twin.node.id.clone());
+            let to = Peer::of(&twin.node);
             let asked = if twin.is_listed { 0 } else { ASKED_MEMBERS };
             for position in self.select(now).any_alive(asked, |_| true) {
                 self.send_later(Outgoing::View { to: self.peer_at(position), ask: true });

@@ -156,7 +156,7 @@ impl Membership {
 
     pub(crate) fn peer_at(&self, position: usize) -> Peer {
         let node = &self.members.at(position).node;
-        Peer::named(node.addr, node.id.clone())
+        Peer::of(node)
     }
 
     pub(crate) fn is_live(&self, peer: &Peer) -> bool {

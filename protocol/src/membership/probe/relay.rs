@@ -99,9 +99,7 @@ impl Membership {
             asked.set_port(self.own_record().node.addr.port());
         }
         let target = match self.members.get(request.node) {
-            Some(record) if record.node.addr == asked => {
-                Peer::named(record.node.addr, record.node.id.clone())
-            }
+            Some(record) if record.node.addr == asked => Peer::of(&record.node),
             _ => return self.count_drop(DropReason::RelayTarget),
         };
         if !self.take_answer(answers) {
@@ -173,7 +171,7 @@ impl Membership {
             let (node, is_member) = (known.node, !known.is_reaped);
             let same_version = node.addr.is_ipv4() == from.addr.is_ipv4();
             let same = same_version && node.addr == canonical(source.addr);
-            same.then(|| (Peer::named(node.addr, node.id.clone()), is_member))
+            same.then(|| (Peer::of(node), is_member))
         });
         known.unwrap_or_else(|| (from.clone(), false))
     }

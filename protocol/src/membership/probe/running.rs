@@ -172,7 +172,7 @@ impl Prober {
     /// Returns the target of a running probe, if it has that sequence number.
     pub(super) fn probed(&self, sequence: u32) -> Option<Peer> {
         let probe = self.get(sequence)?;
-        Some(Peer::named(probe.node.addr, probe.node.id.clone()))
+        Some(Peer::of(&probe.node))
     }
 
     /// Ends the running probes without a result.
@@ -214,7 +214,7 @@ impl Membership {
         // Buddy system: the ping carries the suspicion, so that the member can refute at once.
         let suspected_at =
             (is_suspect && self.config.lifeguard.buddy_system).then_some(incarnation);
-        let to = Peer::named(node.addr, node.id.clone());
+        let to = Peer::of(&node);
         let (dialect, piggyback) = (self.dialect_for(&to), suspected_at.is_none());
         self.send_later(Outgoing::Ping {
             to,
@@ -270,7 +270,7 @@ impl Membership {
     /// Repeats the ping in the other wire format. In a mixed cluster, a node of the other kind may have replaced the
     /// target.
     fn ping_in_other_dialect(&mut self, probe: &Probe) {
-        let to = Peer::named(probe.node.addr, probe.node.id.clone());
+        let to = Peer::of(&probe.node);
         let dialect = self.other_dialect(probe.dialect);
         if dialect.is_some() {
             self.reset_dialect(&to);
@@ -292,7 +292,7 @@ impl Membership {
             let (_, max, _) = node.versions.protocol();
             let wants_nack = self.config.lifeguard.health_aware_probe && max >= NACK_VERSION;
             self.send_later(Outgoing::IndirectPing {
-                to: Peer::named(node.addr, node.id.clone()),
+                to: Peer::of(&node),
                 sequence: probe.sequence,
                 target: Arc::clone(&probe.node),
                 nack: wants_nack,
@@ -311,7 +311,7 @@ impl Membership {
             return;
         }
         let left = (probe.deadline.at()).saturating_duration_since(now);
-        let to = Peer::named(probe.node.addr, probe.node.id.clone());
+        let to = Peer::of(&probe.node);
         let kind = StreamRequestKind::Ping { sequence: probe.sequence, timeout: left };
         probe.stream = StreamOutcome::NoAnswer;
         probe.stream_id = Some(self.start_exchange(to, kind, ExchangePurpose::ProbePing));
@@ -384,7 +384,7 @@ impl Membership {
 
     /// Returns whether an ack from this peer counts. It must be the probed member, or a relay that was asked.
     fn may_ack(&self, from: &Peer, probe: &Probe) -> bool {
-        self.is_from(from, &Peer::named(probe.node.addr, probe.node.id.clone()))
+        self.is_from(from, &Peer::of(&probe.node))
             || probe.relays.iter().any(|relay| relay.matches(from))
     }
 

@@ -55,7 +55,7 @@ impl Membership {
         };
         let is_push_pull = self.next_exchange_is_push_pull(position);
         let node = &self.members.at(position).node;
-        let peer = Peer::named(node.addr, node.id.clone());
+        let peer = Peer::of(node);
         let (kind, purpose) = match is_push_pull {
             true => (StreamRequestKind::PushPull { join: false }, Purpose::Periodic),
             false => (StreamRequestKind::UserState, Purpose::UserState),

@@ -487,7 +487,7 @@ impl Membership {
     fn take_candidate(&mut self) -> Option<(Peer, u64)> {
         let (candidate, theirs) = self.sync.delta.candidate.take()?;
         let record = self.members.get(candidate.as_str())?;
-        let peer = Peer::named(record.node.addr, record.node.id.clone());
+        let peer = Peer::of(&record.node);
         record.state().is_live().then_some((peer, theirs))
     }
 
@@ -510,7 +510,7 @@ impl Membership {
         }
         for position in chosen {
             let node = &self.members.at(position).node;
-            let to = Peer::named(node.addr, node.id.clone());
+            let to = Peer::of(node);
             self.send_later(Outgoing::View { to, ask: true });
         }
         self.sync.delta.views_requested = true;
@@ -525,7 +525,7 @@ impl Membership {
     pub(super) fn next_exchange_is_push_pull(&mut self, position: usize) -> bool {
         self.sync.delta.periodic_exchanges = self.sync.delta.periodic_exchanges.wrapping_add(1);
         let record = self.members.at(position);
-        let peer = Peer::named(record.node.addr, record.node.id.clone());
+        let peer = Peer::of(&record.node);
         !self.config.delta_sync
             || record.sends_digest == Some(false)
             || self.dialect_for(&peer) == Dialect::Hashicorp

@@ -4,7 +4,7 @@ use std::pin::Pin;
 use std::sync::atomic::AtomicUsize;
 use std::task::{Context, Poll};
 
-use tokio::io::ReadBuf;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::*;
 use crate::{Builder, Config, Memberlist, memory::MemoryTransport};
@@ -55,10 +55,10 @@ async fn moved(asker: &Side, answerer: &Side) -> (Result<(), ExchangeError>, usi
     let (near, far) = duplex(1 << 16);
     let bytes = Arc::<AtomicUsize>::default();
     let far = Counted { stream: far, bytes: Arc::clone(&bytes) };
-    let answering = answer(far, answerer.context.clone(), unverified());
+    let answering = answer(far, answerer.shared.clone(), unverified());
     let asking = async {
-        let (mut channel, own) = (asker.dial(near), own_state(&asker.context).unwrap());
-        ask(&mut channel, &asker.context, &peer(answerer.context.own.as_str()), own).await
+        let (mut channel, own) = (asker.dial(near), own_state(&asker.shared).unwrap());
+        ask(&mut channel, &asker.shared, &peer(answerer.shared.context.own.as_str()), own).await
     };
     let (asked, _) = tokio::join!(asking, answering);
     (asked, bytes.load(Ordering::Relaxed))
@@ -108,7 +108,7 @@ async fn a_node_without_a_state_opens_no_stream() {
     let network = MemoryNetwork::new(1);
     let transport = network.bind("10.0.0.2:7946".parse().unwrap()).unwrap();
     let a = Side::new("a", "");
-    let ended = exchange(&transport, &a.context, &peer("b")).await;
+    let ended = exchange(&transport, &a.shared, &peer("b")).await;
     assert_eq!(ended, Ok(StreamResponse::UserState));
     assert_eq!((network.stats().streams_opened, network.stats().streams_refused), (0, 0));
 }
@@ -122,12 +122,12 @@ async fn an_application_that_panics_fails_the_exchange_on_both_sides() {
         }
     }
     let (a, mut b) = (Side::new("a", "of a"), Side::new("b", ""));
-    b.context.delegate = Arc::new(Panicking);
+    b.settings().app_states.delegate = Arc::new(Panicking);
     let refused = moved(&a, &b).await.0;
     let Err(ExchangeError::Refused { message, .. }) = refused else { panic!("{refused:?}") };
     assert!(message.contains("panicked"), "{message}");
     let transport = MemoryNetwork::new(1).bind("10.0.0.2:7946".parse().unwrap()).unwrap();
-    let failed = exchange(&transport, &b.context, &peer("a")).await;
+    let failed = exchange(&transport, &b.shared, &peer("a")).await;
     assert!(matches!(failed, Err(ExchangeError::Io { .. })), "{failed:?}");
 }
 
@@ -145,7 +145,7 @@ async fn a_dropped_state_is_sent_again() {
     );
     moved(&b, &a).await.0.unwrap();
     assert_eq!((b.held("a"), b.merged().len()), (None, 0));
-    let dropped = &b.context.user_states.hub.drops.user_states;
+    let dropped = &b.shared.app_states.hub.drops.user_states;
     assert_eq!(dropped.get(), 2, "the state arrived twice");
 }
 
@@ -153,10 +153,10 @@ async fn a_dropped_state_is_sent_again() {
 async fn a_state_above_the_limit_is_not_offered() {
     let (mut a, mut b) = (Side::new("a", vec![1; 101]), Side::new("b", vec![2; 100]));
     for side in [&mut a, &mut b] {
-        side.context.limits.max_user_bytes = 100;
+        side.settings().context.limits.max_user_bytes = 100;
     }
     let transport = MemoryNetwork::new(1).bind("10.0.0.2:7946".parse().unwrap()).unwrap();
-    let failed = exchange(&transport, &a.context, &peer("b")).await;
+    let failed = exchange(&transport, &a.shared, &peer("b")).await;
     let Err(ExchangeError::Io { message, .. }) = failed else { panic!("{failed:?}") };
     assert!(message.contains("101 bytes, over 100"), "{message}");
     let refused = moved(&b, &a).await.0;
@@ -173,7 +173,7 @@ async fn states_of_100_kb_are_transferred_once() {
     let (near, far) = (at("10.0.0.1:7946"), at("10.0.0.2:7946"));
     let (mut a, mut b) = (Side::new("a", vec![1; 100_000]), Side::new("b", vec![2; 100_000]));
     let bytes = Arc::<AtomicUsize>::default();
-    let (context, counter) = (b.context.clone(), Arc::clone(&bytes));
+    let (context, counter) = (b.shared.clone(), Arc::clone(&bytes));
     let serving = tokio::spawn(async move {
         while let Ok((stream, source)) = far.accept_stream().await {
             let stream = Counted { stream, bytes: Arc::clone(&counter) };
@@ -186,7 +186,7 @@ async fn states_of_100_kb_are_transferred_once() {
         if round == 2 {
             a.app.set(vec![3; 100_000]);
         }
-        assert_eq!(exchange(&near, &a.context, &to).await, Ok(StreamResponse::UserState));
+        assert_eq!(exchange(&near, &a.shared, &to).await, Ok(StreamResponse::UserState));
         moved.push(bytes.swap(0, Ordering::Relaxed));
     }
     let [first, unchanged, one_changed] = moved[..] else { unreachable!() };

@@ -9,7 +9,7 @@ async fn served(
     requests: Vec<MessageFrames>,
 ) -> (Result<StreamItem, ChannelError>, Result<(), ChannelError>) {
     let (near, far) = duplex(1 << 16);
-    let answering = answer(far, side.context.clone(), from);
+    let answering = answer(far, side.shared.clone(), from);
     let asking = async {
         let mut channel = Side::new("a", "").dial(near);
         let mut last = Err(ChannelError::Eof);
@@ -26,11 +26,11 @@ async fn served(
 async fn answered(asker: &Side, answers: Vec<MessageFrames>) -> Result<(), ExchangeError> {
     let (near, far) = duplex(1 << 16);
     let asking = async {
-        let (mut channel, own) = (asker.dial(near), own_state(&asker.context).unwrap());
-        ask(&mut channel, &asker.context, &peer("b"), own).await
+        let (mut channel, own) = (asker.dial(near), own_state(&asker.shared).unwrap());
+        ask(&mut channel, &asker.shared, &peer("b"), own).await
     };
     let answering = async {
-        let mut channel = Channel::accepted(far, asker.context.clone());
+        let mut channel = Channel::accepted(far, asker.shared.context.clone());
         channel.receive().await.unwrap();
         for answer in answers {
             // The other side may have closed the stream.
@@ -71,8 +71,8 @@ async fn invalid_requests_are_rejected_and_change_nothing() {
 async fn the_number_of_concurrent_requests_is_limited() {
     let mut b = Side::new("b", "of b");
     let asked = || vec![request(question().encode())];
-    b.context.max_user_states = 1;
-    let taken = b.context.user_states.serving(1);
+    b.settings().app_states.max_serving = 1;
+    let taken = b.shared.app_states.serving();
     assert!(taken.is_some());
     let (answer, ended) = served(&b, unverified(), asked()).await;
     let Ok(StreamItem::Error(text)) = answer else { panic!("{answer:?}") };
@@ -88,7 +88,7 @@ async fn the_number_of_concurrent_requests_is_limited() {
 #[tokio::test(start_paused = true)]
 async fn states_with_a_wrong_digest_are_rejected_and_change_nothing() {
     let mut b = Side::new("b", "");
-    b.context.limits.max_user_bytes = 100;
+    b.settings().context.limits.max_user_bytes = 100;
     let asked = || request(question().encode());
     let ends = [
         (request("y"), "does not match its digest"),
@@ -158,15 +158,15 @@ async fn invalid_answers_fail_and_change_nothing() {
 #[tokio::test(start_paused = true)]
 async fn received_states_count_towards_the_memory_limit() {
     let mut b = Side::new("b", "");
-    let all = b.context.memory.available();
+    let all = b.shared.context.memory.available();
     let state = vec![7; 700_000];
     let asked = Question { own: Digest::of(&state), ..question() }.encode();
     let requests = || vec![request(asked.clone()), request(state.clone())];
-    let others = b.context.memory.take_all();
+    let others = b.shared.context.memory.take_all();
     let (_, ended) = served(&b, unverified(), requests()).await;
     assert!(matches!(ended, Err(ChannelError::NoMemory(_))), "{ended:?}");
     drop(others);
     served(&b, unverified(), requests()).await.1.unwrap();
-    assert_eq!(b.context.memory.available(), all);
+    assert_eq!(b.shared.context.memory.available(), all);
     assert_eq!(b.merged().len(), 1);
 }

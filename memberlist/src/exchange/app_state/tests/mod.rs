@@ -5,14 +5,15 @@ use std::time::Duration;
 
 use memberlist_protocol::NodeId;
 use memberlist_protocol::user_state::{Answer, Digest};
+use memberlist_protocol::wire::Dialect;
+use memberlist_protocol::wire::stream::MessageFrames;
 use memberlist_transport::memory::MemoryNetwork;
 use tokio::io::duplex;
 
 use super::*;
 use crate::delegate::Delegate;
-use crate::events::subscription::{Capacity, Hub, NoticeStream, OtherLimits};
+use crate::events::subscription::{Capacity, NoticeStream, OtherLimits};
 use crate::events::{Notice, StateSource};
-use crate::exchange::app_state::merged::UserStates;
 
 mod exchanges;
 mod hostile;
@@ -36,7 +37,7 @@ impl Delegate for App {
 
 /// One side of an exchange, without a node.
 struct Side {
-    context: StreamContext,
+    shared: Arc<Shared>,
     app: App,
     notices: NoticeStream,
 }
@@ -47,16 +48,18 @@ impl Side {
     }
 
     fn with_room(name: &str, state: impl Into<Bytes>, user_state_bytes: usize) -> Self {
-        let (app, hub) = (App::default(), Arc::<Hub>::default());
+        let app = App::default();
         app.set(state);
+        let shared = Arc::new(Shared::testing(name, app.clone()));
         let others = Some(OtherLimits { pings: 0, user_state_bytes });
-        let mut notices = hub.subscribe(Capacity { events: 8, others });
+        let mut notices = shared.hub.subscribe(Capacity { events: 8, others });
         // The first notification is a snapshot.
         notices.try_next().unwrap();
-        let mut context = StreamContext::testing(name, Default::default());
-        context.delegate = Arc::new(app.clone());
-        context.user_states = Arc::new(UserStates::new(hub));
-        Self { context, app, notices }
+        Self { shared, app, notices }
+    }
+
+    fn settings(&mut self) -> &mut Shared {
+        Arc::get_mut(&mut self.shared).unwrap()
     }
 
     /// Returns the states that the delegate received since the last call.
@@ -70,12 +73,12 @@ impl Side {
     }
 
     fn held(&self, name: &str) -> Option<Digest> {
-        self.context.user_states.held(&id(name))
+        self.shared.app_states.held(&id(name))
     }
 
     /// Opens a channel from this side.
-    fn dial<S: AsyncRead + AsyncWrite + Unpin>(&self, stream: S) -> Channel<S> {
-        Channel::dialled(stream, self.context.clone(), Dialect::Native, None)
+    fn dial<S: ReadWrite>(&self, stream: S) -> Channel<S> {
+        Channel::dialled(stream, self.shared.context.clone(), Dialect::Native, None)
     }
 }
 
@@ -97,13 +100,13 @@ fn request(body: impl Into<Bytes>) -> MessageFrames {
 }
 
 /// Answers one request as a node does.
-async fn answer<S>(stream: S, context: StreamContext, from: Peer) -> Result<(), ChannelError>
+async fn answer<S>(stream: S, shared: Arc<Shared>, from: Peer) -> Result<(), ChannelError>
 where
-    S: AsyncRead + AsyncWrite + Unpin,
+    S: ReadWrite,
 {
-    let mut channel = Channel::accepted(stream, context.clone());
+    let mut channel = Channel::accepted(stream, shared.context.clone());
     let StreamItem::Request { topic: TOPIC, body } = channel.receive().await? else { panic!() };
-    let served = serve(&mut channel, &context, &from, &body).await;
+    let served = serve(&mut channel, &shared, &from, &body).await;
     if let Err(ChannelError::Content(error)) = &served {
         channel.refuse(&error.to_string()).await?;
         channel.finish_refused().await?;
@@ -122,8 +125,8 @@ impl Delegate for Panics {
 
 #[tokio::test]
 async fn a_state_is_sent_again_after_the_delegate_panicked() {
-    let Side { context, notices, .. } = Side::new("a", "");
-    let states = Arc::clone(&context.user_states);
+    let Side { shared, notices, .. } = Side::new("a", "");
+    let states = &shared.app_states;
     let (peer, state) = (id("b"), Bytes::from_static(b"state"));
     let digest = Digest::of(&state).unwrap();
     assert!(states.merge(&peer, digest, state));
@@ -131,7 +134,7 @@ async fn a_state_is_sent_again_after_the_delegate_panicked() {
     tokio::spawn(crate::driver::notify::notify_rest(
         notices,
         Arc::new(Panics),
-        Arc::clone(&states),
+        Arc::clone(&shared),
     ));
     let forgotten = async {
         while states.held(&peer).is_some() {
@@ -144,7 +147,8 @@ async fn a_state_is_sent_again_after_the_delegate_panicked() {
 #[test]
 fn a_state_of_a_push_pull_counts_as_merged() {
     let mut b = Side::new("b", "of b");
-    let states = Arc::clone(&b.context.user_states);
+    let shared = Arc::clone(&b.shared);
+    let states = &shared.app_states;
     let pushed = |state: &'static str| {
         let state = Bytes::from_static(state.as_bytes());
         states.merge_pushed(Some(id("a")), state, StateSource::Member).unwrap()
@@ -164,7 +168,8 @@ fn a_state_of_a_push_pull_counts_as_merged() {
     b.notices.try_next().unwrap();
     // A state without a sender, and a state without room.
     let mut full = Side::with_room("b", "", USER_STATE_ROOM);
-    let states = Arc::clone(&full.context.user_states);
+    let shared = Arc::clone(&full.shared);
+    let states = &shared.app_states;
     assert!(states.merge_pushed(None, "whose?".into(), StateSource::Member).is_none());
     assert!(states.merge_pushed(Some(id("a")), "of a".into(), StateSource::Member).is_none());
     assert_eq!((full.held("a"), full.merged()), (None, vec![Bytes::from("whose?")]));

@@ -11,7 +11,9 @@ use memberlist_protocol::{NodeId, NodeState, Peer};
 use memberlist_security::Fingerprint;
 use memberlist_transport::Transport;
 
-use super::{CONCURRENCY, HeldKey, KeyFailure, KeyReport, Keys, KeysError, status};
+use super::Keys;
+use crate::keys::serve::was_never_activated;
+use crate::keys::{CONCURRENCY, HeldKey, KeyFailure, KeyReport, KeysError, status};
 
 type Statuses = BTreeMap<NodeId, Result<Option<Status>, KeyFailure>>;
 
@@ -31,7 +33,7 @@ impl<T: Transport> Keys<'_, T> {
         report.unsaved =
             known().filter(|status| !status.is_saved).map(|status| status.name.clone()).collect();
         let mut failed: BTreeSet<_> = known().flat_map(|status| status.failed.clone()).collect();
-        for member in self.roster().all().await {
+        for member in self.local.roster.all().await {
             if member.state == NodeState::Left {
                 failed.remove(&member.name);
             }
@@ -65,7 +67,7 @@ impl<T: Transport> Keys<'_, T> {
         key: Fingerprint,
         report: &KeyReport,
     ) -> Result<bool, KeysError> {
-        if self.forced || super::serve::was_never_activated(self.local, key) {
+        if self.forced || was_never_activated(self.local, key) {
             return Ok(true);
         }
         let mut report = report.clone();
@@ -89,7 +91,7 @@ impl<T: Transport> Keys<'_, T> {
     /// Returns the seeds at which no member of the report answers. Known addresses need no request.
     async fn silent_seeds(&self, report: &KeyReport) -> Vec<String> {
         let (mut seeds, mut silent) = self.inner.resolve_seeds().await;
-        let known = self.roster().all().await;
+        let known = self.local.roster.all().await;
         // A name such as `localhost` also has addresses of an IP version that the cluster does not use.
         seeds
             .retain(|seed| known.iter().any(|member| member.addr.is_ipv4() == seed.addr.is_ipv4()));
@@ -107,12 +109,12 @@ impl<T: Transport> Keys<'_, T> {
     }
 
     async fn status_of(&self, peer: &Peer) -> Result<Option<Status>, KeyFailure> {
-        if peer.name.as_ref() == Some(&self.inner.shared.id) {
-            return Ok(Some(status::own(self.local, &self.roster()).await));
+        if peer.name.as_ref() == Some(&self.inner.shared.context.own) {
+            return Ok(Some(status::own(self.local).await));
         }
         status::ask(
             &*self.inner.transport,
-            &self.inner.context,
+            &self.inner.shared.context,
             peer,
             self.local.keyring.primary(),
             false,

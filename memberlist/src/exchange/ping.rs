@@ -1,0 +1,53 @@
+//! Pings over a stream, and the check whether a process listens.
+
+use std::time::Duration;
+
+use memberlist_protocol::message::{Ping, PingSource};
+use memberlist_protocol::wire::Dialect;
+use memberlist_protocol::wire::stream::{MessageFrames, StreamItem};
+use memberlist_protocol::{ExchangeError, NodeId, Peer, StreamResponse};
+use memberlist_transport::Transport;
+use tokio::time::timeout;
+
+use crate::stream::context::StreamContext;
+use crate::stream::error::ChannelError;
+use crate::stream::open::{destination, open_failed, unexpected};
+
+/// Pings a peer over a stream.
+pub(super) async fn ask<T: Transport>(
+    transport: &T,
+    context: &StreamContext,
+    peer: &Peer,
+    dialect: Dialect,
+    sequence: u32,
+    within: Duration,
+) -> Result<StreamResponse, ExchangeError> {
+    let addr = transport.advertise_addr();
+    let exchange = async {
+        let mut channel = context.open_with(transport, peer, dialect, within, None).await?;
+        let failed = |error: ChannelError| error.into_exchange_error(peer.clone());
+        let node = peer.name.as_ref().map_or("", NodeId::as_str);
+        let source = Some(PingSource { node: context.own.as_str(), addr });
+        let native = context.format.announces_native();
+        let ping = Ping { sequence, node, source, native };
+        channel.ask(MessageFrames::ping(dialect, &ping)).await.map_err(failed)?;
+        match channel.receive().await.map_err(failed)? {
+            StreamItem::Ack { sequence: acked, .. } if acked == sequence => {
+                Ok(StreamResponse::Ack { sequence })
+            }
+            other => Err(unexpected(peer, &other)),
+        }
+    };
+    let late = || ExchangeError::Timeout { peer: peer.clone(), timeout: within };
+    timeout(within, exchange).await.unwrap_or_else(|_| Err(late()))
+}
+
+/// Checks whether a process listens at the peer's address.
+pub(super) async fn check_process<T: Transport>(
+    transport: &T,
+    peer: &Peer,
+    within: Duration,
+) -> Result<StreamResponse, ExchangeError> {
+    let checked = transport.check_process(&destination(peer), within).await;
+    checked.map(|()| StreamResponse::Connected).map_err(|error| open_failed(peer, &error))
+}

@@ -1,0 +1,161 @@
+//! Push/pulls in both directions, and the other answers of the state machine: to pings, syncs and pulls.
+
+use memberlist_protocol::wire::Dialect;
+use memberlist_protocol::wire::stream::{
+    MessageFrames, PushPullStart, RemoteState, SnapshotRecord, StreamItem,
+};
+use memberlist_protocol::{
+    ExchangeError, NodeId, Peer, StreamAnswer, StreamQuestion, StreamResponse,
+};
+use memberlist_transport::{ReadWrite, Transport};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout};
+
+use super::shared::Shared;
+use crate::command::{Command, Question, QueuedPushPull};
+use crate::stream::channel::Channel;
+use crate::stream::error::ChannelError;
+use crate::stream::open::{catch_panic, unexpected};
+
+/// Exchanges states with a peer: sends this node's state and reads the peer's.
+pub(super) async fn ask(
+    transport: &impl Transport,
+    shared: &Shared,
+    peer: &Peer,
+    dialect: Dialect,
+    join: bool,
+    records: Vec<SnapshotRecord>,
+) -> Result<StreamResponse, ExchangeError> {
+    let began = Instant::now();
+    let context = &shared.context;
+    let mut channel = context.open_with(transport, peer, dialect, context.timeout, None).await?;
+    let failed = |error: ChannelError| error.into_exchange_error(peer.clone());
+    let own = own_state(shared, dialect, peer.name.clone(), join, records).map_err(failed)?;
+    match channel.call(own).await {
+        Ok(StreamItem::PushPull(state)) => {
+            channel.meter_push_pull(began);
+            Ok(StreamResponse::PushPull(state))
+        }
+        Ok(other) => Err(unexpected(peer, &other)),
+        Err(ChannelError::Busy(busy)) => Ok(StreamResponse::Busy(busy)),
+        Err(other) => Err(failed(other)),
+    }
+}
+
+/// Creates the message with this node's state, including that of the application.
+///
+/// If the application panics, this function fails. An empty state would count as the application's answer.
+fn own_state(
+    shared: &Shared,
+    dialect: Dialect,
+    to: Option<NodeId>,
+    join: bool,
+    records: Vec<SnapshotRecord>,
+) -> Result<MessageFrames, ChannelError> {
+    let start = PushPullStart { from: shared.context.own.clone(), to, join };
+    let user_state = shared.app_states.own(join)?;
+    Ok(MessageFrames::push_pull(dialect, start, records.into(), user_state))
+}
+
+/// Sends the state machine's answer to a request.
+pub(super) async fn answer(
+    channel: &mut Channel<impl ReadWrite>,
+    shared: &Shared,
+    peer: &Peer,
+    mut question: StreamQuestion,
+) -> Result<(), ChannelError> {
+    if let StreamQuestion::Sync(body) = &mut question {
+        channel.hold_sync(body).await?;
+    }
+    let is_for_this_node = |to: &NodeId| *to == shared.context.own;
+    let answer = match question {
+        // A state for another node is rejected at once, so it needs no place in the queue.
+        StreamQuestion::PushPull(state) if state.to.as_ref().is_none_or(is_for_this_node) => {
+            ask_via_queue(shared, peer, channel.dialect(), state).await
+        }
+        question => ask_at_once(shared, peer, channel.dialect(), question).await,
+    };
+    match answer {
+        Some(StreamAnswer::Send(message)) => channel.send(message).await,
+        Some(StreamAnswer::SendState { records, merge }) => {
+            send_state(channel, shared, peer, records, merge).await
+        }
+        Some(StreamAnswer::Close) | None => Ok(()),
+    }
+}
+
+/// Answers a push/pull with this node's state from before the merge, then merges the peer's state.
+async fn send_state(
+    channel: &mut Channel<impl ReadWrite>,
+    shared: &Shared,
+    peer: &Peer,
+    records: Vec<SnapshotRecord>,
+    state: RemoteState,
+) -> Result<(), ChannelError> {
+    let began = Instant::now();
+    let sending = async {
+        match own_state(shared, channel.dialect(), state.from.clone(), state.join, records) {
+            Ok(own) => channel.send(own).await,
+            Err(error) => channel.send_error(&error.to_string()).await.and(Err(error)),
+        }
+    };
+    let sent = catch_panic(sending, |error| error).await;
+    if sent.is_ok() {
+        channel.meter_push_pull(began);
+    }
+    #[cfg(feature = "encryption")]
+    if let Some(newcomer) =
+        shared.keys.as_ref().and_then(|keys| crate::keys::newcomer(keys, channel, &state))
+    {
+        shared.commands.tell(Command::SendPrimaryKey(newcomer)).await;
+    }
+    let peer = peer.clone();
+    let state = sent.is_ok().then_some(state);
+    shared.commands.queue(|machine, now| machine.finish_push_pull(peer, state, now)).await;
+    sent
+}
+
+/// Returns the state machine's answer to a push/pull, which may wait in the queue. Returns `None` after shutdown.
+///
+/// Only the time in the queue has a limit. A delegate that needs longer to decide would otherwise make each attempt
+/// end as "busy".
+async fn ask_via_queue(
+    shared: &Shared,
+    peer: &Peer,
+    dialect: Dialect,
+    state: RemoteState,
+) -> Option<StreamAnswer> {
+    let max_wait = match dialect {
+        // A native peer can be asked to retry, so it waits only for a short time. In Go's format, the answer is
+        // only an error text, and the join of the peer fails.
+        Dialect::Native => shared.context.timeout / 30,
+        Dialect::Hashicorp => shared.context.timeout / 3,
+    };
+    let excess = StreamQuestion::excess(&state);
+    let (reply, answer) = oneshot::channel();
+    let (started, mut start) = oneshot::channel();
+    let question = StreamQuestion::PushPull(state);
+    let question = Question { peer: peer.clone(), dialect, question, reply };
+    shared.commands.tell(Command::ServePushPull(QueuedPushPull { question, started })).await;
+    if timeout(max_wait, &mut start).await.is_err() {
+        // The start may have come just after the timeout.
+        start.close();
+        if start.try_recv().is_err() {
+            return ask_at_once(shared, peer, dialect, excess).await;
+        }
+    }
+    answer.await.ok()
+}
+
+/// Returns the state machine's answer to a request. Returns `None` after shutdown.
+async fn ask_at_once(
+    shared: &Shared,
+    peer: &Peer,
+    dialect: Dialect,
+    question: StreamQuestion,
+) -> Option<StreamAnswer> {
+    let (reply, answer) = oneshot::channel();
+    let question = Question { peer: peer.clone(), dialect, question, reply };
+    shared.commands.queue(|machine, now| question.answer(machine, now)).await;
+    answer.await.ok()
+}

@@ -1,0 +1,37 @@
+//! The limit on inbound streams with reliable messages and requests.
+
+use memberlist_protocol::DropReason;
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+/// Limits the streams with messages. They can wait for a slow application, so they do not use the protocol's streams.
+pub(crate) struct MessageSlots {
+    free: Semaphore,
+    total: usize,
+}
+
+impl MessageSlots {
+    pub(crate) fn new(total: usize) -> Self {
+        let total = total.min(Semaphore::MAX_PERMITS);
+        Self { free: Semaphore::new(total), total }
+    }
+
+    pub(crate) fn take(&self) -> Option<SemaphorePermit<'_>> {
+        self.free.try_acquire().ok()
+    }
+
+    pub(crate) fn used(&self) -> usize {
+        self.total - self.free.available_permits()
+    }
+
+    /// Returns whether a stream may wait for another message. Half of the slots stay free for other senders.
+    pub(crate) fn allow_reuse(&self) -> bool {
+        self.used() <= self.total / 2
+    }
+}
+
+/// The state of a stream after a message.
+pub(crate) enum Outcome {
+    Kept,
+    /// The stream ends. A rejected message has a reason.
+    Ended(Option<DropReason>),
+}

@@ -1,0 +1,209 @@
+//! The methods that report on a node and its members.
+//!
+//! For the state machine, a lockout looks like a cut route. So `explain` and `health` add keys and certificates to its findings.
+
+use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use memberlist_protocol::{Explanation, Finding, Health, Membership, NodeId, NodeState, Stats};
+use memberlist_transport::Transport;
+
+use super::Memberlist;
+use crate::command::Command;
+use crate::error::{Closed, PingError};
+use crate::metrics::sample::Drops;
+
+/// # Diagnosis
+impl<T: Transport> Memberlist<T> {
+    /// Explains the [`health_score`](Self::health_score) of this node.
+    ///
+    /// The report contains the causes of changes, stalls of this process, and whether packets arrive at all.
+    ///
+    /// # Errors
+    /// Fails after shutdown.
+    pub async fn health(&self) -> Result<Health, Closed> {
+        let (mut health, is_outside) = self.commands().call(health_and_side).await?;
+        let cause = self.own_certificate().or_else(|| self.lockout(None).filter(|_| is_outside));
+        replace_causes(&mut health.findings, cause);
+        Ok(health)
+    }
+
+    /// Returns the health score of this node: 0 is healthy, above 0 is degraded.
+    ///
+    /// A degraded node probes `score + 1` times more slowly.
+    pub fn health_score(&self) -> u32 {
+        self.inner.shared.health.load(Ordering::Relaxed)
+    }
+
+    /// Explains why a member is in its state.
+    ///
+    /// The explanation contains:
+    ///
+    /// - when the last message of the member arrived;
+    /// - the results of this node's probes, for each leg: direct, indirect and over a stream;
+    /// - the members that suspect it, and when the suspicion expires;
+    /// - conclusions, such as a route that works in one direction only.
+    ///
+    /// The [`Display`](std::fmt::Display) of the explanation is a string for operators. Returns `None` if this node has
+    /// no record of a member with this name.
+    ///
+    /// ```no_run
+    /// # async fn example<T: memberlist::Transport>(node: memberlist::Memberlist<T>) -> Result<(), Box<dyn std::error::Error>> {
+    /// if let Some(why) = node.explain("cache-7").await? {
+    ///     println!("{why}");
+    /// }
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// Fails after shutdown.
+    pub async fn explain(&self, name: &str) -> Result<Option<Explanation>, Closed> {
+        let name = name.to_owned();
+        let found = self.commands().call(move |machine, now| machine.explain(&name, now)).await?;
+        let Some(found) = found else { return Ok(None) };
+        let mut explanation = self.inner.shared.large_packets.explain(found);
+        let Explanation { member, tombstone, findings, .. } = &mut explanation;
+        let is_alive = member.as_ref().is_some_and(|member| member.state == NodeState::Alive);
+        let node = member.as_ref().map(|it| &it.node).or(tombstone.as_ref().map(|it| &it.node));
+        if let Some(node) =
+            node.filter(|_| !is_alive || findings.iter().any(Finding::blames_network))
+        {
+            replace_causes(
+                findings,
+                self.lockout(Some(node.addr)).or_else(|| self.own_certificate()),
+            );
+        }
+        Ok(Some(explanation))
+    }
+
+    /// Pings a live member with a packet and returns the round-trip time.
+    ///
+    /// # Errors
+    /// Fails if the name is not that of a live member, or the member does not answer within
+    /// [`probe_timeout`](memberlist_protocol::Config::probe_timeout).
+    pub async fn ping(&self, name: &str) -> Result<Duration, PingError> {
+        self.check_open()?;
+        let peer = self.live_peer(name).ok_or_else(|| PingError::NotAMember(name.to_owned()))?;
+        let addr = peer.addr;
+        match self.commands().ask(|reply| Command::Ping(peer, reply)).await? {
+            Some(rtt) => Ok(rtt),
+            None => {
+                let (name, timeout) = (name.to_owned(), self.settings().await?.probe_timeout);
+                Err(PingError::NoAnswer { name, addr, timeout })
+            }
+        }
+    }
+
+    /// Returns the last round-trip time of each known member that has answered a direct ping of this node.
+    ///
+    /// [`explain`](Self::explain) has the same value for one member.
+    ///
+    /// # Errors
+    /// Fails after shutdown.
+    pub async fn round_trips(&self) -> Result<Vec<(NodeId, Duration)>, Closed> {
+        self.commands().call(|machine, _| machine.round_trips().collect()).await
+    }
+
+    /// Returns the counters of this node.
+    ///
+    /// # Errors
+    /// Fails after shutdown.
+    pub async fn stats(&self) -> Result<Stats, Closed> {
+        self.commands().call(|machine, _| *machine.stats()).await
+    }
+
+    /// Returns what this node has dropped since its start.
+    pub fn drops(&self) -> Drops {
+        self.inner.shared.context.drops.snapshot()
+    }
+
+    /// Returns the number of user messages that were dropped because the application was slow.
+    ///
+    /// Only messages that arrive in packets are dropped.
+    pub fn messages_dropped(&self) -> u64 {
+        self.drops().messages
+    }
+
+    /// Returns the number of application states that were dropped because the delegate was slow.
+    ///
+    /// States are dropped when [`max_waiting_state_bytes`](Config::max_waiting_state_bytes) of them are
+    /// queued.
+    pub fn user_states_dropped(&self) -> u64 {
+        self.drops().user_states
+    }
+
+    /// Returns the number of ping results that were dropped because the delegate was slow.
+    pub fn ping_results_dropped(&self) -> u64 {
+        self.drops().ping_results
+    }
+
+    /// Returns the number of outgoing packets that were dropped because the network had no room for them.
+    ///
+    /// A transport may drop further packets, which it counts itself.
+    pub fn packets_dropped(&self) -> u64 {
+        self.drops().packets
+    }
+
+    /// Returns the number of packets that this node sent over a stream, because they were too large for the path to the
+    /// member.
+    ///
+    /// See [`safe_packet_bytes`](memberlist_transport::Transport::safe_packet_bytes).
+    pub fn packets_rerouted(&self) -> u64 {
+        self.inner.shared.context.drops.snapshot().rerouted
+    }
+
+    /// Returns the number of inbound streams that were closed or rejected because of a limit.
+    ///
+    /// The limits are [`max_inbound_streams`](Config::max_inbound_streams) and
+    /// [`max_buffered_stream_bytes`](Config::max_buffered_stream_bytes). Push/pulls that were asked to retry
+    /// are counted in [`Stats::joins_deferred`] instead.
+    pub fn streams_refused(&self) -> u64 {
+        self.drops().streams
+    }
+
+    /// Returns the number of repeated reliable messages that this node did not deliver a second time.
+    pub fn messages_repeated(&self) -> u64 {
+        self.inner.shared.context.drops.snapshot().repeated
+    }
+
+    fn own_certificate(&self) -> Option<Finding> {
+        self.transport().certificate_status()?.problem.map(|text| Finding::Certificate(text.into()))
+    }
+
+    /// Returns the latest key mismatch or certificate rejection with this peer, or with any.
+    fn lockout(&self, peer: Option<SocketAddr>) -> Option<Finding> {
+        #[cfg(feature = "encryption")]
+        if let Some(text) =
+            self.inner.shared.keys.as_ref().and_then(|keys| keys.describe_mismatch(peer))
+        {
+            return Some(Finding::WrongKey(text.into()));
+        }
+        let mut rejections = self.transport().certificate_status()?.rejections.into_iter();
+        let (ip, text) = rejections.rfind(|(ip, _)| peer.is_none_or(|peer| peer.ip() == *ip))?;
+        Some(Finding::Certificate(format!("a connection with {ip} failed: {text}").into()))
+    }
+}
+
+/// Returns the health of the state machine, and whether a lockout counts against this node.
+///
+/// It counts against the smaller side, so that one outdated member does not make all others unhealthy.
+fn health_and_side(machine: &mut Membership, now: Instant) -> (Health, bool) {
+    let health = machine.health(now);
+    let count = |state| {
+        let members = machine.members().map(|it| it.state);
+        let reaped = machine.tombstones().map(|it| it.state);
+        members.chain(reaped).filter(|it| *it == state).count()
+    };
+    let failed = count(NodeState::Suspect) + count(NodeState::Dead);
+    let is_outside = count(NodeState::Alive) <= failed.max(1)
+        || health.findings.iter().any(Finding::blames_network);
+    (health, is_outside)
+}
+
+fn replace_causes(findings: &mut Vec<Finding>, cause: Option<Finding>) {
+    if let Some(cause) = cause {
+        findings.retain(|finding| !finding.blames_network());
+        findings.insert(0, cause);
+    }
+}

@@ -1,0 +1,228 @@
+//! The methods that start a node, join, leave and stop it.
+
+#[cfg(feature = "net")]
+use std::net::ToSocketAddrs;
+use std::sync::Arc;
+use std::time::Duration;
+
+use memberlist_transport::{Transport, lock};
+use tokio::time::{Instant, sleep};
+
+use super::Memberlist;
+use super::builder::Builder;
+use super::join::parse_seed;
+use super::weak::WeakMemberlist;
+use crate::command::Command;
+use crate::config::Config;
+use crate::error::{
+    Closed, JoinError, LeaveError, ReconfigureError, SeedError, SeedResult, StartError,
+};
+use crate::seeds::Seeds;
+
+/// The interval at which a leaving node checks whether its broadcasts have been sent.
+const LEAVE_CHECK_INTERVAL: Duration = Duration::from_millis(5);
+
+/// # Start on UDP and TCP
+#[cfg(feature = "net")]
+impl Memberlist {
+    /// Starts a node on UDP and TCP at this address. Port 0 selects a free port.
+    ///
+    /// The transport has its default settings. For others, bind a [`NetTransport`](crate::net::NetTransport) and pass it
+    /// to [`start`](Self::start). A host name instead of an IP address blocks this thread until it is resolved.
+    ///
+    /// ```
+    /// use memberlist::{Config, Memberlist};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let node: Memberlist = Memberlist::bind("127.0.0.1:0", Config::lan("a")).await?;
+    /// # node.shutdown().await;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// Fails if the address or a setting cannot be used.
+    pub async fn bind(addr: impl ToSocketAddrs, config: Config) -> Result<Self, StartError> {
+        Builder::new(config).bind(addr).await
+    }
+}
+
+/// # Start, join and stop
+impl<T: Transport> Memberlist<T> {
+    /// Starts a node that uses this transport. The node has no other members until it joins a cluster.
+    ///
+    /// To set a delegate, use [`Builder`].
+    ///
+    /// # Errors
+    /// Fails if a setting cannot be used.
+    pub async fn start(transport: T, config: Config) -> Result<Self, StartError> {
+        Builder::new(config).start(transport).await
+    }
+
+    /// Joins a cluster through *seeds*, which are addresses of some of its members.
+    ///
+    /// Pass one [`SocketAddr`] or string, or several of either. All seeds are tried at the same time, and each has its own
+    /// result. A string is written as `[name/]host[:port]`. The host is an IP address or a host name. The default port is
+    /// [`Config::default_port`]. The name is optional, and says which node is expected at the address.
+    ///
+    /// A host name may have many addresses, of which up to 256 are used. The node contacts three of them at first, in
+    /// random order. It contacts further addresses only if they belong to no known member. See [the
+    /// manual](crate::guide::operating#names-with-many-addresses).
+    ///
+    /// If a seed is busy, it sends a retry delay and the addresses of other members. The node makes up to ten attempts,
+    /// the last one within three times [`stream_timeout`](memberlist_protocol::Config::stream_timeout).
+    ///
+    /// If this node has left the cluster, a join makes it alive again.
+    ///
+    /// Link-local IPv6 addresses (`fe80::…`) do not work: they are valid on one interface only, and members
+    /// pass addresses on.
+    ///
+    /// ```no_run
+    /// # async fn example<T: memberlist::Transport>(node: memberlist::Memberlist<T>) -> Result<(), Box<dyn std::error::Error>> {
+    /// for seed in node.join(["10.0.0.1", "seed.example.com:8000", "[2001:db8::1]:7946"]).await? {
+    ///     println!("{}: joined {}", seed.seed, seed.is_joined());
+    /// }
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// When this method returns, this node has the list of members. The other members learn about this node a
+    /// moment later. The first node of a cluster may reach only itself. That is no error, and
+    /// [`SeedResult::is_own`] reports it.
+    ///
+    /// A node may restart at another address before the cluster has detected its failure. Its name is then still in
+    /// use, and the join is repeated until the name is free.
+    ///
+    /// # Errors
+    /// Fails if no seed admits this node. Each attempt has its reason, such as
+    /// [`ExchangeError::Rejected`](memberlist_protocol::ExchangeError::Rejected).
+    pub async fn join<Form>(&self, seeds: impl Seeds<Form>) -> Result<Vec<SeedResult>, JoinError> {
+        self.join_all(seeds.into_texts(), false).await
+    }
+
+    /// Leaves the cluster. The other members then report this node as left, not as failed.
+    ///
+    /// This method waits until the leave message and all accepted broadcasts have been sent. Until it is shut down, the
+    /// node still answers other members, but no node can join the cluster through it. The node itself may join again.
+    ///
+    /// # Errors
+    /// Returns [`LeaveError::Timeout`] if the leave message was not sent within the timeout, and
+    /// [`LeaveError::BroadcastsUnsent`] if some broadcasts were not. The node has left in both cases.
+    pub async fn leave(&self, timeout: Duration) -> Result<(), LeaveError> {
+        // `None` means that the sum is too large for an `Instant`. There is no deadline then.
+        let deadline = Instant::now().checked_add(timeout);
+        let leaving = self.commands().ask(Command::Leave);
+        match tokio::time::timeout(timeout, leaving).await {
+            Ok(done) => done?,
+            Err(_) => return Err(LeaveError::Timeout(timeout)),
+        }
+        loop {
+            match self.commands().call(|machine, _| machine.unsent_broadcasts()).await? {
+                0 => return Ok(()),
+                unsent if deadline.is_some_and(|deadline| deadline <= Instant::now()) => {
+                    return Err(LeaveError::BroadcastsUnsent { unsent, timeout });
+                }
+                _ => sleep(LEAVE_CHECK_INTERVAL).await,
+            }
+        }
+    }
+
+    /// Stops the node and closes its transport, without a leave message.
+    ///
+    /// This method waits until the port is free. Further calls do nothing.
+    pub async fn shutdown(&self) {
+        // An error means that the node is shut down already.
+        let _ = self.commands().ask(Command::Shutdown).await;
+        self.inner.lanes.clear();
+        self.inner.transport.close().await;
+    }
+
+    /// Replaces the list of [`Config::seeds`](crate::Config::seeds).
+    ///
+    /// The node joins the new seeds at once, unless it has left. [`seed_results`](Self::seed_results) waits for this
+    /// attempt. An empty list ends all retries and checks.
+    ///
+    /// # Errors
+    /// Fails if a seed is not written as `[name/]host[:port]`. The former seeds then stay.
+    pub fn set_seeds<Form>(&self, seeds: impl Seeds<Form>) -> Result<(), SeedError> {
+        let seeds = seeds.into_texts();
+        for seed in &seeds {
+            parse_seed(seed, self.inner.config.default_port)?;
+        }
+        self.inner.use_seeds(seeds);
+        Ok(())
+    }
+
+    /// Returns the results of the latest attempt to join [`Config::seeds`](crate::Config::seeds).
+    ///
+    /// The node makes the first attempt when it starts. This method waits until that attempt has ended. Without seeds,
+    /// the list is empty. Do not call [`join`](Self::join) with the same seeds, because the node would join them twice.
+    ///
+    /// # Errors
+    /// Fails after shutdown.
+    pub async fn seed_results(&self) -> Result<Vec<SeedResult>, Closed> {
+        self.check_open()?;
+        loop {
+            let changed = self.inner.seed_results_changed.notified();
+            if let Some(results) = &lock(&self.inner.seed_tasks).results {
+                return Ok(results.clone());
+            }
+            tokio::select! {
+                biased;
+                () = changed => {}
+                () = self.inner.alive.closed() => return Err(Closed),
+            }
+        }
+    }
+
+    /// Ends this node's reconnects to a dead member, such as one that an operator has removed for good.
+    ///
+    /// Seed checks also skip its address. The member can still return by its own join, or through other members that
+    /// reconnect. The call has no effect on a member in another state.
+    ///
+    /// # Errors
+    /// Fails after shutdown.
+    pub async fn stop_reconnecting(&self, name: &str) -> Result<(), Closed> {
+        let name = name.to_owned();
+        self.commands().call(move |machine, _| machine.stop_reconnecting(&name)).await
+    }
+
+    /// Returns a handle that does not keep this node running.
+    ///
+    /// A node owns its [`Delegate`](crate::Delegate). So a delegate that stores a `Memberlist` keeps its own node running
+    /// until [`shutdown`](Self::shutdown). Store this handle instead.
+    pub fn downgrade(&self) -> WeakMemberlist<T> {
+        WeakMemberlist(Arc::downgrade(&self.inner))
+    }
+
+    /// Returns the current settings of the protocol.
+    ///
+    /// To change them, see [`reconfigure`](Self::reconfigure).
+    ///
+    /// # Errors
+    /// Fails after shutdown.
+    pub async fn settings(&self) -> Result<memberlist_protocol::Config, Closed> {
+        self.commands().call(|machine, _| machine.config().clone()).await
+    }
+
+    /// Changes settings of the protocol while the node runs.
+    ///
+    /// Intervals, timeouts and multipliers can be changed. Probing, gossip and exchanges can be enabled
+    /// and disabled. Start from the current [`settings`](Self::settings).
+    ///
+    /// ```no_run
+    /// # async fn example<T: memberlist::Transport>(node: memberlist::Memberlist<T>) -> Result<(), Box<dyn std::error::Error>> {
+    /// let mut settings = node.settings().await?;
+    /// settings.probe_interval = std::time::Duration::from_secs(2);
+    /// node.reconfigure(settings).await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// Fails if a setting is invalid, or a changed setting needs a restart. Then no setting changes.
+    pub async fn reconfigure(
+        &self,
+        settings: memberlist_protocol::Config,
+    ) -> Result<(), ReconfigureError> {
+        Ok(self.commands().call(|machine, now| machine.reconfigure(settings, now)).await??)
+    }
+}

@@ -1,0 +1,103 @@
+//! The methods that read the members, and change this node's own record.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use memberlist_protocol::{Member, NodeState, Tombstone};
+use memberlist_transport::Transport;
+
+use super::Memberlist;
+use crate::command::Command;
+use crate::error::{Closed, UpdateError};
+
+/// # Members
+impl<T: Transport> Memberlist<T> {
+    /// Returns the live members, sorted by name.
+    ///
+    /// These are the alive and the suspect members, including this node.
+    pub fn members(&self) -> Vec<Member> {
+        self.inner.shared.hub.live_members()
+    }
+
+    /// Returns the members that are alive and not suspect, sorted by name.
+    pub fn alive_members(&self) -> Vec<Member> {
+        let all = self.inner.shared.hub.members();
+        all.iter().filter(|member| member.state == NodeState::Alive).cloned().collect()
+    }
+
+    /// Returns all known members, sorted by name.
+    ///
+    /// Dead members and members that left are included until they are [forgotten](crate::Event::Forgotten).
+    /// The list is shared: repeated calls are cheap while nothing changes.
+    pub fn known_members(&self) -> Arc<[Member]> {
+        self.inner.shared.hub.members()
+    }
+
+    /// Returns the member with this name, whatever its state.
+    ///
+    /// Returns `None` if the member is unknown or was forgotten: see [`tombstone`](Self::tombstone).
+    pub fn member(&self, name: &str) -> Option<Member> {
+        self.inner.shared.hub.member(name)
+    }
+
+    /// Returns the number of live members, including this node.
+    pub fn member_count(&self) -> usize {
+        self.inner.shared.hub.live_count()
+    }
+
+    /// Returns when and why a forgotten member left or failed.
+    ///
+    /// A member is forgotten after it has been dead or left for
+    /// [`gossip_to_the_dead_time`](memberlist_protocol::Config::gossip_to_the_dead_time). Returns `None` if
+    /// the member was never forgotten, has returned, or is not among the last
+    /// [`max_tombstones`](memberlist_protocol::Config::max_tombstones).
+    ///
+    /// # Errors
+    /// Fails after shutdown.
+    pub async fn tombstone(&self, name: &str) -> Result<Option<Tombstone>, Closed> {
+        let name = name.to_owned();
+        self.commands().call(move |machine, _| machine.tombstone(&name).cloned()).await
+    }
+
+    /// Returns this node's name.
+    pub fn name(&self) -> &str {
+        self.inner.shared.context.own.as_str()
+    }
+
+    /// Returns the address that this node advertises to other members.
+    pub fn addr(&self) -> SocketAddr {
+        self.inner.transport.advertise_addr()
+    }
+
+    /// Returns this node as it is announced to the cluster.
+    pub fn local_member(&self) -> Option<Member> {
+        self.member(self.name())
+    }
+
+    /// Returns this node as it is announced to the cluster.
+    #[deprecated(note = "renamed to `local_member`")]
+    pub fn own(&self) -> Option<Member> {
+        self.local_member()
+    }
+
+    /// Changes the meta of this node and announces it to the cluster.
+    ///
+    /// This method waits until the announcement has been sent as often as every update, or until a newer announcement
+    /// replaces it. If no other member is alive, it returns at once, and later members receive the meta when they join.
+    /// For a time limit like that of Go's `UpdateNode`, use `tokio::time::timeout`. If the future is dropped, the meta stays
+    /// changed, and the node continues to announce it.
+    ///
+    /// # Errors
+    /// Fails if the meta is too long. Then nothing changes.
+    pub async fn update_meta(&self, meta: impl Into<Bytes>) -> Result<(), UpdateError> {
+        let meta = meta.into();
+        let sent = self.commands().ask(|reply| Command::UpdateMeta(meta, reply)).await??;
+        Ok(sent.await.map_err(|_| Closed)?)
+    }
+
+    /// Returns the transport that this node was started with.
+    pub fn transport(&self) -> &T {
+        &self.inner.transport
+    }
+}

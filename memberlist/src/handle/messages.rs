@@ -1,0 +1,227 @@
+//! The methods that send messages and requests of the application.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use memberlist_protocol::{BroadcastError, Membership, Peer, Priority, Relation};
+use memberlist_transport::Transport;
+use tokio::time::sleep;
+
+use super::{Inner, Memberlist};
+use crate::error::{Closed, SendError};
+use crate::exchange::reliable::{self, MessageId};
+use crate::exchange::request::{self, RequestError};
+use crate::stream::open::destination;
+
+/// # Messages and requests
+impl<T: Transport> Memberlist<T> {
+    /// Sends a message to the applications of all other members.
+    ///
+    /// The members pass the message on. Each application receives it once, usually within 100 ms. Messages
+    /// have no order. Delivery is best effort, but a member rarely misses a message; see also
+    /// [`send_reliable`](Self::send_reliable).
+    ///
+    /// [`user_broadcast_bytes_per_second`](memberlist_protocol::Config::user_broadcast_bytes_per_second) limits the total
+    /// rate of all senders in a cluster, and [the manual](crate::guide::dissemination#user-broadcasts) has the formula.
+    /// Above the rate, this method waits for room, which slows a fast sender down. If the future is dropped while it
+    /// waits, nothing is sent.
+    ///
+    /// If there is no other member, broadcasts are queued. They are sent to each member that joins within 10 s after
+    /// the first new member. Only the newest 64 KiB are kept.
+    ///
+    /// In Go's format, members do not pass broadcasts on, and a broadcast does not name its sender. This node sends the
+    /// broadcast to each member itself, in rare cases more than once. In a mixed cluster, a member may receive a
+    /// broadcast in both formats.
+    ///
+    /// The payload is owned or static, since it is not copied. Pass a borrowed string as `text.to_owned()`.
+    ///
+    /// # Errors
+    /// Fails if the message does not fit into a packet, or this node has left.
+    pub async fn broadcast(&self, payload: impl Into<Bytes>) -> Result<(), SendError> {
+        self.broadcast_with(payload, Relation::Unique, Priority::Normal).await
+    }
+
+    /// Sends a [`broadcast`](Self::broadcast) with a priority. It can replace older broadcasts that are still queued.
+    ///
+    /// The relation selects the queued broadcasts that the new one replaces: those with the same name, or those for
+    /// which a function returns true.
+    ///
+    /// # Errors
+    /// The same as for [`broadcast`](Self::broadcast).
+    pub async fn broadcast_with(
+        &self,
+        payload: impl Into<Bytes>,
+        relation: Relation<Arc<str>>,
+        priority: Priority,
+    ) -> Result<(), SendError> {
+        let (payload, mut relation) = (payload.into(), relation);
+        let _turn = self.inner.broadcast_turn.lock().await;
+        loop {
+            let payload = payload.clone();
+            // Without room in the queue, the relation comes back for the next attempt.
+            let broadcast = move |machine: &mut Membership, now| match machine.broadcast_delay(now)
+            {
+                Some(delay) => Err((relation, delay)),
+                None => Ok(machine.broadcast(&payload, relation, priority, now)),
+            };
+            let delay;
+            (relation, delay) = match self.commands().call(broadcast).await? {
+                Ok(result) => return Ok(result?),
+                Err(later) => later,
+            };
+            self.unless_closed(sleep(delay)).await?;
+        }
+    }
+
+    /// Notifies the node that [`Delegate::has_broadcasts`](crate::Delegate::has_broadcasts) now returns true.
+    ///
+    /// # Errors
+    /// Fails after shutdown.
+    pub async fn broadcasts_available(&self) -> Result<(), Closed> {
+        self.commands().queue(Membership::user_broadcasts_available).await;
+        self.check_open()
+    }
+
+    /// Sends a message to one member in one packet. Delivery is best effort.
+    ///
+    /// # Errors
+    /// Fails if the message does not fit into a packet, or the name is not that of a live member.
+    pub async fn send(&self, name: &str, payload: impl Into<Bytes>) -> Result<(), SendError> {
+        self.check_open()?;
+        let to = self.live_peer(name).ok_or_else(|| SendError::NotAMember(name.to_owned()))?;
+        self.send_to(to, payload).await
+    }
+
+    /// Sends a message to any address in one packet, as [`send`](Self::send) does.
+    ///
+    /// # Errors
+    /// Fails if the message does not fit into a packet, or the address has port 0 or an unspecified IP address.
+    pub async fn send_to(
+        &self,
+        to: impl Into<Peer>,
+        payload: impl Into<Bytes>,
+    ) -> Result<(), SendError> {
+        let (to, payload): (Peer, Bytes) = (to.into(), payload.into());
+        if to.addr.port() == 0 || to.addr.ip().is_unspecified() {
+            return Err(SendError::NoAddress(to.addr));
+        }
+        // The state machine has one size limit for all peers, but the packets to this peer may have to be smaller.
+        let room = self.inner.transport.max_packet_bytes(&destination(&to));
+        let send = move |machine: &mut Membership, _| {
+            let missing = machine.config().max_packet_bytes.saturating_sub(room);
+            let limit = machine.max_user_message_bytes().saturating_sub(missing);
+            match payload.len() {
+                len if len > limit => Err(BroadcastError::TooLarge { len, limit }),
+                _ => machine.send(to, payload),
+            }
+        };
+        Ok(self.commands().call(send).await??)
+    }
+
+    /// Sends a message of at most 20 MiB to one member over a stream.
+    ///
+    /// This method waits until the message is in the queue of the member's application. So a slow application
+    /// slows the sender down. At most 32 messages to one member are on their way, and further calls wait.
+    ///
+    /// **Do not await this method in the loop that reads messages.** If two nodes do so, and both queues are full, each
+    /// waits for the other without end. Use [`request`](Self::request) for answers, or send from another task. A message
+    /// that waits for longer than `stream_timeout` is logged, and counts in `memberlist.messages.delayed`.
+    ///
+    /// The receiver gets the sender's name, and delivers the message once: see
+    /// [`UserMessage::origin`](crate::UserMessage::origin). If a stream breaks without a receipt, the message
+    /// is sent again for up to [`stream_timeout`](memberlist_protocol::Config::stream_timeout) after the first break.
+    ///
+    /// Members of Go memberlist receive the message without a name, and in one attempt only. When this method returns,
+    /// they have read the message, but their application may not have it yet. Similar limits apply to members of
+    /// [older releases](crate::guide::upgrading).
+    ///
+    /// # Errors
+    /// Fails if the member could not be reached, or did not confirm the message. It may have received the message in
+    /// spite of the error. To send the message again without a second delivery, use
+    /// [`send_reliable_with_id`](Self::send_reliable_with_id).
+    pub async fn send_reliable(
+        &self,
+        name: &str,
+        payload: impl Into<Bytes>,
+    ) -> Result<(), SendError> {
+        self.send_over_stream(name, None, payload.into()).await
+    }
+
+    /// Sends a message as [`send_reliable`](Self::send_reliable) does, with an identifier from the caller.
+    ///
+    /// After an error, the same message may be sent again with the same identifier. It is delivered once.
+    ///
+    /// A member remembers the identifiers of the last 65,536 delivered messages. Above that, the sender with
+    /// the most identifiers loses its oldest one. A restarted member remembers none.
+    ///
+    /// ```no_run
+    /// # async fn example<T: memberlist::Transport>(node: memberlist::Memberlist<T>) {
+    /// let id = node.new_message_id();
+    /// while let Err(error) = node.send_reliable_with_id("db-3", id, "order 17").await {
+    ///     println!("{error}");
+    ///     tokio::time::sleep(std::time::Duration::from_secs(10)).await;
+    /// }
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// The same as for [`send_reliable`](Self::send_reliable).
+    pub async fn send_reliable_with_id(
+        &self,
+        name: &str,
+        id: MessageId,
+        payload: impl Into<Bytes>,
+    ) -> Result<(), SendError> {
+        self.send_over_stream(name, Some(id), payload.into()).await
+    }
+
+    /// Returns a new, unique identifier for a message.
+    pub fn new_message_id(&self) -> MessageId {
+        self.inner.shared.reliable.new_id()
+    }
+
+    /// Sends a request to the application of a live member, and returns its answer.
+    ///
+    /// The member reads requests from the queue of [`Builder::requests`](crate::Builder::requests). The member may be
+    /// this node. The request is delivered at most once. The payload has at most 20 MiB less 517 bytes.
+    ///
+    /// `timeout` covers the whole call. At most 32 requests and reliable messages to one member are on their way, and
+    /// further calls wait. TCP and QUIC also end a stream after their own `stream_timeout`, 5 min by default.
+    ///
+    /// [The manual](crate::guide::applications#requests) has an example.
+    ///
+    /// # Errors
+    /// [`RequestError`] lists the cases. Go nodes have no handler, and neither have some
+    /// [older releases](crate::guide::upgrading).
+    pub async fn request(
+        &self,
+        name: &str,
+        payload: impl Into<Bytes>,
+        timeout: Duration,
+    ) -> Result<Bytes, RequestError> {
+        let Inner { transport, shared, lanes, .. } = &*self.inner;
+        self.unless_closed(request::send(
+            &**transport,
+            shared,
+            lanes,
+            name,
+            payload.into(),
+            timeout,
+        ))
+        .await?
+    }
+
+    async fn send_over_stream(
+        &self,
+        name: &str,
+        id: Option<MessageId>,
+        payload: Bytes,
+    ) -> Result<(), SendError> {
+        self.check_open()?;
+        let to = self.live_peer(name).ok_or_else(|| SendError::NotAMember(name.to_owned()))?;
+        let Inner { transport, shared, lanes, .. } = &*self.inner;
+        self.unless_closed(reliable::send_reliable(&**transport, shared, lanes, to, id, payload))
+            .await?
+    }
+}

@@ -1,0 +1,164 @@
+//! The methods that follow the members, or wait for them.
+
+use std::time::Duration;
+
+use memberlist_protocol::{Member, MemberState, Membership};
+use memberlist_transport::{Backoff, Transport};
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
+
+use super::Memberlist;
+use crate::error::{Closed, WaitError};
+use crate::events::Notice;
+use crate::events::member_changes::MemberChanges;
+use crate::events::member_watch::MemberWatch;
+use crate::events::subscription::{Capacity, Subscription};
+
+/// The longest time between two checks whether the view has settled.
+const MAX_SETTLING_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+
+/// # Watching
+impl<T: Transport> Memberlist<T> {
+    /// Watches the live members.
+    ///
+    /// Use it if you need the current list and not each event. It shows neither member state nor quick restarts; see
+    /// [`member_changes`](Self::member_changes) for those.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let node = memberlist::Memberlist::bind("127.0.0.1:0", memberlist::Config::lan("a")).await?;
+    /// let mut watch = node.watch_members();
+    /// while let Some(members) = watch.changed().await {
+    ///     println!("{} members", members.len());
+    /// #   break;
+    /// }
+    /// # Ok(()) }
+    /// ```
+    pub fn watch_members(&self) -> MemberWatch {
+        MemberWatch::new(&self.inner.shared.hub)
+    }
+
+    /// Returns the changes of the set of live members that pass a filter. This node is a member too.
+    ///
+    /// Use it to keep one client or connection for each member. The stream starts with an insert for each current member.
+    /// A [restart](Member::run_id) is a removal and an insert, even if the member was never declared dead.
+    ///
+    /// The filter gets a member and its [state](Self::member_state), whenever one of them changes. It runs in the task
+    /// that reads the stream. For a slow reader, the changes of a member are combined. The state of a new member is empty
+    /// at first, so test for a key such as `ready`, and not for its absence.
+    ///
+    /// ```
+    /// use memberlist::MemberChange;
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let node = memberlist::Memberlist::bind("127.0.0.1:0", memberlist::Config::lan("a")).await?;
+    /// # node.set_state("ready", "").await?;
+    /// let mut ready = node.member_changes(|_, state| state.contains_key("ready"));
+    /// while let Some(change) = ready.next().await {
+    ///     match change {
+    ///         MemberChange::Insert(member) => println!("connect to {}", member.addr()),
+    ///         MemberChange::Update(member) => println!("{} has changed", member.id()),
+    ///         MemberChange::Remove(member) => println!("disconnect from {}", member.addr()),
+    ///     }
+    /// #   break;
+    /// }
+    /// # Ok(()) }
+    /// ```
+    pub fn member_changes(
+        &self,
+        filter: impl FnMut(&Member, &MemberState) -> bool + Send + 'static,
+    ) -> MemberChanges {
+        MemberChanges::new(self.inner.shared.hub.follow(), Box::new(filter))
+    }
+
+    /// Subscribes to the events of this node.
+    ///
+    /// The first event is a [snapshot](crate::Event::Snapshot) of the members at the time of this call. A member in the
+    /// snapshot has no `Joined` event of its own.
+    ///
+    /// Every subscriber receives every later event. If more than [`event_capacity`](crate::Config::event_capacity)
+    /// events wait, a new snapshot replaces them and reports how many events were missed.
+    pub fn subscribe(&self) -> Subscription {
+        let shared = &self.inner.shared;
+        let capacity = Capacity { events: self.inner.config.event_capacity, others: None };
+        Subscription(shared.hub.subscribe(capacity))
+    }
+
+    /// Waits until this node lists at least `count` live members, including itself.
+    ///
+    /// # Errors
+    /// Fails if that takes longer than `max_time`, or after shutdown.
+    pub async fn wait_for_members(
+        &self,
+        count: usize,
+        max_time: Duration,
+    ) -> Result<(), WaitError> {
+        self.check_open()?;
+        let mut watch = self.watch_members();
+        let enough = async {
+            while let Some(members) = watch.changed().await {
+                if members.len() >= count {
+                    return Ok(());
+                }
+            }
+            Err(WaitError::Closed(Closed))
+        };
+        match timeout(max_time, enough).await {
+            Ok(result) => result,
+            Err(_) => {
+                let found = self.member_count();
+                Err(WaitError::TooFew { found, wanted: count, waited: max_time })
+            }
+        }
+    }
+
+    /// Waits until other members have confirmed this node's list of live members.
+    ///
+    /// Call it after a join, before you divide work among the members. Three members must have exactly the same list, or
+    /// all others in a smaller cluster. This node also loads their [member state](Self::member_state) first. This usually
+    /// takes a few round trips. Members that join later change the list again, so
+    /// [follow](Self::member_changes) it afterwards.
+    ///
+    /// Running joins must end first, so a silent seed can delay the result by `stream_timeout`. In a cluster of up to four
+    /// members, a member that hangs delays it until the member is declared dead.
+    ///
+    /// A node without other members never settles. If no member can compare lists, as in Go's format or without
+    /// `delta_sync`, the list must stay unchanged for about six gossip intervals instead. In a mixed cluster, a member can
+    /// compare lists once it has exchanged a ping with this node.
+    ///
+    /// # Errors
+    /// Fails if that takes longer than `max_time`, or after shutdown.
+    pub async fn wait_until_settled(&self, max_time: Duration) -> Result<(), WaitError> {
+        let settling = async {
+            let mut backoff = Backoff::default();
+            while !self.commands().call(Membership::check_settled).await? {
+                sleep(backoff.next_delay().min(MAX_SETTLING_CHECK_INTERVAL)).await;
+            }
+            Ok(())
+        };
+        let unsettled =
+            |_| Err(WaitError::Unsettled { found: self.member_count(), waited: max_time });
+        timeout(max_time, settling).await.unwrap_or_else(unsettled)
+    }
+
+    /// Waits until the delegate has merged all states of other members that have arrived so far.
+    ///
+    /// Call this method after [`join`](Self::join), before the application uses its shared data. The state of the seed
+    /// arrives during the join. [`merge_remote_state`](crate::Delegate::merge_remote_state) is called for it in another task,
+    /// and may still run when `join` returns. If no state has arrived, this method returns at once.
+    ///
+    /// Do not wait for this method in a notification of the delegate: it returns only after the notification has ended.
+    ///
+    /// # Errors
+    /// Fails after shutdown.
+    pub async fn wait_for_remote_states(&self) -> Result<(), Closed> {
+        self.check_open()?;
+        let (fence, mut passed) = mpsc::channel(1);
+        self.inner.shared.hub.publish(Notice::Fence(fence));
+        // Nothing is ever sent, so this returns when the last clone of the sender is dropped.
+        passed.recv().await;
+        self.check_open()
+    }
+}

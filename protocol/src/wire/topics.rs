@@ -1,0 +1,26 @@
+//! The topics of requests on a stream. `docs/WIRE.md` has their layouts.
+//!
+//! A number is never used again, since older nodes may still send it.
+
+/// Requests about keys.
+pub const KEYS: u16 = 1;
+/// The exchange of the applications' states.
+pub const APP_STATE: u16 = 2;
+/// A step of a delta sync. See [`Membership::serve_sync`](crate::Membership::serve_sync).
+pub const SYNC: u16 = 3;
+/// The head of a reliable message.
+pub const RELIABLE: u16 = 4;
+/// The copy of a large packet.
+pub const LARGE_PACKET: u16 = 5;
+/// The request for a member's key status.
+pub const KEY_STATUS: u16 = 6;
+/// The challenge against replays, and its answer.
+pub const CHALLENGE: u16 = 7;
+/// A request of the application.
+pub const REQUEST: u16 = 8;
+/// The request for an idle stream. When the stream ends, the acceptor calls
+/// [`handle_watcher_end`](crate::Membership::handle_watcher_end), and the opener returns
+/// [`StreamResponse::Ended`](crate::StreamResponse::Ended).
+pub const IDLE: u16 = 9;
+/// A pull of member state. See [`Membership::serve_member_state`](crate::Membership::serve_member_state).
+pub const MEMBER_STATE: u16 = 10;
