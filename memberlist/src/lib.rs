@@ -17,7 +17,7 @@
 //! let node = Memberlist::bind("127.0.0.1:0", Config::lan("b")).await?;
 //! node.join(seed.addr()).await?;
 //! for member in node.members() {
-//!     println!("{} at {} is {}", member.id(), member.addr(), member.state);
+//!     println!("{} at {} is {}", member.name(), member.addr(), member.state);
 //! }
 //! # assert_eq!(node.member_count(), 2);
 //! # seed.shutdown().await;

@@ -50,7 +50,7 @@ pub enum Capability {
     AcceptsMoves = 1,
     /// The node accepts idle streams that show its end, and checks for others whether a process has exited.
     ShowsCrashes = 2,
-    /// The node checks the stamps of packets: see [`replay`](crate::replay).
+    /// The node checks the stamps of packets: see `docs/WIRE.md`.
     ChecksStamps = 3,
     /// The node stores and forwards [member state](crate::MemberState).
     SharesState = 4,

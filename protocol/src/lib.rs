@@ -11,6 +11,8 @@
 //! - [`message`]: the messages of the protocol. [`wire`]: their encodings.
 //! - [`Stats`]: all counters, including each drop with its [reason](DropReason).
 //!
+//! Items that this reference hides are shared by the crates of this library. They can change in any release.
+//!
 //! # Trust
 //!
 //! As in every SWIM implementation, a peer that can send packets is trusted: it may report any state of any member.
@@ -39,6 +41,7 @@ mod field_error;
 #[doc(hidden)]
 pub use config_serde as human;
 mod compact_instant;
+#[doc(hidden)]
 pub mod keys;
 #[cfg(feature = "serde")]
 mod member_serde;
@@ -51,6 +54,7 @@ mod observe;
 mod packet_kind;
 mod printable;
 mod rejection;
+#[doc(hidden)]
 pub mod replay;
 mod run_id;
 mod stats;

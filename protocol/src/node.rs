@@ -223,7 +223,7 @@ pub struct Node {
 }
 
 impl Node {
-    /// Creates a record without extensions. The address is stored in its [`canonical`] form.
+    /// Creates a record without extensions. An IPv4 address within IPv6 is stored as IPv4.
     pub fn new(id: NodeId, addr: SocketAddr, meta: Bytes, versions: Versions) -> Self {
         let extensions = Extensions::default();
         Self { id, addr: canonical(addr), meta, versions, wide_ipv4: false, extensions }
@@ -250,6 +250,7 @@ impl Node {
 
 /// Returns the canonical form of an address: no IPv4-mapped IPv6, no flow label, no scope.
 #[inline]
+#[doc(hidden)]
 pub fn canonical(addr: SocketAddr) -> SocketAddr {
     SocketAddr::new(canonical_ip(addr.ip()), addr.port())
 }

@@ -15,6 +15,7 @@ use std::fmt::{self, Write};
 /// assert_eq!(Shown("n1\nn2 is dead").to_string(), r"n1\nn2 is dead");
 /// ```
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[doc(hidden)]
 pub struct Shown<T>(pub T);
 
 impl<T: fmt::Display> fmt::Display for Shown<T> {

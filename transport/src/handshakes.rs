@@ -10,6 +10,7 @@ use crate::lock::lock;
 
 /// The inbound handshakes in progress.
 #[derive(Debug, Default)]
+#[doc(hidden)]
 pub struct Handshakes {
     next: u64,
     /// All handshakes, ordered by age, the oldest first.
@@ -37,6 +38,7 @@ impl Handshakes {
 
 /// The place of one handshake among the limited number.
 #[derive(Debug)]
+#[doc(hidden)]
 pub struct HandshakeSlot {
     handshakes: Arc<Mutex<Handshakes>>,
     id: u64,

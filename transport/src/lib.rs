@@ -6,9 +6,9 @@
 //! - [`Transport`] is the trait. Its documentation is the contract for implementations.
 //! - [`memory`] is a network inside the process, with delay, loss and partitions, for tests.
 //! - [`ip`], [`TimedStream`], [`concerns_one_peer`] and [`counters!`] are shared by transports over IP sockets.
-//! - [`pool`], [`PacketQueue`] and [`HandshakeSlot`] are shared by transports over connections.
-//! - The module `metrics` writes the counters of a transport to the `metrics` facade.
 //! - [`conformance`] checks an implementation against the contract.
+//!
+//! Items that this reference hides are shared by the crates of this library. They can change in any release.
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
@@ -25,10 +25,11 @@ pub mod ip;
 mod lock;
 pub mod memory;
 #[cfg(feature = "metrics")]
-#[cfg_attr(docsrs, doc(cfg(feature = "metrics")))]
+#[doc(hidden)]
 pub mod metrics;
 mod network_error;
 mod packet_queue;
+#[doc(hidden)]
 pub mod pool;
 mod rate_limit;
 mod timed_stream;

@@ -20,6 +20,7 @@ const BYTES_PER_PACKET: usize = 2048;
 
 /// The part of a queue that one connection uses. It is changed only under the queue's lock.
 #[derive(Clone, Debug, Default)]
+#[doc(hidden)]
 pub struct Share(Arc<UsedSpace>);
 
 impl Share {
@@ -46,6 +47,7 @@ struct Received {
 /// The received packets of all connections, in the order of arrival. One connection can fill a quarter at most, so a
 /// flood from one peer leaves room for the others.
 #[derive(Debug)]
+#[doc(hidden)]
 pub struct PacketQueue {
     limit: usize,
     limit_bytes: usize,

@@ -83,7 +83,7 @@ pub struct Config {
     /// If there is no room, one stream at a time may exceed the limit, in the order of arrival. The node ends a stream
     /// that gets no room within `stream_timeout`. It also ends a stream that exceeds the limit for half of
     /// `stream_timeout` while others wait. Both cases are counted in
-    /// [`streams_refused`](crate::Memberlist::streams_refused).
+    /// [`Drops::streams`](crate::Drops::streams).
     pub max_buffered_stream_bytes: usize,
     /// The number of user messages that are queued for the application. Default: 1,024.
     ///

@@ -118,55 +118,6 @@ impl<T: Transport> Memberlist<T> {
         self.inner.shared.context.drops.snapshot()
     }
 
-    /// Returns the number of user messages that were dropped because the application was slow.
-    ///
-    /// Only messages that arrive in packets are dropped.
-    pub fn messages_dropped(&self) -> u64 {
-        self.drops().messages
-    }
-
-    /// Returns the number of application states that were dropped because the delegate was slow.
-    ///
-    /// States are dropped when [`max_waiting_state_bytes`](Config::max_waiting_state_bytes) of them are
-    /// queued.
-    pub fn user_states_dropped(&self) -> u64 {
-        self.drops().user_states
-    }
-
-    /// Returns the number of ping results that were dropped because the delegate was slow.
-    pub fn ping_results_dropped(&self) -> u64 {
-        self.drops().ping_results
-    }
-
-    /// Returns the number of outgoing packets that were dropped because the network had no room for them.
-    ///
-    /// A transport may drop further packets, which it counts itself.
-    pub fn packets_dropped(&self) -> u64 {
-        self.drops().packets
-    }
-
-    /// Returns the number of packets that this node sent over a stream, because they were too large for the path to the
-    /// member.
-    ///
-    /// See [`safe_packet_bytes`](memberlist_transport::Transport::safe_packet_bytes).
-    pub fn packets_rerouted(&self) -> u64 {
-        self.inner.shared.context.drops.snapshot().rerouted
-    }
-
-    /// Returns the number of inbound streams that were closed or rejected because of a limit.
-    ///
-    /// The limits are [`max_inbound_streams`](Config::max_inbound_streams) and
-    /// [`max_buffered_stream_bytes`](Config::max_buffered_stream_bytes). Push/pulls that were asked to retry
-    /// are counted in [`Stats::joins_deferred`] instead.
-    pub fn streams_refused(&self) -> u64 {
-        self.drops().streams
-    }
-
-    /// Returns the number of repeated reliable messages that this node did not deliver a second time.
-    pub fn messages_repeated(&self) -> u64 {
-        self.inner.shared.context.drops.snapshot().repeated
-    }
-
     fn own_certificate(&self) -> Option<Finding> {
         self.transport().certificate_status()?.problem.map(|text| Finding::Certificate(text.into()))
     }

@@ -75,12 +75,6 @@ impl<T: Transport> Memberlist<T> {
         self.member(self.name())
     }
 
-    /// Returns this node as it is announced to the cluster.
-    #[deprecated(note = "renamed to `local_member`")]
-    pub fn own(&self) -> Option<Member> {
-        self.local_member()
-    }
-
     /// Changes the meta of this node and announces it to the cluster.
     ///
     /// This method waits until the announcement has been sent as often as every update, or until a newer announcement

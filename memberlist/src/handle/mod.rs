@@ -17,6 +17,7 @@ mod member_state;
 pub(crate) mod keys;
 
 pub(crate) mod builder;
+mod deprecated;
 mod diagnosis;
 mod join;
 pub(crate) mod weak;
@@ -45,6 +46,32 @@ macro_rules! handle {
         ///
         /// Methods that only read, such as [`members`](Self::members), never wait for the node, and may be called in a
         /// delegate. Futures may be dropped at any time. If the future of a join is dropped, the node stops dialling.
+        ///
+        /// ```
+        /// use std::time::Duration;
+        /// use memberlist::{Config, Memberlist};
+        ///
+        /// # #[tokio::main(flavor = "current_thread")]
+        /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+        /// # let seed = Memberlist::bind("127.0.0.1:0", Config::lan("a")).await?;
+        /// let node = Memberlist::bind("127.0.0.1:0", Config::lan("b")).await?;
+        /// node.join(seed.addr()).await?;
+        /// for member in node.members() {
+        ///     println!("{} is at {}", member.name(), member.addr());
+        /// }
+        /// node.leave(Duration::from_secs(5)).await?;
+        /// node.shutdown().await;
+        /// # Ok(()) }
+        /// ```
+        ///
+        /// | need | use |
+        /// |---|---|
+        /// | the list now | [`members`](Self::members) |
+        /// | each new list | [`watch_members`](Self::watch_members) |
+        /// | one client for each member, with restarts | [`member_changes`](Self::member_changes) |
+        /// | every event, including suspicions | [`subscribe`](Self::subscribe), or [`Delegate::notify_event`](crate::Delegate::notify_event) |
+        /// | the keys and values of members | [`watch_state`](Self::watch_state) |
+        /// | a barrier at the start | [`wait_for_members`](Self::wait_for_members), [`wait_until_settled`](Self::wait_until_settled) |
         pub struct Memberlist<T: Transport $($default)*> {
             pub(crate) inner: Arc<Inner<T>>,
         }

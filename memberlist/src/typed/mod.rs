@@ -1,10 +1,10 @@
 //! Values of any serde type as meta, messages and requests.
 //!
-//! Use [`msgpack`]. It stores the names of fields, so types can change during a rolling upgrade. The functions of this
-//! module use a shorter format without names:
+//! Use [`msgpack`]. It stores the names of fields, so types can change during a rolling upgrade.
 //!
 //! ```
-//! use memberlist::{Config, Memberlist, typed};
+//! use memberlist::typed::msgpack;
+//! use memberlist::{Config, Memberlist};
 //! use serde::{Deserialize, Serialize};
 //!
 //! #[derive(Serialize, Deserialize, PartialEq, Debug)]
@@ -16,19 +16,19 @@
 //! # #[tokio::main(flavor = "current_thread")]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! let service = Service { http_port: 8080, zone: "east".into() };
-//! let config = Config::lan("a").with_meta(typed::encode(&service)?);
+//! let config = Config::lan("a").with_meta(msgpack::encode(&service)?);
 //! let node = Memberlist::bind("127.0.0.1:0", config).await?;
 //! for member in node.members() {
-//!     assert_eq!(typed::decode::<Service>(&member.node.meta)?, service);
+//!     assert_eq!(msgpack::decode::<Service>(member.meta())?, service);
 //! }
-//! node.broadcast(typed::encode(&Message::Invalidate("page-7".into()))?).await?;
-//! // The receivers call `message.decode::<Message>()`.
+//! node.broadcast(msgpack::encode(&Message::Invalidate("page-7".into()))?).await?;
+//! // The receivers call `msgpack::decode::<Message>(&message.payload)`.
 //! # node.shutdown().await;
 //! # Ok(()) }
 //! ```
 //!
-//! This format is that of the crate `bincode`, version 2, with its standard configuration. Both sides need exactly the
-//! same type:
+//! [`encode`], [`decode`] and [`UserMessage::decode`] use a shorter format without names: that of the crate `bincode`,
+//! version 2, with its standard configuration. Both sides need exactly the same type:
 //!
 //! - A new field fails in both directions, even with `#[serde(default)]`. So does `skip_serializing_if`.
 //! - A changed type can give a wrong value without an error: `8080_u16` decodes as `4040_i32`.

@@ -37,6 +37,16 @@ impl Member {
         &self.node.id
     }
 
+    /// Returns the member's name as a string.
+    pub fn name(&self) -> &str {
+        self.node.id.as_str()
+    }
+
+    /// Returns the meta that the member has announced.
+    pub fn meta(&self) -> &Bytes {
+        &self.node.meta
+    }
+
     /// Returns the member's address.
     pub fn addr(&self) -> SocketAddr {
         self.node.addr

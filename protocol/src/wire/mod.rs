@@ -13,6 +13,7 @@ mod check;
 mod checksum;
 mod compress;
 mod error;
+#[doc(hidden)]
 pub mod hashicorp;
 mod native;
 mod packet;

@@ -143,7 +143,7 @@ async fn hostile_streams_are_closed_at_their_deadline() {
     }
     assert_eq!(endless, [""; 0], "these streams were not closed");
     agree(&all).await;
-    assert_eq!(all[0].streams_refused(), 0);
+    assert_eq!(all[0].drops().streams, 0);
     check_growth(memory);
     newcomer_joins(&cluster, &nodes).await;
 }
@@ -183,7 +183,7 @@ async fn streams_above_the_limit_are_rejected() {
     for _ in 0..OPENED - LIMIT {
         within("the end of a stream over the limit", running.join_next()).await;
     }
-    assert_eq!(victim.streams_refused(), (OPENED - LIMIT) as u64);
+    assert_eq!(victim.drops().streams, (OPENED - LIMIT) as u64);
     assert_eq!(running.len(), LIMIT);
 
     let joiner = cluster.node("joiner").await;

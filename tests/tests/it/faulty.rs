@@ -76,7 +76,7 @@ async fn a_network_without_room_delays_a_node_only_once() {
     sends.join_all().await.into_iter().for_each(Result::unwrap);
     within("an answer", node.stats()).await.unwrap();
     assert!(began.elapsed() < Duration::from_millis(200), "{:?}", began.elapsed());
-    assert!(node.packets_dropped() >= PACKETS - 5, "{} dropped", node.packets_dropped());
+    assert!(node.drops().packets >= PACKETS - 5, "{} dropped", node.drops().packets);
 }
 
 /// The node keeps running, and tries its sockets again about once a second.

@@ -87,7 +87,7 @@ async fn all_nodes_of_a_join_burst_join() {
     // Streams that are served, streams that are rejected, and the one that was accepted last.
     assert!(most <= 8 + 2 * 8 + 1, "{most} streams at once");
     assert!(stats.joins_deferred > 0);
-    assert_eq!(seed.streams_refused(), 0);
+    assert_eq!(seed.drops().streams, 0);
     assert!(took < Duration::from_secs(15), "{took:?}");
 }
 
@@ -256,7 +256,7 @@ async fn rejected_streams_get_a_busy_answer() {
         }
         // The seed has read the short request, and knows that it is a join. It has not read all of the long one.
         assert!(seed.stats().await.unwrap().joins_deferred > 0);
-        assert!(seed.streams_refused() > 0);
+        assert!(seed.drops().streams > 0);
         drop(held);
         for node in [&long, &short] {
             // The large state may take longer than the timeout while all cores are busy.

@@ -62,7 +62,7 @@ async fn a_replayed_message_is_delivered_once() {
     }
     let message = messages.next().await.unwrap();
     assert_eq!(message.origin.unwrap().as_str(), "a");
-    until("the copies are counted", || b.messages_repeated() == 2).await;
+    until("the copies are counted", || b.drops().repeated == 2).await;
     b.shutdown().await;
     assert_eq!(messages.next().await, None);
 }

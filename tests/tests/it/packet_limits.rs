@@ -100,7 +100,7 @@ async fn large_messages_arrive_where_large_packets_are_lost() {
         expected.sort();
         assert!(arrived == expected, "{name} received other messages");
     }
-    assert!(nodes[0].packets_rerouted() > 0);
+    assert!(nodes[0].drops().rerouted > 0);
     let why = nodes[0].explain("b").await.unwrap().unwrap();
     assert!(why.findings.contains(&Finding::LosesLargePackets(1200)), "{why}");
 }

@@ -77,6 +77,7 @@ impl<K: fmt::Debug> fmt::Debug for Relation<K> {
 /// Most messages are stored as bytes. An announcement is stored as a reference to the member's record, which saves
 /// memory. It is encoded when it is sent.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[doc(hidden)]
 pub struct Encoded(Content);
 
 #[derive(Clone, PartialEq, Eq, Debug)]

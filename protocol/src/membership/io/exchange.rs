@@ -47,7 +47,7 @@ pub enum StreamRequestKind {
         /// The time that is left for the answer.
         timeout: Duration,
     },
-    /// Send a step of delta sync as a request on [`SYNC_TOPIC`], and read the response.
+    /// Send a step of delta sync as a request on [`topics::SYNC`](crate::wire::topics::SYNC), and read the response.
     Sync {
         /// The bytes of the step.
         body: Bytes,
@@ -55,11 +55,11 @@ pub enum StreamRequestKind {
     /// Exchange the states of the applications if they have changed. The caller does this without the state machine.
     /// The wire format is always the native one.
     UserState,
-    /// Open an idle stream with a request on [`WATCH_TOPIC`], and wait for its end. It has no time limit.
+    /// Open an idle stream with a request on [`topics::IDLE`](crate::wire::topics::IDLE), and wait for its end. It has no time limit.
     Watch,
     /// Open a connection and close it at once. The result shows whether the peer's process still exists.
     Dial,
-    /// Send a request on [`MEMBER_STATE_TOPIC`], and read the response.
+    /// Send a request on [`topics::MEMBER_STATE`](crate::wire::topics::MEMBER_STATE), and read the response.
     MemberState {
         /// The bytes of the request.
         body: Bytes,

@@ -23,7 +23,7 @@ const MAX_WORK: u32 = 64 << 20;
 const WORK_PER_PULL: usize = 64 << 10;
 
 impl Membership {
-    /// Answers a request with [`MEMBER_STATE_TOPIC`](crate::MEMBER_STATE_TOPIC).
+    /// Answers a request with [`topics::MEMBER_STATE`](crate::wire::topics::MEMBER_STATE).
     ///
     /// # Errors
     /// Fails if the request is malformed or for another node, or if this node has left or serves too many pulls. Send the

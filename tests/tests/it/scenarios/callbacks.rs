@@ -54,7 +54,7 @@ impl Reentrant {
         assert!(node.members().len() <= known.len() && node.alive_members().len() <= known.len());
         assert!(node.member_count() <= known.len() + 1);
         assert!(node.local_member().is_some() && node.member(node.name()).is_some());
-        let _ = (node.health_score(), node.messages_dropped(), node.streams_refused());
+        let _ = (node.health_score(), node.drops().messages, node.drops().streams);
         let _ = format!("{node:?}");
         drop(node.subscribe());
         let (node, this) = (node.clone(), self.clone());

@@ -173,7 +173,7 @@ pub(crate) async fn packets_for_a_slow_application_are_dropped(setup: Setup) {
     for i in 0..SENT {
         a.send("b", i.to_string()).await.unwrap();
     }
-    until("the other messages are dropped", || b.messages_dropped() == SENT - 4).await;
+    until("the other messages are dropped", || b.drops().messages == SENT - 4).await;
     // Packets have no order.
     let mut kept = std::collections::BTreeSet::new();
     for _ in 0..4 {
@@ -181,5 +181,5 @@ pub(crate) async fn packets_for_a_slow_application_are_dropped(setup: Setup) {
     }
     a.send("b", "again").await.unwrap();
     assert_eq!(next(&mut messages).await.payload, "again");
-    assert_eq!(b.messages_dropped(), SENT - 4);
+    assert_eq!(b.drops().messages, SENT - 4);
 }

@@ -109,7 +109,7 @@ pub(crate) async fn messages_without_a_reader_are_rejected(setup: Setup) {
     let rejected = within("the rejection", a.send_reliable("b", "hello")).await.unwrap_err();
     assert!(matches!(rejected, SendError::Exchange(memberlist::ExchangeError::Refused { .. })));
     a.send("b", "dropped").await.unwrap();
-    until("the dropped message is counted", || b.messages_dropped() == 1).await;
+    until("the dropped message is counted", || b.drops().messages == 1).await;
 }
 
 /// Together, the messages exceed the receiver's memory limit.
