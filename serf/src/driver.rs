@@ -14,11 +14,9 @@ use crate::delegate::{Shared, now};
 use crate::event::Query;
 use crate::handle::{Inner, QueryOptions, Serf};
 use crate::keys;
-use crate::member::Status;
 use crate::pool::members::ReapTimeouts;
 use crate::pool::queries::Answer;
 use crate::pool::{Action, INTERNAL, Pool};
-use crate::snapshot::Snapshot;
 use crate::wire::{self, Message};
 
 /// The time between two checks for old records, and between two writes of the snapshot.
@@ -115,36 +113,5 @@ impl<T: Transport> Serf<T> {
             self.inner.shared.with(Pool::lose_name);
             self.shutdown().await;
         }
-    }
-
-    /// Writes the snapshot if it has changed. A failed write is repeated at the next call.
-    pub(crate) async fn write_snapshot(&self) {
-        let Some(path) = self.inner.config.snapshot.clone() else { return };
-        let mut file = self.inner.snapshot_file.lock().await;
-        let snapshot = self.inner.shared.with(|pool| self.snapshot_of(pool, &file.content));
-        if file.is_closed || snapshot == file.content {
-            return;
-        }
-        let written = tokio::task::spawn_blocking(move || snapshot.write(&path).map(|()| snapshot));
-        match written.await.unwrap_or_else(|error| Err(error.into())) {
-            Ok(snapshot) => {
-                file.content = snapshot;
-                file.has_failed = false;
-            }
-            Err(_) if std::mem::replace(&mut file.has_failed, true) => {}
-            Err(error) => warn!(%error, "could not write the snapshot; the member retries"),
-        }
-    }
-
-    fn snapshot_of(&self, pool: &Pool, last: &Snapshot) -> Snapshot {
-        if pool.is_leaving() && !self.inner.config.rejoin_after_leave {
-            return Snapshot::default();
-        }
-        let alive = pool.members().filter(|member| member.status == Status::Alive);
-        let alive = alive.map(|member| (member.name.clone(), member.addr)).collect();
-        let clocks = pool.clocks().map(|time| time.saturating_sub(1));
-        let mut snapshot = Snapshot { alive, clocks };
-        snapshot.keep_members(self.inner.node.name(), last);
-        snapshot
     }
 }

@@ -1,26 +1,21 @@
 //! The handle of a member.
 
 use std::collections::VecDeque;
-use std::net::ToSocketAddrs;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use memberlist::net::{BindError, NetTransport};
+use memberlist::net::NetTransport;
 use memberlist::security::Keyring;
-use memberlist::{Builder, JoinError, LeaveError, Memberlist, SeedResult, Seeds, Transport};
-use rand::rngs::{StdRng, SysRng};
-use rand::seq::IteratorRandom;
-use rand::{SeedableRng, TryRng};
+use memberlist::{JoinError, LeaveError, Memberlist, SeedResult, Seeds, Transport};
 use tokio::sync::{broadcast, mpsc};
 use tokio::time::{timeout, timeout_at};
-use tracing::debug;
+use tracing::{debug, warn};
 
 use crate::config::Config;
 use crate::coordinate::Coordinate;
-use crate::delegate::{Hooks, Shared, now};
-use crate::driver::drive;
-use crate::error::{SendError, StartError, check_len};
+use crate::delegate::{Shared, now};
+use crate::error::{SendError, check_len};
 use crate::event::{Event, Query};
 use crate::keys::{KeyCommand, KeyReport};
 use crate::member::{Member, Status};
@@ -35,9 +30,6 @@ use crate::tags::{self, Tags};
 const QUERY_INTERVALS: u32 = 16;
 /// A longer time could overflow the clock.
 const MAX_QUERY_TIME: Duration = Duration::from_secs(365 * 86_400);
-/// The number of members of the last run through which a restarted member joins. Each costs an exchange of states.
-const MAX_REJOINED: usize = 16;
-
 /// A member of a Serf pool. Clones are cheap, and refer to the same member.
 ///
 /// The member stops when the last clone is dropped. Call [`leave`](Self::leave) first, so that the others list it as left.
@@ -109,7 +101,7 @@ pub struct Subscription {
 }
 
 impl Subscription {
-    fn to(shared: &Shared) -> Self {
+    pub(crate) fn to(shared: &Shared) -> Self {
         let (joins, events) = shared.subscribe();
         Self { joins, events }
     }
@@ -143,83 +135,9 @@ impl Drop for IgnoreOldEvents<'_> {
     }
 }
 
-impl Serf {
-    /// Starts a member on UDP and TCP at this address.
-    ///
-    /// # Errors
-    /// The same as for [`start`](Self::start), and if the address cannot be used.
-    pub async fn bind(addr: impl ToSocketAddrs, config: Config) -> Result<Self, StartError> {
-        let mut bound = Err(BindError::NoBindAddress);
-        for addr in addr.to_socket_addrs().map_err(memberlist::StartError::BindAddress)? {
-            bound = NetTransport::bind_addr(addr);
-            if bound.is_ok() {
-                break;
-            }
-        }
-        Self::start(bound.map_err(memberlist::StartError::from)?, config).await
-    }
-}
-
 impl<T: Transport> Serf<T> {
-    /// Starts a member over this transport. With a snapshot, it joins the members of its last run.
-    ///
-    /// # Errors
-    /// Fails if a setting cannot be used, or the snapshot cannot be read and written.
-    pub async fn start(transport: T, config: Config) -> Result<Self, StartError> {
-        let (serf, []) = Self::start_subscribed(transport, config).await?;
-        Ok(serf)
-    }
-
-    /// Starts a member, with `N` subscriptions that miss no event.
-    ///
-    /// The member joins its seeds and the members of its snapshot at once. So events can arrive before the caller of
-    /// [`start`](Self::start) has subscribed.
-    ///
-    /// # Errors
-    /// The same as for [`start`](Self::start).
-    pub async fn start_subscribed<const N: usize>(
-        transport: T,
-        config: Config,
-    ) -> Result<(Self, [Subscription; N]), StartError> {
-        let snapshot = match &config.snapshot {
-            Some(path) => Snapshot::open(path, config.rejoin_after_leave)
-                .map_err(|error| StartError::of_snapshot(path, error))?,
-            None => Snapshot::default(),
-        };
-        let mut settings = config.memberlist.clone();
-        settings.meta = tags::encode(&config.tags);
-        let name = settings.name.clone();
-        let seed = match transport.memory_process() {
-            // The inversion keeps the pool's choices apart from those of its node.
-            Some(process) => !process.seed(),
-            None => SysRng.try_next_u64()?,
-        };
-        let mut pool = Pool::new(name, transport.advertise_addr(), config.tags.clone(), seed);
-        if snapshot != Snapshot::default() {
-            pool.restore_clocks(snapshot.clocks);
-        }
-        let others = snapshot.alive.iter().filter(|(name, _)| **name != settings.name);
-        let others = others.map(|(_, addr)| addr.to_string());
-        let others = others.sample(&mut StdRng::seed_from_u64(seed), MAX_REJOINED);
-        let is_continued = !others.is_empty();
-        pool.old_events.at_first_join = config.ignore_old_events;
-        pool.old_events.is_catching_up = is_continued;
-        settings.seeds.extend(others);
-        let shared = Arc::new(Shared::new(pool, settings.protocol.retransmit_mult));
-        let subscriptions = [(); N].map(|()| Subscription::to(&shared));
-        let keyring = settings.encryption.as_ref().map(|encryption| encryption.keyring.clone());
-        let hooks = Hooks(Arc::clone(&shared));
-        let node = Builder::new(settings).delegate(hooks).start(transport).await?;
-        let snapshot_file = SnapshotFile { content: snapshot, ..SnapshotFile::default() }.into();
-        let serf = Self { inner: Arc::new(Inner { node, shared, keyring, config, snapshot_file }) };
-        serf.update_own_member();
-        let shared = Arc::clone(&serf.inner.shared);
-        tokio::spawn(drive(Arc::downgrade(&serf.inner), shared, is_continued));
-        Ok((serf, subscriptions))
-    }
-
     /// Applies this node's state in the member list, without waiting for the notification.
-    fn update_own_member(&self) {
+    pub(crate) fn update_own_member(&self) {
         if let Some(own) = self.inner.node.local_member() {
             self.inner.shared.with(|pool| pool.update_member(&own.node, own.state, now()));
         }
@@ -471,5 +389,36 @@ impl<T: Transport> Serf<T> {
         self.write_snapshot().await;
         // Another member may use the file from now on.
         self.inner.snapshot_file.lock().await.is_closed = true;
+    }
+
+    /// Writes the snapshot if it has changed. A failed write is repeated at the next call.
+    pub(crate) async fn write_snapshot(&self) {
+        let Some(path) = self.inner.config.snapshot.clone() else { return };
+        let mut file = self.inner.snapshot_file.lock().await;
+        let snapshot = self.inner.shared.with(|pool| self.snapshot_of(pool, &file.content));
+        if file.is_closed || snapshot == file.content {
+            return;
+        }
+        let written = tokio::task::spawn_blocking(move || snapshot.write(&path).map(|()| snapshot));
+        match written.await.unwrap_or_else(|error| Err(error.into())) {
+            Ok(snapshot) => {
+                file.content = snapshot;
+                file.has_failed = false;
+            }
+            Err(_) if std::mem::replace(&mut file.has_failed, true) => {}
+            Err(error) => warn!(%error, "could not write the snapshot; the member retries"),
+        }
+    }
+
+    fn snapshot_of(&self, pool: &Pool, last: &Snapshot) -> Snapshot {
+        if pool.is_leaving() && !self.inner.config.rejoin_after_leave {
+            return Snapshot::default();
+        }
+        let alive = pool.members().filter(|member| member.status == Status::Alive);
+        let alive = alive.map(|member| (member.name.clone(), member.addr)).collect();
+        let clocks = pool.clocks().map(|time| time.saturating_sub(1));
+        let mut snapshot = Snapshot { alive, clocks };
+        snapshot.keep_members(self.inner.node.name(), last);
+        snapshot
     }
 }

@@ -27,6 +27,11 @@
 //! # Ok(()) }
 //! ```
 
+// The reference shows the methods in the order of these two modules.
+mod start;
+
+mod handle;
+
 mod clock;
 mod config;
 mod coordinate;
@@ -34,7 +39,6 @@ mod delegate;
 mod driver;
 mod error;
 mod event;
-mod handle;
 mod keys;
 mod member;
 mod pool;

@@ -86,12 +86,12 @@ impl Shared {
     /// Lets connections without a proof carry the packets to an address that a dial has not reached.
     pub(crate) fn fall_back(&self, pool: &mut Pool, addr: SocketAddr) {
         pool.at(addr).for_each(|conn| conn.use_as_fallback());
-        self.settle(pool, addr);
+        self.release_pending(pool, addr);
     }
 
     /// Ranks the connections to an address, and sends the packets that wait for it.
-    pub(crate) fn settle(&self, pool: &mut Pool, addr: SocketAddr) {
-        if let Some(Released { conn, packets, dropped }) = pool.settle(addr) {
+    pub(crate) fn release_pending(&self, pool: &mut Pool, addr: SocketAddr) {
+        if let Some(Released { conn, packets, dropped }) = pool.release_pending(addr) {
             self.counters.packets_dropped_waiting.add(dropped);
             packets.iter().for_each(|packet| self.send_on(&conn, packet));
         }
@@ -107,7 +107,7 @@ impl Shared {
         {
             let mut pool = self.pool();
             pool.remove(&conn);
-            self.settle(&mut pool, conn.peer.addr);
+            self.release_pending(&mut pool, conn.peer.addr);
         }
         match end {
             End::Idle => self.counters.connections_idle.add_one(),
@@ -136,7 +136,7 @@ impl Shared {
         if self.is_closed() {
             conn.close();
         }
-        self.settle(&mut pool, addr);
+        self.release_pending(&mut pool, addr);
         if !pool.is_dialling(addr) {
             self.counters.packets_dropped_waiting.add(pool.pending.discard(addr));
         }
@@ -164,7 +164,7 @@ impl Shared {
                 if pool.route(*addr, name.as_deref()).is_some_and(|it| Arc::ptr_eq(it, conn)) {
                     self.dial(&mut pool, *addr, name.as_deref());
                 }
-                self.settle(&mut pool, *addr);
+                self.release_pending(&mut pool, *addr);
             }
         }
     }

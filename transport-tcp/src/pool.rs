@@ -164,7 +164,7 @@ impl Pool {
     }
 
     /// Ranks the connections to an address after a change. Returns the packets that can be sent now.
-    pub(crate) fn settle(&mut self, addr: SocketAddr) -> Option<Released> {
+    pub(crate) fn release_pending(&mut self, addr: SocketAddr) -> Option<Released> {
         for conn in self.at(addr) {
             let route = self.route(addr, conn.peer.name.as_deref());
             // A peer whose proof is missing here may have no other connection that it trusts.

@@ -184,7 +184,7 @@ impl Transport for TcpTransport {
 
     fn confirm_packet(&self, source: &Source) {
         if self.shared.received.confirm(source) {
-            self.shared.settle(&mut self.shared.pool(), source.addr);
+            self.shared.release_pending(&mut self.shared.pool(), source.addr);
         }
     }
 

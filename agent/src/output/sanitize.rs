@@ -2,6 +2,12 @@
 
 use memberlist::security::SecretKey;
 
+/// Formats an output line: the event, the name, and the rest.
+pub(super) fn line(word: &str, name: &str, rest: &str) -> String {
+    let (name, rest) = (clean(name), clean(rest));
+    format!("{word:<9} {name:<16} {rest}").trim_end().to_owned()
+}
+
 /// Converts bytes to text. Invalid UTF-8 becomes U+FFFD.
 pub(crate) fn lossy(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()

@@ -7,8 +7,7 @@ use base64::prelude::BASE64_STANDARD;
 use memberlist::StateChange;
 use serde::Serialize;
 
-use super::sanitize::{clean, lossy};
-use super::text::line;
+use super::sanitize::{clean, line, lossy};
 
 /// The largest width of a column in characters. A longer name or key shifts only its own row.
 const MAX_COLUMN_WIDTH: usize = 40;

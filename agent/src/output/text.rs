@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::keys::{KeyRow, KeysReport};
 use super::report::{Counts, Diagnosis, MemberReport, NodeReport, Report};
-use super::sanitize::clean;
+use super::sanitize::{clean, line};
 
 impl NodeReport {
     fn text(&self, event: &str) -> String {
@@ -242,12 +242,6 @@ impl Counts {
         }
         text
     }
-}
-
-/// Formats an output line: the event, the name, and the rest.
-pub(super) fn line(word: &str, name: &str, rest: &str) -> String {
-    let (name, rest) = (clean(name), clean(rest));
-    format!("{word:<9} {name:<16} {rest}").trim_end().to_owned()
 }
 
 /// Formats a list of members as a table below a title.

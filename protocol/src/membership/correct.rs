@@ -17,8 +17,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use super::Membership;
-use super::io::answers::Answers;
 use super::io::outgoing::Outgoing;
+use super::io::received::Received;
 use super::probe::pings::Purpose;
 use crate::message::{Alive, Dead, PingSource, Suspect};
 use crate::node::{Node, NodeId, NodeState, Peer, canonical};
@@ -70,7 +70,7 @@ impl Membership {
         &mut self,
         from: &Peer,
         claim: Claim<'_>,
-        answers: &mut Answers,
+        received: &mut Received,
         now: Instant,
     ) {
         let own = self.local.incarnation();
@@ -84,12 +84,12 @@ impl Membership {
                 suspect.incarnation < own && answers_directly
             }
             Claim::WithoutExtensions(alive) if self.is_self(alive.node) => {
-                alive.incarnation == own && answers.dialect == Dialect::Native
+                alive.incarnation == own && received.dialect == Dialect::Native
             }
             _ => false,
         };
-        if lacks_announcement && !has_left && self.allows_answer_to_packet(answers, now) {
-            self.send_later(Outgoing::OwnAlive { to: from.clone(), dialect: answers.dialect });
+        if lacks_announcement && !has_left && self.allows_answer_to_packet(received, now) {
+            self.send_later(Outgoing::OwnAlive { to: from.clone(), dialect: received.dialect });
         }
     }
 
@@ -103,8 +103,8 @@ impl Membership {
     }
 
     /// Works like [`allows_answer`](Self::allows_answer), but allows only one answer for each packet.
-    fn allows_answer_to_packet(&mut self, answers: &mut Answers, now: Instant) -> bool {
-        if std::mem::take(&mut answers.may_answer_old_update) {
+    fn allows_answer_to_packet(&mut self, received: &mut Received, now: Instant) -> bool {
+        if std::mem::take(&mut received.may_answer_old_update) {
             return self.allows_answer(now);
         }
         self.count_drop(DropReason::TooManyAnswers);
@@ -129,13 +129,13 @@ impl Membership {
         &mut self,
         from: &Peer,
         source: PingSource<'_>,
-        answers: &mut Answers,
+        received: &mut Received,
         now: Instant,
     ) {
         let known = self.members.known(source.node);
         if let Some(known) = known.filter(|it| it.state.is_gone() && it.node.addr == from.addr) {
             let to = Peer::of(known.node);
-            self.show_incarnation(to, known.incarnation, answers, now);
+            self.show_incarnation(to, known.incarnation, received, now);
         }
     }
 
@@ -145,21 +145,21 @@ impl Membership {
         &self,
         from: &Peer,
         dead: &Dead<'_>,
-        answers: &mut Answers,
+        received: &mut Received,
     ) {
         let Some(record) = self.members.get(dead.node) else { return };
         let is_outdated = dead.node == dead.from && dead.incarnation < record.incarnation();
         let is_from_member = from.addr == record.node.addr && !self.is_self(dead.node);
         if is_outdated && is_from_member && record.state().is_live() {
             let to = Peer::of(&record.node);
-            answers.old_leave = Some((to, record.incarnation()));
+            received.old_leave = Some((to, record.incarnation()));
         }
     }
 
     /// Sends a member its incarnation in this node's table, so that it repeats its leave message at that incarnation.
-    pub(crate) fn answer_old_leave_message(&mut self, answers: &mut Answers, now: Instant) {
-        if let Some((to, incarnation)) = answers.old_leave.take() {
-            self.show_incarnation(to, incarnation, answers, now);
+    pub(crate) fn answer_old_leave_message(&mut self, received: &mut Received, now: Instant) {
+        if let Some((to, incarnation)) = received.old_leave.take() {
+            self.show_incarnation(to, incarnation, received, now);
         }
     }
 
@@ -167,10 +167,10 @@ impl Membership {
         &mut self,
         to: Peer,
         incarnation: u32,
-        answers: &mut Answers,
+        received: &mut Received,
         now: Instant,
     ) {
-        if self.allows_answer_to_packet(answers, now) {
+        if self.allows_answer_to_packet(received, now) {
             self.show_record(to, Doubt::Suspect(incarnation, self.local.id().clone()), now);
         }
     }

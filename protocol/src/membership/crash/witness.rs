@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use super::DialResult;
 use crate::membership::Membership;
-use crate::membership::io::answers::Answers;
+use crate::membership::io::received::Received;
 use crate::message::{CrashCheck, CrashStep};
 use crate::node::{NodeId, Peer};
 use crate::stats::DropReason;
@@ -18,7 +18,7 @@ impl Membership {
         &mut self,
         from: &Peer,
         check: &CrashCheck<'_>,
-        answers: &mut Answers,
+        received: &mut Received,
     ) {
         let Some(sender) = self.sender_at(from) else {
             return self.count_drop(DropReason::NotAMember);
@@ -28,7 +28,7 @@ impl Membership {
         }
         let reports_itself = sender.as_str() == check.node;
         match check.step {
-            CrashStep::Request => self.check_for(from, &sender, check, answers),
+            CrashStep::Request => self.check_for(from, &sender, check, received),
             CrashStep::Refused => self.take_refused_report(&sender, check.node, check.incarnation),
             CrashStep::Alive if reports_itself => self.end_inquiry(check.node),
             CrashStep::Alive => {
@@ -46,9 +46,9 @@ impl Membership {
         from: &Peer,
         asker: &NodeId,
         check: &CrashCheck<'_>,
-        answers: &mut Answers,
+        received: &mut Received,
     ) {
-        if !self.take_answer(answers) {
+        if !self.take_answer(received) {
             return;
         }
         let asker = Peer::named(from.addr, asker.clone());

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
-use super::answers::Answers;
+use super::received::Received;
 use crate::membership::correct::Claim;
 use crate::membership::join::sources;
 use crate::membership::{Event, Membership};
@@ -66,15 +66,15 @@ impl Membership {
     pub(crate) fn take_updates(&mut self, from: &Peer, packet: &[u8], now: Instant) {
         let mut reader = std::mem::take(&mut self.io.reader);
         if let Ok(content) = reader.read(self.config.wire_format, packet) {
-            let mut answers = self.answers_per_packet(content.dialect(), packet.len());
+            let mut received = self.received_packet(content.dialect(), packet.len());
             content.with_extensions().for_each(|message| match message {
                 Ok(message) if sources::is_update(&message) => {
-                    answers.is_accepted = true;
-                    self.handle_message(from, &message, &mut answers, now);
+                    received.is_accepted = true;
+                    self.handle_message(from, &message, &mut received, now);
                 }
                 _ => {}
             });
-            self.answer_old_leave_message(&mut answers, now);
+            self.answer_old_leave_message(&mut received, now);
         }
         self.io.reader = reader;
         self.watch_view(now);
@@ -96,7 +96,7 @@ impl Membership {
         self.diagnostics.note_packet(now);
         let dialect = packet.dialect();
         self.stats.packets_received_hashicorp += u64::from(dialect == Dialect::Hashicorp);
-        let mut answers = self.answers_per_packet(dialect, bytes.len());
+        let mut received = self.received_packet(dialect, bytes.len());
         let mut kind = None;
         let mut is_view_answer = true;
         packet.with_extensions().for_each(|message| match message {
@@ -106,23 +106,23 @@ impl Membership {
                     message,
                     Message::View(View { ask: false, .. }) | Message::MemberState(_)
                 );
-                self.handle_message(from, &message, &mut answers, now);
+                self.handle_message(from, &message, &mut received, now);
             }
             Err(error) => self.count_drop(error.reason()),
         });
-        self.answer_old_leave_message(&mut answers, now);
-        if let Some(sender) = &answers.sender {
+        self.answer_old_leave_message(&mut received, now);
+        if let Some(sender) = &received.sender {
             self.members.note_received(sender.as_str(), now);
             self.note_session(sender, from.addr, stamp);
             if self.members.position(sender.as_str()).is_some() {
                 self.topology.note_contact(sender, now);
             }
         }
-        if answers.has_refused {
+        if received.has_refused {
             self.hold_packet(from, bytes, now);
         }
         // The sender's digest already includes the updates of this packet, so it is compared afterwards.
-        match (answers.sender, answers.view) {
+        match (received.sender, received.view) {
             (Some(sender), Some(digest)) => {
                 self.receive_digest(&sender, digest, now);
                 if is_view_answer {
@@ -141,12 +141,12 @@ impl Membership {
         &mut self,
         from: &Peer,
         message: &Message<'_>,
-        answers: &mut Answers,
+        received: &mut Received,
         now: Instant,
     ) {
         self.stats.count_received(message.kind());
-        if !self.may_update(from, message, answers) {
-            answers.has_refused = true;
+        if !self.may_update(from, message, received) {
+            received.has_refused = true;
             return;
         }
         let reported = match message {
@@ -159,18 +159,18 @@ impl Membership {
             self.meet_suspecting_node(from, now);
         }
         match message {
-            Message::Ping(ping) => self.handle_ping(from, ping, answers, now),
-            Message::IndirectPing(ping) => self.handle_indirect_ping(from, ping, answers, now),
+            Message::Ping(ping) => self.handle_ping(from, ping, received, now),
+            Message::IndirectPing(ping) => self.handle_indirect_ping(from, ping, received, now),
             Message::Ack(ack) => {
-                answers.sender =
+                received.sender =
                     self.prober.asked_member(from, ack.sequence).filter(|name| !self.is_self(name));
                 // The sender has answered a ping that named it.
-                answers.is_accepted |= answers.sender.is_some();
+                received.is_accepted |= received.sender.is_some();
                 self.handle_ack(from, ack, now);
             }
             Message::Nack(nack) => self.handle_nack(from, *nack, now),
             Message::Suspect(suspect) | Message::WitnessedSuspect(suspect) => {
-                self.answer_claim(from, Claim::Suspect(suspect), answers, now);
+                self.answer_claim(from, Claim::Suspect(suspect), received, now);
                 let is_witnessed = matches!(message, Message::WitnessedSuspect(_));
                 self.suspect_with(suspect, None, is_witnessed, now);
             }
@@ -180,14 +180,14 @@ impl Membership {
                 self.count_drop(DropReason::IdentityMismatch);
             }
             Message::Alive(alive) => {
-                self.answer_claim(from, Claim::WithoutExtensions(alive), answers, now);
-                self.take_alive(alive, &[], answers, now);
+                self.answer_claim(from, Claim::WithoutExtensions(alive), received, now);
+                self.take_alive(alive, &[], received, now);
             }
             Message::ExtendedAlive(ExtendedAlive { alive, extensions }) => {
-                self.take_alive(alive, extensions, answers, now);
+                self.take_alive(alive, extensions, received, now);
             }
             Message::Dead(dead) => {
-                self.note_old_leave_message(from, dead, answers);
+                self.note_old_leave_message(from, dead, received);
                 self.dead(dead, now);
             }
             Message::LeaveOfRun(LeaveOfRun { leave, run }) => {
@@ -196,11 +196,11 @@ impl Membership {
             Message::ProvenDead(dead) => self.proven_dead(dead, None, now),
             Message::User(payload) => self.deliver(from.addr, self.sender_at(from), payload),
             Message::Broadcast(broadcast) => self.handle_broadcast(from.addr, broadcast, now),
-            Message::View(view) => self.handle_view(from, view, answers),
-            Message::CrashCheck(check) => self.handle_crash_check(from, check, answers),
-            Message::MemberState(body) => self.handle_member_state(from, body, answers, now),
+            Message::View(view) => self.handle_view(from, view, received),
+            Message::CrashCheck(check) => self.handle_crash_check(from, check, received),
+            Message::MemberState(body) => self.handle_member_state(from, body, received, now),
             Message::Sync(body) => {
-                self.handle_sync(from, answers.sender.clone(), body, answers, now);
+                self.handle_sync(from, received.sender.clone(), body, received, now);
             }
         }
     }
@@ -209,14 +209,14 @@ impl Membership {
         &mut self,
         alive: &Alive<'_>,
         extensions: &[u8],
-        answers: &mut Answers,
+        received: &mut Received,
         now: Instant,
     ) {
         // After a move, a node sends a leave message and an announcement in one packet. It has not left.
         let is_sender = |(sender, _): &(Peer, u32)| {
             sender.name.as_ref().is_some_and(|id| id.as_str() == alive.node)
         };
-        answers.old_leave.take_if(|old_leave| is_sender(old_leave));
+        received.old_leave.take_if(|old_leave| is_sender(old_leave));
         self.alive(alive, extensions, now);
     }
 

@@ -5,7 +5,7 @@
 //!
 //! | module | content |
 //! |---|---|
-//! | `incoming`, `answers` | the handler of each message kind, and the answers that one packet may get |
+//! | `incoming`, `received` | the handler of each message kind, and the answers that one packet may get |
 //! | `outgoing` | the content of each kind of packet |
 //! | `packet_size` | the space in a packet, also on paths that lose large packets |
 //! | `dialect` | the wire format for each peer |
@@ -14,13 +14,13 @@
 //! | `serve` | the answers on streams that peers open |
 //! | `events` | the queue of events |
 
-pub(crate) mod answers;
 mod dialect;
 mod events;
 pub(crate) mod exchange;
 mod incoming;
 pub(crate) mod outgoing;
 mod packet_size;
+pub(crate) mod received;
 pub(crate) mod serve;
 mod sessions;
 

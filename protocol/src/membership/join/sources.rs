@@ -28,7 +28,7 @@ use bytes::Bytes;
 use foldhash::quality::RandomState;
 
 use crate::membership::Membership;
-use crate::membership::io::answers::Answers;
+use crate::membership::io::received::Received;
 use crate::message::{Dead, Message, MessageKind};
 use crate::node::{NodeId, Peer};
 use crate::stats::DropReason;
@@ -165,7 +165,7 @@ impl Membership {
         &self,
         from: &Peer,
         message: &Message<'_>,
-        answers: &mut Answers,
+        received: &mut Received,
     ) -> bool {
         let about = match message {
             _ if !is_update(message) => return true,
@@ -173,13 +173,13 @@ impl Membership {
             Message::Suspect(suspect) | Message::WitnessedSuspect(suspect) => suspect.node,
             Message::LeaveOfRun(forwarded) => forwarded.leave.node,
             Message::Dead(dead) | Message::ProvenDead(dead) => {
-                answers.is_accepted |= dead.incarnation == GREETING && self.is_self(dead.node);
+                received.is_accepted |= dead.incarnation == GREETING && self.is_self(dead.node);
                 dead.node
             }
             _ => "",
         };
-        answers.is_accepted = answers.is_accepted || self.is_source(from);
-        answers.is_accepted || self.is_self(about)
+        received.is_accepted = received.is_accepted || self.is_source(from);
+        received.is_accepted || self.is_self(about)
     }
 
     /// Returns the member that sent a packet: by its verified name, or by its address if exactly one live member has

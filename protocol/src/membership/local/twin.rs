@@ -20,9 +20,9 @@ use std::time::Instant;
 use super::LocalNode;
 use crate::extensions::{Capability, Extensions};
 use crate::membership::correct::Doubt;
-use crate::membership::io::answers::Answers;
 use crate::membership::io::exchange::Purpose as ExchangePurpose;
 use crate::membership::io::outgoing::Outgoing;
+use crate::membership::io::received::Received;
 use crate::membership::probe::pings::Purpose;
 use crate::membership::{Event, Membership, StreamRequestKind};
 use crate::message::{Alive, Ping};
@@ -178,10 +178,10 @@ impl Membership {
         }
     }
 
-    pub(crate) fn answer_twin(&mut self, from: &Peer, sequence: u32, answers: &mut Answers) {
+    pub(crate) fn answer_twin(&mut self, from: &Peer, sequence: u32, received: &mut Received) {
         let is_listed = self.local.twin.as_ref().is_some_and(|twin| twin.is_listed);
-        if is_listed && !self.local.has_left() && self.take_answer(answers) {
-            let (to, dialect) = (from.clone(), answers.dialect);
+        if is_listed && !self.local.has_left() && self.take_answer(received) {
+            let (to, dialect) = (from.clone(), received.dialect);
             let payload = Default::default();
             self.send_later(Outgoing::Ack { to, dialect, sequence, payload, piggyback: false });
         }

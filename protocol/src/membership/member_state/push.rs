@@ -11,8 +11,8 @@ use bytes::Bytes;
 
 use super::{Effect, shares_state};
 use crate::membership::Membership;
-use crate::membership::io::answers::Answers;
 use crate::membership::io::outgoing::Outgoing;
+use crate::membership::io::received::Received;
 use crate::membership::rate::Budget;
 use crate::membership::timer::{Timer, TimerKey};
 use crate::message::{Message, MessageKind};
@@ -170,7 +170,7 @@ impl Membership {
         &mut self,
         from: &Peer,
         body: &[u8],
-        answers: &mut Answers,
+        received: &mut Received,
         now: Instant,
     ) {
         if !self.replicates_maps() {
@@ -179,10 +179,10 @@ impl Membership {
         let Ok(digest) = ShortDigest::try_from(body) else {
             return self.handle_push(from, body, now);
         };
-        let Some(sender) = answers.sender.clone() else { return };
+        let Some(sender) = received.sender.clone() else { return };
         let differs = self.compare_maps(&sender, digest, Compare::Later, now);
         // The sender may be the node that is behind.
-        if differs && self.take_answer(answers) {
+        if differs && self.take_answer(received) {
             self.send_maps_digest(Some(&sender), Compare::Later);
         }
     }

@@ -56,7 +56,7 @@ impl Selector<'_> {
             record.state().is_live() && is_new && reads(record) && is_in(zone, record)
         };
         // Until a join burst has settled, the partners form no ring. Then each open connection gets the broadcast.
-        let fanout = if self.is_settled() { config.gossip_nodes } else { usize::MAX };
+        let fanout = if self.is_stable() { config.gossip_nodes } else { usize::MAX };
         chosen.extend(match self.has_mesh() {
             true => self.gossip_partners(fanout, is_other),
             false => self.members.random(config.gossip_nodes, self.rng, is_other),

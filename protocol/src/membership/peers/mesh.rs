@@ -42,9 +42,9 @@ const RINGS: [((u64, u64), usize); 3] =
 const SMALL_CLUSTER: usize = 16;
 /// How long the members must be the same before the partners are computed. A join burst changes them with each new
 /// member.
-const SETTLING: Duration = Duration::from_secs(2);
+const STABLE_AFTER: Duration = Duration::from_secs(2);
 /// The longest time between two computations while members change all the time.
-const MAX_SETTLING: Duration = Duration::from_secs(30);
+const MAX_UNSTABLE: Duration = Duration::from_secs(30);
 /// How long a member that has sent a packet counts as a partner.
 const CONTACT_FOR: Duration = Duration::from_secs(20);
 const MAX_CONTACTS: usize = 8;
@@ -208,7 +208,7 @@ impl Selector<'_> {
 
     /// Returns `false` while the first partners are computed. In a join burst, each new successor would cost a
     /// connection.
-    pub(crate) fn is_settled(&mut self) -> bool {
+    pub(crate) fn is_stable(&mut self) -> bool {
         if !self.has_mesh() {
             return true;
         }
@@ -245,7 +245,7 @@ impl Selector<'_> {
 
     /// Computes the partners again if members have changed.
     ///
-    /// A node that has just joined first gets one partner on each ring. The others follow when the members have settled.
+    /// A node that has just joined first gets one partner on each ring. The others follow when the members are stable.
     fn compute_partners(&mut self) {
         let view = self.members.view();
         if self.topology.mesh.computed.is_some_and(|(computed, _)| computed == view) {
@@ -258,11 +258,11 @@ impl Selector<'_> {
         let began = *self.topology.mesh.began.get_or_insert(self.now);
         let first = self.topology.mesh.computed.map_or(began, |(_, at)| at);
         // An overloaded host may have missed the changes of the last seconds.
-        let pause = if self.is_overloaded { MAX_SETTLING } else { SETTLING };
-        let is_settled =
-            Quiet { first, last: changed_at }.reached_at(pause, MAX_SETTLING) <= self.now;
+        let pause = if self.is_overloaded { MAX_UNSTABLE } else { STABLE_AFTER };
+        let is_stable =
+            Quiet { first, last: changed_at }.reached_at(pause, MAX_UNSTABLE) <= self.now;
         let live = self.topology.mesh.partners.iter().filter(|name| self.is_live(name)).count();
-        if is_settled {
+        if is_stable {
             self.topology.mesh.computed = Some((view, self.now));
             self.topology.mesh.partners = self.neighbours(self.id, usize::MAX);
             self.topology.mesh.partners.extend(self.neighbours_in_other_zones());

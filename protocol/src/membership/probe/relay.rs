@@ -18,8 +18,8 @@ use bytes::Bytes;
 
 use super::pings::Purpose;
 use crate::membership::Membership;
-use crate::membership::io::answers::Answers;
 use crate::membership::io::outgoing::Outgoing;
+use crate::membership::io::received::Received;
 use crate::membership::timer::Timer;
 use crate::message::{IndirectPing, Ping, PingSource};
 use crate::node::{NodeId, Peer, canonical};
@@ -31,22 +31,22 @@ impl Membership {
         &mut self,
         from: &Peer,
         ping: &Ping<'_>,
-        answers: &mut Answers,
+        received: &mut Received,
         now: Instant,
     ) {
         if !ping.node.is_empty() && !self.is_self(ping.node) {
             self.count_drop(DropReason::WrongNode);
-            return self.refuse_ping(from, ping.sequence, answers);
+            return self.refuse_ping(from, ping.sequence, received);
         }
         if self.impersonates(from, ping.source) {
             return self.count_drop(DropReason::IdentityMismatch);
         }
         if !ping.node.is_empty() {
-            answers.is_accepted = true;
+            received.is_accepted = true;
             self.accept_source(from.addr);
         }
         if self.is_from_twin(ping) {
-            return self.answer_twin(from, ping.sequence, answers);
+            return self.answer_twin(from, ping.sequence, received);
         }
         if let Some(source) = ping.source {
             if !ping.node.is_empty() {
@@ -54,21 +54,21 @@ impl Membership {
                 self.meet(from, source, now);
             }
             self.learn_dialect(source.node, from, ping.native);
-            self.answer_dead_member(from, source, answers, now);
+            self.answer_dead_member(from, source, received, now);
         }
-        if !self.take_answer(answers) {
+        if !self.take_answer(received) {
             return;
         }
         let (to, is_member) = self.answer_address(from, ping.source);
         if is_member {
             match to.name.as_ref().filter(|_| to.addr != from.addr) {
                 Some(member) => self.diagnostics.note_sender(member, from.addr),
-                None => answers.sender.clone_from(&to.name),
+                None => received.sender.clone_from(&to.name),
             }
         }
         let payload = if is_member { self.app.ack_payload() } else { Bytes::new() };
-        let piggyback = std::mem::take(&mut answers.may_carry_updates);
-        let (dialect, sequence) = (answers.dialect, ping.sequence);
+        let piggyback = std::mem::take(&mut received.may_carry_updates);
+        let (dialect, sequence) = (received.dialect, ping.sequence);
         self.send_later(Outgoing::Ack { to, dialect, sequence, payload, piggyback });
     }
 
@@ -76,9 +76,9 @@ impl Membership {
     ///
     /// A nack from the pinged address itself shows that another member is here now. Go nodes expect nacks from relays
     /// only, so they get none.
-    fn refuse_ping(&mut self, from: &Peer, sequence: u32, answers: &mut Answers) {
-        let dialect = answers.dialect;
-        if dialect == Dialect::Native && self.take_answer(answers) {
+    fn refuse_ping(&mut self, from: &Peer, sequence: u32, received: &mut Received) {
+        let dialect = received.dialect;
+        if dialect == Dialect::Native && self.take_answer(received) {
             self.send_later(Outgoing::Nack { to: from.clone(), dialect, sequence });
         }
     }
@@ -87,7 +87,7 @@ impl Membership {
         &mut self,
         from: &Peer,
         request: &IndirectPing<'_>,
-        answers: &mut Answers,
+        received: &mut Received,
         now: Instant,
     ) {
         if self.impersonates(from, request.source) {
@@ -102,7 +102,7 @@ impl Membership {
             Some(record) if record.node.addr == asked => Peer::of(&record.node),
             _ => return self.count_drop(DropReason::RelayTarget),
         };
-        if !self.take_answer(answers) {
+        if !self.take_answer(received) {
             return;
         }
         if self.prober.relays >= self.config.max_relays {
@@ -113,7 +113,7 @@ impl Membership {
         let expiry = now + self.config.probe_timeout;
         let own_sequence = self.prober.next_sequence;
         let nack = nack.map(|at| self.timers.arm(at, Timer::RelayNack(own_sequence)));
-        let (sequence, dialect) = (request.sequence, answers.dialect);
+        let (sequence, dialect) = (request.sequence, received.dialect);
         let purpose = Purpose::Relay { requester, sequence, nack, dialect };
         self.send_ping(target, None, expiry, purpose);
     }

@@ -140,7 +140,7 @@ impl Membership {
     }
 
     pub(super) fn uses_ring(&mut self, now: Instant) -> bool {
-        self.config.probes_on_ring() && self.select(now).is_settled()
+        self.config.probes_on_ring() && self.select(now).is_stable()
     }
 
     fn take_preferred(&mut self) -> Option<usize> {

@@ -30,9 +30,9 @@ use rand::RngExt;
 use super::buckets::{Difference, order_for};
 use super::merge::Origin;
 use crate::error::ExchangeError;
-use crate::membership::io::answers::Answers;
 use crate::membership::io::exchange::Purpose;
 use crate::membership::io::outgoing::Outgoing;
+use crate::membership::io::received::Received;
 use crate::membership::scale::gossip_time;
 use crate::membership::{Event, Membership, OperationId, StreamRequestKind};
 use crate::node::{NodeId, Peer};
@@ -231,7 +231,7 @@ impl Membership {
         from: &Peer,
         sender: Option<NodeId>,
         body: &[u8],
-        answers: &mut Answers,
+        received: &mut Received,
         now: Instant,
     ) {
         let Some(name) = sender.filter(|_| self.uses_delta_sync()) else {
@@ -265,13 +265,13 @@ impl Membership {
             (SyncStep::Listing(_) | SyncStep::TooLarge { .. }, _) => {
                 self.count_drop(DropReason::UnexpectedSync);
             }
-            (step, _) => self.serve_packet(from, step, answers, now),
+            (step, _) => self.serve_packet(from, step, received, now),
         }
     }
 
     /// Answers a step that a member has sent by packet.
-    fn serve_packet(&mut self, from: &Peer, step: SyncStep, answers: &mut Answers, now: Instant) {
-        if !self.take_answer(answers) {
+    fn serve_packet(&mut self, from: &Peer, step: SyncStep, received: &mut Received, now: Instant) {
+        if !self.take_answer(received) {
             return;
         }
         let most = steps_per_second(MAX_SERVED_PER_SECOND.0, self.members.len());
@@ -279,7 +279,7 @@ impl Membership {
             return self.count_drop(DropReason::TooManySyncs);
         }
         let (most, verified) = (self.largest_sync_body_bytes(), from.name.is_some());
-        let peer = Peer { addr: from.addr, name: answers.sender.clone() };
+        let peer = Peer { addr: from.addr, name: received.sender.clone() };
         let state = RemoteState::default();
         if let Some(body) = self.serve_step(&peer, verified, step, state, most, now) {
             self.send_later(Outgoing::Sync { to: peer, body: body.into() });

@@ -1,8 +1,8 @@
 //! View digests from other members.
 
 use crate::membership::Membership;
-use crate::membership::io::answers::Answers;
 use crate::membership::io::outgoing::Outgoing;
+use crate::membership::io::received::Received;
 use crate::message::View;
 use crate::node::Peer;
 use crate::stats::DropReason;
@@ -10,7 +10,7 @@ use crate::stats::DropReason;
 impl Membership {
     /// Processes a view digest. The message names its sender, or another message of the packet has identified the
     /// sender.
-    pub(crate) fn handle_view(&mut self, from: &Peer, view: &View<'_>, answers: &mut Answers) {
+    pub(crate) fn handle_view(&mut self, from: &Peer, view: &View<'_>, received: &mut Received) {
         if !view.node.is_empty() {
             let record = self.members.get(view.node);
             let sender = record.filter(|record| record.node.addr == from.addr);
@@ -22,14 +22,14 @@ impl Membership {
             if from.name.as_ref().is_some_and(|verified| *verified != record.node.id) {
                 return self.count_drop(DropReason::IdentityMismatch);
             }
-            answers.sender = Some(record.node.id.clone());
+            received.sender = Some(record.node.id.clone());
         }
-        answers.view = Some(view.digest);
-        let Some(name) = answers.sender.clone().filter(|_| view.ask && self.uses_delta_sync())
+        received.view = Some(view.digest);
+        let Some(name) = received.sender.clone().filter(|_| view.ask && self.uses_delta_sync())
         else {
             return;
         };
-        if self.take_answer(answers) {
+        if self.take_answer(received) {
             let to = Peer::named(from.addr, name);
             self.send_later(Outgoing::View { to, ask: false });
         }

@@ -112,7 +112,7 @@ fn more_pings_than_a_normal_packet_holds_are_not_answered() {
     let ping = Message::Ping(Ping { sequence: 1, node: "", source: None, native: true });
     let pings = vec![ping; 100];
     one.receive(9, &pings);
-    let limit = one.machine.answers_per_packet(Dialect::Native, packet(&pings).len()).left;
+    let limit = one.machine.received_packet(Dialect::Native, packet(&pings).len()).left;
     assert_eq!(one.sent().len(), limit);
     assert_eq!(one.drops(DropReason::TooManyAnswers), 100 - limit as u64);
     // The limit applies to each packet.

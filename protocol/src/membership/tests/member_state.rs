@@ -126,10 +126,10 @@ fn join_and_settle(net: &mut Net, joiners: usize, limit: Duration) {
         assert!(net.elapsed() - began < limit, "not settled");
         net.run(ms(5));
         waiting.retain(|joiner| {
-            let is_settled = net.call(*joiner, |machine, now| machine.check_settled(now));
+            let is_stable = net.call(*joiner, |machine, now| machine.check_settled(now));
             let has_maps = (0..members).all(|of| copy(net, *joiner, of) == copy(net, of, of));
-            assert!(has_maps || !is_settled, "n{joiner} has settled without all maps");
-            !is_settled
+            assert!(has_maps || !is_stable, "n{joiner} has settled without all maps");
+            !is_stable
         });
     }
 }

@@ -270,7 +270,7 @@ impl Membership {
         let (times, limit) = match audience {
             Audience::All => (chosen.len() as u32, own_limit),
             // The wider round of a join burst leaves the repeats for members that it has missed.
-            Audience::Few if !self.select(now).is_settled() => (1, forward_limit),
+            Audience::Few if !self.select(now).is_stable() => (1, forward_limit),
             Audience::Few => (alive, forward_limit),
         };
         let is_mixed = self.config.wire_format == WireFormat::Mixed;

@@ -1,12 +1,12 @@
 //! Stores which user broadcasts have arrived, so that each one is delivered once.
 //!
 //! The original sender (the *origin*) numbers its broadcasts. A [`Window`] covers some of these numbers. Its lower
-//! numbers are *settled*: any further broadcast with such a number counts as a repetition. For each higher number, the
-//! window has a bit. If no number is missing, all are settled, and no memory is needed for bits.
+//! numbers are *closed*: any further broadcast with such a number counts as a repetition. For each higher number, the
+//! window has a bit. If no number is missing, all are closed, and no memory is needed for bits.
 //!
 //! Nothing proves who sent a broadcast, so a peer can forge numbers and names:
 //!
-//! - A number far ahead opens another window. A window settles missing numbers only after [`SETTLES_GAPS`] later
+//! - A number far ahead opens another window. A window closes missing numbers only after [`SKIPS_GAPS`] later
 //!   numbers have arrived. So a few forged numbers cannot suppress real broadcasts.
 //! - An origin has few windows. The window with the most received numbers is never replaced.
 //! - Origins that are not members replace only each other.
@@ -21,8 +21,8 @@ use crate::node::NodeId;
 const MAX_NON_MEMBERS: usize = 4096;
 /// The number of sequence numbers for which a window can have bits.
 const WIDTH: u64 = 4096;
-/// The number of later broadcasts that must have arrived before a window settles missing numbers.
-const SETTLES_GAPS: u32 = WIDTH as u32 / 8;
+/// The number of later broadcasts that must have arrived before a window closes missing numbers.
+const SKIPS_GAPS: u32 = WIDTH as u32 / 8;
 /// The maximum number of windows of an origin. It needs one for each of its last runs, and for numbers that are far
 /// apart.
 const MAX_WINDOWS: usize = 3;
@@ -52,10 +52,10 @@ struct Window {
     epoch: u32,
     /// The lowest number that the window covers. A multiple of 64.
     first: u64,
-    /// The end of the settled numbers, which start at `first`. They have arrived, or would be too late. A multiple of
+    /// The end of the closed numbers, which start at `first`. They have arrived, or would be too late. A multiple of
     /// 64.
-    settled: u64,
-    /// Bit `i` shows whether the number `settled + i` has arrived.
+    floor: u64,
+    /// Bit `i` shows whether the number `floor + i` has arrived.
     bits: Vec<u64>,
     /// The number of broadcasts that have arrived.
     arrived: u64,
@@ -154,49 +154,49 @@ impl Origin {
 impl Window {
     fn new(epoch: u32, sequence: u64) -> Self {
         let first = sequence / 64 * 64;
-        let mut window = Self { epoch, first, settled: first, bits: vec![0], arrived: 0 };
+        let mut window = Self { epoch, first, floor: first, bits: vec![0], arrived: 0 };
         window.mark_zero();
         window
     }
 
     fn contains(&self, sequence: u64) -> bool {
-        if sequence < self.settled {
+        if sequence < self.floor {
             return sequence >= self.first;
         }
-        let above = sequence - self.settled;
+        let above = sequence - self.floor;
         let word = usize::try_from(above / 64).ok().and_then(|word| self.bits.get(word));
         word.is_some_and(|word| word & 1 << (above % 64) != 0)
     }
 
     /// Returns whether the window can store a number that it does not contain yet.
     fn has_room_for(&self, sequence: u64) -> bool {
-        match sequence.checked_sub(self.settled) {
-            // The number is below the window. The window can grow downwards until it settles numbers.
-            None => self.settled == self.first && self.end() - sequence <= WIDTH - 64,
+        match sequence.checked_sub(self.floor) {
+            // The number is below the window. The window can grow downwards until it closes numbers.
+            None => self.floor == self.first && self.end() - sequence <= WIDTH - 64,
             Some(above) if above < WIDTH => true,
-            Some(above) => above < 2 * WIDTH && self.can_settle_gaps(),
+            Some(above) => above < 2 * WIDTH && self.can_skip_gaps(),
         }
     }
 
     /// Returns the first number after the last bit.
     fn end(&self) -> u64 {
-        self.settled + 64 * self.bits.len() as u64
+        self.floor + 64 * self.bits.len() as u64
     }
 
-    fn can_settle_gaps(&self) -> bool {
-        self.bits.iter().map(|word| word.count_ones()).sum::<u32>() >= SETTLES_GAPS
+    fn can_skip_gaps(&self) -> bool {
+        self.bits.iter().map(|word| word.count_ones()).sum::<u32>() >= SKIPS_GAPS
     }
 
     /// Stores a number for which [`has_room_for`](Self::has_room_for) has returned `true`.
     fn insert(&mut self, sequence: u64) {
         self.arrived += 1;
-        if sequence < self.settled {
+        if sequence < self.floor {
             self.extend_down(sequence / 64 * 64);
         }
-        let mut word = ((sequence - self.settled) / 64) as usize;
+        let mut word = ((sequence - self.floor) / 64) as usize;
         let words = (WIDTH / 64) as usize;
         if word >= words {
-            word -= self.settle(word + 1 - words);
+            word -= self.advance(word + 1 - words);
         }
         if word >= self.bits.len() {
             self.bits.resize(word + 1, 0);
@@ -204,30 +204,30 @@ impl Window {
         self.bits[word] |= 1 << (sequence % 64);
         let full = self.bits.iter().take_while(|word| **word == u64::MAX).count();
         if full > 0 {
-            self.settle(full);
+            self.advance(full);
             self.bits.shrink_to_fit();
         }
     }
 
     fn extend_down(&mut self, first: u64) {
-        let words = ((self.settled - first) / 64) as usize;
+        let words = ((self.floor - first) / 64) as usize;
         self.bits.splice(0..0, std::iter::repeat_n(0, words));
         self.first = first;
-        self.settled = first;
+        self.floor = first;
         self.mark_zero();
     }
 
     /// Marks the number 0 as received. Sequence numbers start at 1, so 0 would always be missing.
     fn mark_zero(&mut self) {
-        if self.settled == 0 {
+        if self.floor == 0 {
             self.bits[0] |= 1;
         }
     }
 
-    /// Settles the next `64 * words` numbers, whether they have arrived or not. Returns `words`.
-    fn settle(&mut self, words: usize) -> usize {
+    /// Closes the next `64 * words` numbers, whether they have arrived or not. Returns `words`.
+    fn advance(&mut self, words: usize) -> usize {
         self.bits.drain(..words.min(self.bits.len()));
-        self.settled += 64 * words as u64;
+        self.floor += 64 * words as u64;
         words
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use memberlist_protocol::Config;
 
-use super::cluster::{Cluster, SECOND, Setup, link};
+use super::cluster::{Cluster, Figures, SECOND, Setup, link};
 use super::steady::{self, Incident, Sickness};
 use crate::experiment::limits::{self, Features};
 use crate::network::ProcessId;
@@ -32,17 +32,6 @@ pub(super) enum Case {
     Healthy(Incident),
     /// One process joins 1,000 members.
     Join,
-}
-
-/// The results of a run. Each row of the table says what they count.
-#[derive(Clone, Copy, Default, Debug)]
-pub(super) struct Figures {
-    pub(super) seconds: f64,
-    pub(super) suspicions: f64,
-    pub(super) kilobytes: f64,
-    pub(super) members: f64,
-    /// The seconds from the repair until all list the member as steady.
-    pub(super) cleared: f64,
 }
 
 impl limits::Case for Case {

@@ -30,6 +30,17 @@ pub(super) fn link(loss: f64, extra: Duration) -> LinkModel {
     link
 }
 
+/// The results of a run. Each row of the table says what they count.
+#[derive(Clone, Copy, Default, Debug)]
+pub(super) struct Figures {
+    pub(super) seconds: f64,
+    pub(super) suspicions: f64,
+    pub(super) kilobytes: f64,
+    pub(super) members: f64,
+    /// The seconds from the repair until all list the member as steady.
+    pub(super) cleared: f64,
+}
+
 /// The counters of a run.
 #[derive(Default)]
 pub(super) struct Counts {

@@ -4,7 +4,8 @@ mod cases;
 mod cluster;
 mod steady;
 
-use self::cases::{Case, Figures};
+use self::cases::Case;
+use self::cluster::Figures;
 use self::steady::{Incident, Sickness};
 use super::Effort;
 use super::limits::{self, Row};

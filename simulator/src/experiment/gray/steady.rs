@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use super::cases::Figures;
-use super::cluster::{Cluster, SECOND, ZONES, link};
+use super::cluster::{Cluster, Figures, SECOND, ZONES, link};
 use crate::network::ProcessId;
 
 /// The lasting fault of one member.

@@ -14,7 +14,7 @@ const MIN_ANSWERS: usize = 2;
 
 /// The answers that one packet may still get, and what is known about its sender.
 #[derive(Debug)]
-pub(crate) struct Answers {
+pub(crate) struct Received {
     /// The wire format of the packet and of the answers.
     pub(crate) dialect: Dialect,
     pub(crate) left: usize,
@@ -35,7 +35,7 @@ pub(crate) struct Answers {
     pub(crate) has_refused: bool,
 }
 
-impl Answers {
+impl Received {
     fn take(&mut self) -> bool {
         let any = self.left > 0;
         self.left = self.left.saturating_sub(1);
@@ -48,10 +48,10 @@ impl Membership {
     ///
     /// Compression or missing fields can fit many pings into a few bytes. Without the limit, such a packet would cause
     /// many answers.
-    pub(crate) fn answers_per_packet(&self, dialect: Dialect, packet_bytes: usize) -> Answers {
+    pub(crate) fn received_packet(&self, dialect: Dialect, packet_bytes: usize) -> Received {
         let most = self.config.max_packet_bytes / MIN_PING_BYTES;
         let paid = (packet_bytes / MIN_PING_BYTES).max(MIN_ANSWERS);
-        Answers {
+        Received {
             dialect,
             left: paid.min(most),
             may_carry_updates: true,
@@ -64,8 +64,8 @@ impl Membership {
         }
     }
 
-    pub(crate) fn take_answer(&mut self, answers: &mut Answers) -> bool {
-        let taken = answers.take();
+    pub(crate) fn take_answer(&mut self, received: &mut Received) -> bool {
+        let taken = received.take();
         if !taken {
             self.count_drop(DropReason::TooManyAnswers);
         }

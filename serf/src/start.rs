@@ -1,0 +1,98 @@
+//! Starts a member: its node, its pool and its task.
+
+use std::net::ToSocketAddrs;
+use std::sync::Arc;
+
+use memberlist::net::{BindError, NetTransport};
+use memberlist::{Builder, Transport};
+use rand::rngs::{StdRng, SysRng};
+use rand::seq::IteratorRandom;
+use rand::{SeedableRng, TryRng};
+
+use crate::config::Config;
+use crate::delegate::{Hooks, Shared};
+use crate::driver::drive;
+use crate::error::StartError;
+use crate::handle::{Inner, Serf, Subscription};
+use crate::pool::Pool;
+use crate::snapshot::{Snapshot, SnapshotFile};
+use crate::tags;
+
+/// The number of members of the last run through which a restarted member joins. Each costs an exchange of states.
+const MAX_REJOINED: usize = 16;
+
+impl Serf {
+    /// Starts a member on UDP and TCP at this address.
+    ///
+    /// # Errors
+    /// The same as for [`start`](Self::start), and if the address cannot be used.
+    pub async fn bind(addr: impl ToSocketAddrs, config: Config) -> Result<Self, StartError> {
+        let mut bound = Err(BindError::NoBindAddress);
+        for addr in addr.to_socket_addrs().map_err(memberlist::StartError::BindAddress)? {
+            bound = NetTransport::bind_addr(addr);
+            if bound.is_ok() {
+                break;
+            }
+        }
+        Self::start(bound.map_err(memberlist::StartError::from)?, config).await
+    }
+}
+
+impl<T: Transport> Serf<T> {
+    /// Starts a member over this transport. With a snapshot, it joins the members of its last run.
+    ///
+    /// # Errors
+    /// Fails if a setting cannot be used, or the snapshot cannot be read and written.
+    pub async fn start(transport: T, config: Config) -> Result<Self, StartError> {
+        let (serf, []) = Self::start_subscribed(transport, config).await?;
+        Ok(serf)
+    }
+
+    /// Starts a member, with `N` subscriptions that miss no event.
+    ///
+    /// The member joins its seeds and the members of its snapshot at once. So events can arrive before the caller of
+    /// [`start`](Self::start) has subscribed.
+    ///
+    /// # Errors
+    /// The same as for [`start`](Self::start).
+    pub async fn start_subscribed<const N: usize>(
+        transport: T,
+        config: Config,
+    ) -> Result<(Self, [Subscription; N]), StartError> {
+        let snapshot = match &config.snapshot {
+            Some(path) => Snapshot::open(path, config.rejoin_after_leave)
+                .map_err(|error| StartError::of_snapshot(path, error))?,
+            None => Snapshot::default(),
+        };
+        let mut settings = config.memberlist.clone();
+        settings.meta = tags::encode(&config.tags);
+        let name = settings.name.clone();
+        let seed = match transport.memory_process() {
+            // The inversion keeps the pool's choices apart from those of its node.
+            Some(process) => !process.seed(),
+            None => SysRng.try_next_u64()?,
+        };
+        let mut pool = Pool::new(name, transport.advertise_addr(), config.tags.clone(), seed);
+        if snapshot != Snapshot::default() {
+            pool.restore_clocks(snapshot.clocks);
+        }
+        let others = snapshot.alive.iter().filter(|(name, _)| **name != settings.name);
+        let others = others.map(|(_, addr)| addr.to_string());
+        let others = others.sample(&mut StdRng::seed_from_u64(seed), MAX_REJOINED);
+        let is_continued = !others.is_empty();
+        pool.old_events.at_first_join = config.ignore_old_events;
+        pool.old_events.is_catching_up = is_continued;
+        settings.seeds.extend(others);
+        let shared = Arc::new(Shared::new(pool, settings.protocol.retransmit_mult));
+        let subscriptions = [(); N].map(|()| Subscription::to(&shared));
+        let keyring = settings.encryption.as_ref().map(|encryption| encryption.keyring.clone());
+        let hooks = Hooks(Arc::clone(&shared));
+        let node = Builder::new(settings).delegate(hooks).start(transport).await?;
+        let snapshot_file = SnapshotFile { content: snapshot, ..SnapshotFile::default() }.into();
+        let serf = Self { inner: Arc::new(Inner { node, shared, keyring, config, snapshot_file }) };
+        serf.update_own_member();
+        let shared = Arc::clone(&serf.inner.shared);
+        tokio::spawn(drive(Arc::downgrade(&serf.inner), shared, is_continued));
+        Ok((serf, subscriptions))
+    }
+}
