@@ -13,12 +13,12 @@ use memberlist::address::JoinAddress;
 use memberlist::{Config, NodeId, TransportConfig};
 use tracing::warn;
 
-use super::address;
 use super::config_file::{self, ConfigFile};
 use super::security::Security;
 use super::serf::{self, SerfFlags};
 use super::tls::TlsFlags;
 use super::wire::Wire;
+use super::{address, given};
 use crate::commands::HELP;
 use crate::http::exporter::Naming;
 use crate::node::tls::TlsFiles;
@@ -30,6 +30,25 @@ use crate::version::VERSION;
 /// The exit status for invalid flags. `clap` uses the same.
 const BAD_FLAGS: u8 = 2;
 
+/// The flags that only change the library's `Config`. `--print-config` shows them there, and not in `agent`.
+const IN_CONFIG: [&str; 15] = [
+    "accept_v0",
+    "delegate_versions",
+    "keyring",
+    "label",
+    "meta",
+    "no_compress",
+    "no_encrypt_outgoing",
+    "no_label_outgoing",
+    "no_require_label",
+    "no_verify_incoming",
+    "preset",
+    "protocol_version",
+    "tag",
+    "wire",
+    "zone",
+];
+
 /// Runs one member of a cluster, for a terminal or a script.
 #[derive(Parser, Debug)]
 #[command(name = "agent", bin_name = "memberlist-agent run", version = VERSION, args_override_self = true)]
@@ -40,7 +59,7 @@ pub(crate) struct Args {
     name: Option<String>,
 
     /// Read settings from a TOML or JSON file: the fields of the library's Config, those of the protocol in
-    /// [protocol], and these flags in [agent]. Flags on the command line win
+    /// [protocol], its TransportConfig in [transport], and these flags in [agent]. Flags on the command line win
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
 
@@ -114,6 +133,10 @@ pub(crate) struct Args {
     #[arg(skip)]
     pub(crate) is_serf: bool,
 
+    /// The given flags, also those from the settings file.
+    #[arg(skip)]
+    given: toml::Table,
+
     /// The contents of the settings file.
     #[arg(skip)]
     file: Option<ConfigFile>,
@@ -171,7 +194,9 @@ impl Args {
         let parse = |from_file: &[OsString]| {
             let command = if is_serf { Self::serf_command() } else { Self::command() };
             let flags = from_file.iter().chain(given);
-            Self::from_arg_matches(&command.no_binary_name(true).try_get_matches_from(flags)?)
+            let matches = command.clone().no_binary_name(true).try_get_matches_from(flags)?;
+            let given = given::table(&command, &matches);
+            Self::from_arg_matches(&matches).map(|args| Self { given, ..args })
         };
         let mut args = parse(&[])?;
         if let Some(file) = args.read_file(is_serf).map_err(Refusal::bad)? {
@@ -209,7 +234,7 @@ impl Args {
             }
             return Ok(Some(file));
         }
-        let known = Self::flags_in_file();
+        let known = Vec::from_iter(Self::command().get_arguments().filter_map(given::name_in_file));
         let known: Vec<&str> = known.iter().map(String::as_str).collect();
         self.config.as_ref().map(|path| ConfigFile::read(path, &known)).transpose()
     }
@@ -252,7 +277,7 @@ impl Args {
     fn check_serf(&self) -> Result<(), String> {
         let misfit = match self.is_serf {
             true => self.wire.unfit_for_serf().map(|flag| (flag.to_owned(), "does not fit")),
-            false => self.serf.given().map(|flag| (flag, "works only with")),
+            false => self.serf.any_of(&self.given).map(|flag| (flag, "works only with")),
         };
         match misfit {
             Some((flag, what)) => Err(format!("{flag} {what} `memberlist-agent serf`")),
@@ -281,16 +306,6 @@ impl Args {
             }
         }
         Ok(Settings { config, transport })
-    }
-
-    /// Returns the names that are allowed in the `agent` table of a settings file.
-    fn flags_in_file() -> Vec<String> {
-        const EXCLUDED: [&str; 7] =
-            ["config", "config-dir", "config-file", "help", "name", "print-config", "version"];
-        let command = Self::command();
-        let flags = command.get_arguments().filter_map(|flag| flag.get_long());
-        let flags = flags.filter(|flag| !EXCLUDED.contains(flag));
-        flags.map(|flag| flag.replace('-', "_")).collect()
     }
 
     /// The path of the settings file, for messages.
@@ -348,37 +363,13 @@ impl Args {
         Ok(config)
     }
 
-    /// Returns the entries of the `agent` table: the flags that are not in the library's `Config`.
+    /// Returns the entries of the `agent` table: the given flags whose effect is not in the library's `Config`.
     fn agent_table(&self) -> toml::Table {
-        let mut table = toml::Table::new();
-        let mut put = |flag: &str, value: toml::Value| drop(table.insert(flag.to_owned(), value));
-        put("bind", self.bind().to_string().into());
-        let transport = self.transport.to_possible_value();
-        if let Some(name) = transport.as_ref().map(PossibleValue::get_name) {
-            put("transport", name.into());
-        }
-        if let Some(addr) = self.advertise {
-            put("advertise", addr.to_string().into());
-        }
-        if let Some(addr) = self.http {
-            put("http", addr.to_string().into());
-        }
-        if let Some(path) = &self.socket {
-            put("socket", path.to_string_lossy().into_owned().into());
-        }
-        if self.recommended_metric_names {
-            put("recommended_metric_names", true.into());
-        }
-        self.tls.for_each(&mut put);
-        if let Some(state) = self.wire.own_state() {
-            put("state", state.into());
-        }
-        self.serf.for_each(&mut put);
+        let mut table = self.given.clone();
+        table.retain(|name, _| !IN_CONFIG.contains(&name));
         if self.is_serf && self.serf.tags_file.is_none() {
-            put("tag", self.wire.tag_flags().into());
+            table.insert("tag".to_owned(), self.wire.tag_flags().into());
         }
-        put("join", self.join.clone().into());
-        put("json", self.json.into());
         table
     }
 

@@ -6,20 +6,24 @@
 //! |---|---|
 //! | top level | the fields of the library's `Config` |
 //! | `protocol` | the fields of the protocol's `Config`, and `preset` |
+//! | `transport` | the fields of the library's `TransportConfig` |
 //! | `agent` | flags of the command line, without dashes at the start and with `_` for other dashes |
 //!
-//! Flags on the command line override the file.
+//! Flags on the command line override the file, and `agent` overrides `transport`.
 
 use std::ffi::OsString;
 use std::fmt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use memberlist::Config;
 use memberlist::protocol::config_serde::{PRESET, SettingErrors};
+use memberlist::{Config, TransportConfig, TransportKind};
 use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 
 use crate::text_file;
+
+/// The names that two flags have in the library. The flags accept them too.
+const FIELD_NAMES: [&str; 2] = ["bind_names", "shows_crashes"];
 
 /// The contents of a settings file.
 #[derive(Debug, Default)]
@@ -44,14 +48,16 @@ impl ConfigFile {
         let text = text_file::decode(&bytes).map_err(|error| named(error.to_owned()))?;
         let mut settings = parse(path, text).map_err(named)?;
         let agent = settings.remove("agent").unwrap_or_default();
+        let transport = settings.remove("transport");
         let is_empty = text.trim().is_empty();
         let mut file = Self { settings, flags: Vec::new(), is_empty };
-        match flags(&agent, known) {
-            Ok(flags) => file.flags = flags,
+        match [transport.map_or(Ok(Vec::new()), transport_flags), flags(&agent, known)] {
+            [Ok(transport), Ok(agent)] => file.flags = [transport, agent].concat(),
             // The message also has the errors of the other settings, so that users can correct all of them at once.
-            Err(error) => {
+            results => {
+                let errors = results.into_iter().filter_map(Result::err);
                 let rest = file.config(file.name().unwrap_or("a"), None, &[]).err();
-                return Err(named([error].into_iter().chain(rest).collect::<Vec<_>>().join("; ")));
+                return Err(named(errors.chain(rest).collect::<Vec<_>>().join("; ")));
             }
         }
         Ok(file)
@@ -188,6 +194,33 @@ impl<'de> Visitor<'de> for ReadUnique {
     }
 }
 
+/// Converts the table `transport` to flags.
+fn transport_flags(table: Value) -> Result<Vec<OsString>, String> {
+    let config =
+        TransportConfig::deserialize(table).map_err(|error| format!("`transport`: {error}"))?;
+    let mut flags =
+        vec![format!("--transport={}", config.kind), format!("--bind={}", config.bind_addr)];
+    flags.extend(config.advertise_addr.map(|addr| format!("--advertise={addr}")));
+    // The other transports always show crashes, and reject the flag.
+    if config.shows_crashes && config.kind == TransportKind::Quic {
+        flags.push("--show-crashes".to_owned());
+    }
+    if let Some(tls) = config.tls {
+        let files = [
+            ("cert", Some(tls.cert)),
+            ("key", Some(tls.key)),
+            ("ca", Some(tls.ca)),
+            ("crl", tls.crl),
+        ];
+        let flag = |(name, path): (&str, Option<PathBuf>)| {
+            Some(format!("--tls-{name}={}", path?.display()))
+        };
+        flags.extend(files.into_iter().filter_map(flag));
+        flags.extend(tls.bind_names.then(|| "--bind-name".to_owned()));
+    }
+    Ok(flags.into_iter().map(OsString::from).collect())
+}
+
 /// Converts the entries of `agent` to flags.
 fn flags(agent: &Value, known: &[&str]) -> Result<Vec<OsString>, String> {
     let Value::Object(entries) = agent else {
@@ -203,7 +236,7 @@ fn flags(agent: &Value, known: &[&str]) -> Result<Vec<OsString>, String> {
             errors.rule("agent.", name, "stands at the top of the file, not in `agent`");
             continue;
         }
-        if !known.contains(&name.as_str()) {
+        if !known.contains(&name.as_str()) && !FIELD_NAMES.contains(&name.as_str()) {
             errors.unknown("agent.", name, known);
             continue;
         }

@@ -1,12 +1,13 @@
 //! The command line and the settings file. [`Task`] chooses the subcommand.
 //!
 //! A new flag is a field in [`args`], or in its group: [`security`], [`tls`], [`wire`] or [`serf`]. [`config_file`] accepts it in
-//! the table `agent` without further code. `Args::agent_table` lists it for `--print-config`.
+//! the table `agent` without further code, and [`given`] lists it for `--print-config`.
 
 mod address;
 pub(crate) mod args;
 mod certs;
 mod config_file;
+mod given;
 mod help;
 mod security;
 mod serf;

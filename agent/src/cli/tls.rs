@@ -31,12 +31,12 @@ pub(crate) struct TlsFlags {
 
     /// Accept a certificate only for the node that its first DNS name states. --name must match the certificate.
     /// Set it on every node
-    #[arg(long)]
+    #[arg(long, alias = "bind-names")]
     bind_name: bool,
 
     /// With QUIC, also listen on the TCP port of the same number, so that other nodes with this flag detect a crash of
     /// this node within half a second. Firewalls must let TCP pass
-    #[arg(long)]
+    #[arg(long, alias = "shows-crashes")]
     pub(crate) show_crashes: bool,
 }
 
@@ -78,26 +78,6 @@ impl TlsFlags {
             }
             Some((flag, _)) => Err(format!("{flag} means nothing without --transport quic or tcp")),
             None => Ok(()),
-        }
-    }
-
-    /// Passes each given flag to `put`, with its name and value in a settings file.
-    pub(crate) fn for_each(&self, put: &mut impl FnMut(&str, toml::Value)) {
-        let files = [
-            ("tls_cert", &self.tls_cert),
-            ("tls_key", &self.tls_key),
-            ("tls_ca", &self.tls_ca),
-            ("tls_crl", &self.tls_crl),
-        ];
-        for (flag, file) in files {
-            if let Some(file) = file {
-                put(flag, file.to_string_lossy().into_owned().into());
-            }
-        }
-        for (flag, given) in [("bind_name", self.bind_name), ("show_crashes", self.show_crashes)] {
-            if given {
-                put(flag, true.into());
-            }
         }
     }
 

@@ -109,11 +109,6 @@ impl Wire {
         flags.into_iter().find(|(_, is_unfit)| *is_unfit).map(|(flag, _)| flag)
     }
 
-    /// Returns the text of `--state`.
-    pub(crate) fn own_state(&self) -> Option<&str> {
-        self.state.as_deref()
-    }
-
     /// Returns the delegate that sends the text of `--state` and prints the states of other nodes.
     pub(crate) fn state(&self, output: Output, format: WireFormat) -> State {
         let own = self.state.clone().unwrap_or_default().into();

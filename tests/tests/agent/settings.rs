@@ -221,6 +221,23 @@ fn printed_settings_are_complete_for_both_transports() {
     }
 }
 
+#[test]
+fn the_transport_table_of_the_library_sets_the_flags() {
+    let dir = TempDir::new("transport-table");
+    let file = dir.file("a.toml");
+    let settings = "name = \"a\"\n[transport]\nkind = \"QUIC\"\nadvertise_addr = \"10.0.0.1:7000\"\n\
+        tls = { cert = \"c\", key = \"k\", ca = \"ca\", bind_names = true }\n\
+        [agent]\ntls_ca = \"other\"\nshows_crashes = true\n";
+    fs::write(&file, settings).unwrap();
+    let [first, second] = printed_twice(&file);
+    assert_eq!(first, second);
+    let expected = "[agent]\nadvertise = \"10.0.0.1:7000\"\nbind = \"0.0.0.0:7946\"\nbind_name = true\njoin = []\n\
+        json = false\nshow_crashes = true\ntls_ca = \"other\"\ntls_cert = \"c\"\ntls_key = \"k\"\ntransport = \"quic\"\n";
+    assert!(first.contains(expected), "{first}");
+    let error = refusal(&file, "name = \"a\"\n[transport]\nport = 1\n");
+    assert!(error.contains("`transport`: unknown field `port`"), "{error}");
+}
+
 fn refusal(file: &str, settings: &str) -> String {
     fs::write(file, settings).unwrap();
     let output = run_to_end(&["--bind", "127.0.0.1:0", "--config", file, "--print-config"]);

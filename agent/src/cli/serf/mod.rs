@@ -9,6 +9,7 @@ use std::path::PathBuf;
 
 use memberlist_serf::Tags;
 
+use super::given::name_in_file;
 use crate::serf::handlers::Handler;
 
 /// The flags that only a member of a Serf pool has.
@@ -62,11 +63,14 @@ pub(crate) struct SerfFlags {
 }
 
 impl SerfFlags {
-    /// Returns a flag that is given.
-    pub(crate) fn given(&self) -> Option<String> {
-        let mut given = (!self.config_paths().is_empty()).then(|| "--config-file".to_owned());
-        self.for_each(|flag, _| given = Some(format!("--{}", flag.replace('_', "-"))));
-        given
+    /// Returns one of these flags, if any is among the given ones.
+    pub(crate) fn any_of(&self, given: &toml::Table) -> Option<String> {
+        let own = <Self as clap::Args>::augment_args(clap::Command::new("serf"));
+        let is_given =
+            |flag: &&clap::Arg| name_in_file(flag).is_some_and(|name| given.contains_key(&name));
+        let name = own.get_arguments().find(is_given).and_then(clap::Arg::get_long);
+        let name = name.or((!self.config_paths().is_empty()).then_some("config-file"))?;
+        Some(format!("--{name}"))
     }
 
     /// Returns the configuration files and directories of a Serf agent.
@@ -93,30 +97,5 @@ impl SerfFlags {
         config.max_query_bytes = self.max_query_bytes.map_or(config.max_query_bytes, Into::into);
         config.max_answer_bytes = self.max_answer_bytes.map_or(config.max_answer_bytes, Into::into);
         config
-    }
-
-    /// Passes the flags to `put`, as in a settings file.
-    pub(crate) fn for_each(&self, mut put: impl FnMut(&str, toml::Value)) {
-        if !self.event_handler.is_empty() {
-            let handlers: Vec<String> = self.event_handler.iter().map(Handler::to_string).collect();
-            put("event_handler", handlers.into());
-        }
-        let path = |path: &Option<PathBuf>| {
-            path.as_ref().map(|it| it.to_string_lossy().into_owned().into())
-        };
-        let number = |bytes: Option<u16>| bytes.map(|bytes| i64::from(bytes).into());
-        let values = [
-            ("snapshot", path(&self.snapshot)),
-            ("tags_file", path(&self.tags_file)),
-            ("replay", self.replay.then_some(true.into())),
-            ("no_name_resolution", self.no_name_resolution.then_some(true.into())),
-            ("tombstone_timeout", self.tombstone_timeout.map(|time| time.to_string().into())),
-            ("max_event_bytes", number(self.max_event_bytes)),
-            ("max_query_bytes", number(self.max_query_bytes)),
-            ("max_answer_bytes", number(self.max_answer_bytes)),
-        ];
-        for (flag, value) in values {
-            value.into_iter().for_each(|value| put(flag, value));
-        }
     }
 }
