@@ -175,6 +175,7 @@ impl TestTransport {
     }
 }
 
+#[deny(clippy::missing_trait_methods, reason = "a wrapper forwards the methods with a default too")]
 impl Transport for TestTransport {
     type Stream = TestStream;
 

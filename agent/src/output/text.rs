@@ -33,6 +33,7 @@ impl NodeReport {
 }
 
 impl Report {
+    #[expect(clippy::too_many_lines, reason = "a table with one arm for each variant")]
     pub(super) fn text(&self) -> String {
         match self {
             Self::Ready(node) => node.text("ready"),

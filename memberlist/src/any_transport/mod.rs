@@ -175,6 +175,7 @@ impl AnyTransport {
     }
 }
 
+#[deny(clippy::missing_trait_methods, reason = "a wrapper forwards the methods with a default too")]
 impl Transport for AnyTransport {
     type Stream = AnyStream;
 

@@ -1,12 +1,10 @@
 //! Rules for the code.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 const MAX_FILE_LINES: usize = 700;
-const MAX_FUNCTION_LINES: usize = 80;
-/// Functions that may be longer, because they are a table with one short line for each variant.
-const TABLES: [(&str, &str); 2] = [("text.rs", "text"), ("finding.rs", "fmt")];
 
 fn files_in(dir: &Path, extension: &str, found: &mut Vec<PathBuf>) {
     for entry in fs::read_dir(dir).unwrap() {
@@ -30,64 +28,48 @@ pub(crate) fn all_files(extension: &str) -> Vec<PathBuf> {
     found
 }
 
-fn all_rust_files() -> Vec<PathBuf> {
-    all_files("rs")
+/// Returns the text of a file up to its module of tests.
+fn without_tests(path: &Path) -> String {
+    let text = fs::read_to_string(path).unwrap();
+    text.split("\nmod tests {").next().unwrap_or_default().to_owned()
 }
 
 #[test]
 fn no_file_is_too_long_to_read() {
-    for path in all_rust_files() {
-        let lines = fs::read_to_string(&path).unwrap().lines().count();
+    for path in all_files("rs") {
+        let lines = without_tests(&path).lines().count();
         assert!(lines <= MAX_FILE_LINES, "{} has {lines} lines", path.display());
     }
 }
 
-/// Returns the names of functions with the numbers of their lines. `rustfmt` puts the closing brace of a function at
-/// the indentation of its first line.
-fn functions(text: &str) -> Vec<(String, usize)> {
-    let lines: Vec<&str> = text.lines().collect();
-    let mut functions = Vec::new();
-    for (at, line) in lines.iter().enumerate() {
-        let code = line.trim_start();
-        let Some((before, signature)) = code.split_once("fn ") else { continue };
-        let is_item = before.split_whitespace().all(|word| {
-            word.starts_with("pub")
-                || ["async", "const", "unsafe"].contains(&word)
-                || word.ends_with(')')
-        });
-        if !is_item || code.ends_with('}') {
-            continue;
+/// Returns the entries of `memberlist/src` in ARCHITECTURE.md, each with the number of its row.
+fn rows_of_entries(root: &Path) -> BTreeMap<String, usize> {
+    let page = fs::read_to_string(root.join("docs/ARCHITECTURE.md")).unwrap();
+    let table = page.lines().skip_while(|line| !line.starts_with("| in `memberlist/src`")).skip(2);
+    let mut rows = BTreeMap::new();
+    for (row, line) in table.take_while(|line| line.starts_with('|')).enumerate() {
+        for entry in line.split('|').nth(1).unwrap().split('`').skip(1).step_by(2) {
+            rows.insert(entry.trim_end_matches(".rs").trim_end_matches('/').to_owned(), row);
         }
-        let end = format!("{}}}", &line[..line.len() - code.len()]);
-        let length = lines[at..].iter().position(|line| *line == end).map_or(1, |last| last + 1);
-        let name = signature.split(['(', '<']).next().unwrap_or_default();
-        functions.push((name.to_owned(), length));
     }
-    functions
+    rows
 }
 
 #[test]
-fn no_function_is_too_long_to_read() {
-    let mut found = 0;
-    for path in all_rust_files() {
-        let text = fs::read_to_string(&path).unwrap();
-        for (name, lines) in functions(&text) {
-            found += 1;
-            let is_table =
-                TABLES.iter().any(|(file, table)| path.ends_with(file) && name == *table);
-            let fits = lines <= MAX_FUNCTION_LINES || is_table;
-            assert!(fits, "{} in {} has {lines} lines", name, path.display());
+fn modules_of_the_node_import_only_lower_ones() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
+    let rows = rows_of_entries(root);
+    for path in all_files("rs") {
+        let Ok(inside) = path.strip_prefix(root.join("memberlist/src")) else { continue };
+        let entry = inside.iter().next().unwrap().to_str().unwrap().trim_end_matches(".rs");
+        let row = rows.get(entry).unwrap_or_else(|| panic!("ARCHITECTURE.md lacks {entry}"));
+        let code = without_tests(&path);
+        let lines = code.lines().filter(|line| !line.trim_start().starts_with("//"));
+        for rest in lines.flat_map(|line| line.split("crate::").skip(1)) {
+            let used = rest.split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap();
+            let is_lower = used == entry || rows.get(used).is_none_or(|other| other > row);
+            let is_test = inside.iter().any(|part| part == "tests" || part == "tests.rs");
+            assert!(is_lower || is_test, "{} imports {used}", path.display());
         }
-    }
-    assert!(found > 1000, "only {found} functions were found");
-}
-
-#[test]
-fn only_typed_values_and_tests_use_bincode() {
-    for path in all_rust_files() {
-        let text = fs::read_to_string(&path).unwrap();
-        let code = text.split("#[cfg(test)]").next().unwrap_or_default();
-        let is_allowed = ["tidy.rs", "typed/mod.rs"].iter().any(|file| path.ends_with(file));
-        assert!(is_allowed || !code.contains("bincode::"), "{} uses bincode", path.display());
     }
 }

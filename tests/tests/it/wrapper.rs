@@ -9,43 +9,6 @@ use memberlist::transport::{Destination, OpenError};
 use memberlist_tests::transport::Inner;
 use memberlist_tests::{Cluster, Rules, Setup, TestTransport, Traffic};
 
-const TRAIT: &str = include_str!("../../../transport/src/transport.rs");
-const ANY_TRANSPORT: &str = include_str!("../../../memberlist/src/any_transport/mod.rs");
-const WRAPPER: &str = include_str!("../../src/transport.rs");
-
-/// Returns the name and the remaining code of each method in the item that starts with `header`.
-fn methods<'a>(source: &'a str, header: &str) -> Vec<(&'a str, &'a str)> {
-    let (_, item) = source.split_once(header).unwrap();
-    let (item, _) = item.split_once("\n}").unwrap();
-    item.split(" fn ").skip(1).map(|method| method.split_once(['(', '<']).unwrap()).collect()
-}
-
-/// Returns the methods of the trait that the wrapper does not pass to its inner transport.
-fn not_forwarded<'a>(definition: &'a str, wrapper: &str) -> Vec<&'a str> {
-    let implemented = methods(wrapper, "impl Transport for ");
-    let is_forwarded = |name: &str| {
-        let call = format!("inner.{name}(");
-        implemented.iter().any(|(other, code)| *other == name && code.contains(&call))
-    };
-    let names = methods(definition, "pub trait Transport").into_iter().map(|(name, _)| name);
-    names.filter(|name| !is_forwarded(name)).collect()
-}
-
-/// The compiler accepts a wrapper without the methods that have a default.
-#[test]
-fn every_method_of_the_trait_is_forwarded() {
-    assert_eq!(not_forwarded(TRAIT, WRAPPER), [""; 0]);
-    assert_eq!(not_forwarded(TRAIT, ANY_TRANSPORT), [""; 0]);
-}
-
-#[test]
-fn a_method_that_is_not_forwarded_is_found() {
-    let extended = TRAIT.replace(" fn close(", " fn is_new(&self) {} fn close(");
-    assert_eq!(not_forwarded(&extended, WRAPPER), ["is_new"]);
-    let constant = WRAPPER.replace("inner.shows_crashes()", "false");
-    assert_eq!(not_forwarded(TRAIT, &constant), ["shows_crashes"]);
-}
-
 #[tokio::test]
 async fn nodes_of_a_cluster_have_the_features_of_their_transport() {
     let shows_crashes = !cfg!(windows);

@@ -61,6 +61,7 @@ pub use self::streams::{
 };
 #[doc(hidden)]
 pub use self::support::pace_paused_clock;
+pub use self::support::until;
 
 /// Runs the checks for all transports, in sequence.
 ///

@@ -204,6 +204,16 @@ pub fn pace_paused_clock() {
     });
 }
 
+/// Waits until a condition holds, and panics after 30 s.
+#[doc(hidden)]
+pub async fn until(what: &str, mut holds: impl FnMut() -> bool) {
+    let deadline = tokio::time::Instant::now() + TIMEOUT;
+    while !holds() {
+        assert!(tokio::time::Instant::now() < deadline, "{what}: not finished within {TIMEOUT:?}");
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -5,6 +5,7 @@ use std::io::Write;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
+pub(crate) use memberlist_transport::conformance::until;
 use memberlist_transport::{RecvError, Source, Transport};
 use memberlist_transport_net::{NetConfig, NetTransport};
 use tokio::time::timeout;
@@ -62,16 +63,4 @@ pub(crate) async fn exchange(
         }
     };
     timeout(TIMEOUT, until_arrived).await.expect("the packet did not arrive")
-}
-
-/// Waits until the condition holds.
-pub(crate) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let waiting = async {
-        while !holds() {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-    };
-    timeout(TIMEOUT, waiting)
-        .await
-        .unwrap_or_else(|_| panic!("{what}: not finished within {TIMEOUT:?}"));
 }

@@ -5,6 +5,7 @@ pub(crate) mod relay;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+pub(crate) use memberlist_transport::conformance::until;
 use memberlist_transport::{Destination, RecvError, Source, Transport};
 use memberlist_transport_quic::{ClusterCa, QuicConfig, QuicTransport, TlsConfig};
 
@@ -38,16 +39,6 @@ pub(crate) fn bind_hidden(tls: TlsConfig) -> QuicTransport {
 
 pub(crate) fn to(transport: &QuicTransport) -> Destination {
     transport.advertise_addr().into()
-}
-
-/// Waits for a condition.
-pub(crate) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let waiting = async {
-        while !holds() {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    assert!(tokio::time::timeout(TIMEOUT, waiting).await.is_ok(), "still waiting: {what}");
 }
 
 pub(crate) async fn within<R>(what: &str, future: impl Future<Output = R>) -> R {

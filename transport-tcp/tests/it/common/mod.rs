@@ -3,9 +3,10 @@
 use std::future::poll_fn;
 use std::time::Duration;
 
+pub(crate) use memberlist_transport::conformance::until;
 use memberlist_transport::{Destination, Source, Transport};
 use memberlist_transport_tcp::{TcpConfig, TcpTransport, TlsConfig};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 
 /// How long a test waits for a condition before it fails.
 pub(crate) const MAX_WAIT: Duration = Duration::from_secs(30);
@@ -35,13 +36,4 @@ pub(crate) async fn receive(on: &TcpTransport) -> (Vec<u8>, Source) {
         .unwrap();
     buf.truncate(len);
     (buf, source)
-}
-
-/// Waits until a condition holds.
-pub(crate) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + MAX_WAIT;
-    while !holds() {
-        assert!(Instant::now() < deadline, "timed out: {what}");
-        sleep(Duration::from_millis(5)).await;
-    }
 }
