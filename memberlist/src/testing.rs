@@ -8,7 +8,7 @@ use memberlist_protocol::Member;
 
 use crate::config::Config;
 use crate::error::StartError;
-use crate::events::subscription::Hub;
+use crate::events::hub::Hub;
 use crate::events::{Event, Notice};
 use crate::handle::builder::check::layers;
 use crate::layers::{LayerError, Layers};

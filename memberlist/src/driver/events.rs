@@ -1,7 +1,6 @@
 //! Handles the events of the state machine: they go to the application, to waiting callers and to the log.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use memberlist_protocol::{Event as MembershipEvent, Shown};
 use memberlist_transport::Transport;
@@ -10,13 +9,34 @@ use super::Driver;
 use super::now;
 use crate::command::Answered;
 use crate::delegate::UserMessage;
-use crate::events::{Event, Notice, StateSource};
+use crate::events::StateSource;
 use crate::exchange::reliable::inbox::Delivery;
 use crate::log::macros::{debug, error, warn};
 
+/// The capacity that the list of events keeps between two turns.
+const KEPT_EVENTS: usize = 4;
+
 impl<T: Transport> Driver<T> {
-    /// Handles an event of the state machine.
-    pub(super) fn handle_event(&mut self, event: MembershipEvent) {
+    /// Publishes all events of the state machine. The builder calls this as well, so that the handle shows this node from
+    /// the start.
+    pub(crate) fn publish_events(&mut self) {
+        let mut events = std::mem::take(&mut self.events);
+        events.extend(std::iter::from_fn(|| self.machine.poll_event()));
+        // The view comes first, so that a caller whose wait ends finds the result there.
+        if !events.is_empty() {
+            self.shared.hub.apply(&self.shared.context.own, &events);
+        }
+        let mut rest = events.drain(..);
+        while let Some(event) = rest.next() {
+            self.handle_event(event, rest.as_slice().first());
+        }
+        drop(rest);
+        events.shrink_to(KEPT_EVENTS);
+        self.events = events;
+    }
+
+    /// Handles the other effects of an event. `next` is the event that follows it.
+    fn handle_event(&mut self, event: MembershipEvent, next: Option<&MembershipEvent>) {
         match event {
             MembershipEvent::UserMessage { from, origin, payload } => {
                 let message = UserMessage { payload, from, origin, reliable: false };
@@ -26,12 +46,9 @@ impl<T: Transport> Driver<T> {
                 }
             }
             MembershipEvent::Converged { after } => self.shared.context.meter.converged(after),
-            MembershipEvent::PingCompleted { node, rtt, payload } => {
-                self.shared.context.meter.round_trip(rtt);
-                self.shared.hub.publish(Notice::PingCompleted { node, rtt, payload });
-            }
+            MembershipEvent::PingCompleted { rtt, .. } => self.shared.context.meter.round_trip(rtt),
             MembershipEvent::UserState { from, state, join } => {
-                let source = match self.machine.peek_event() {
+                let source = match next {
                     _ if !join => StateSource::Member,
                     Some(MembershipEvent::JoinDone { peer, result: Ok(_), .. })
                         if peer.name == from =>
@@ -70,14 +87,6 @@ impl<T: Transport> Driver<T> {
             MembershipEvent::PacketsLost { node, stray_ack } => {
                 self.log.packets_lost(&node, stray_ack);
             }
-            MembershipEvent::MemberState { member, state } => match self.machine.peek_event() {
-                Some(MembershipEvent::Gone(gone))
-                    if *gone.id() == member && state.version() == 0 =>
-                {
-                    self.shared.hub.remove_state_with(member);
-                }
-                _ => self.shared.hub.set_member_state(&member, state),
-            },
             MembershipEvent::MemberStateRejected(member) => self.log.state_rejected(&member),
             MembershipEvent::StopWatching(id) => drop(self.idle_streams.remove(&id)),
             MembershipEvent::AddressFault(error) => self.log.address_error(&error),
@@ -86,50 +95,21 @@ impl<T: Transport> Driver<T> {
                     "the memory of this process was restored from a snapshot; the node begins a new run"
                 );
             }
-            other => self.publish(other),
-        }
-    }
-
-    /// Publishes an event that subscribers receive.
-    fn publish(&mut self, happened: MembershipEvent) {
-        let event = match happened {
-            MembershipEvent::Joined(member) => {
-                self.log.joined(&member);
-                Event::Joined(member)
-            }
-            MembershipEvent::Gone(member) => {
-                self.log.gone(&member);
-                Event::Left(member)
-            }
-            MembershipEvent::Updated(member) => Event::Updated(member),
+            MembershipEvent::Joined(member) => self.log.joined(&member),
+            MembershipEvent::Gone(member) => self.log.gone(&member),
             MembershipEvent::Suspected(member) => {
                 debug!(node = %Shown(member.id()), addr = %member.addr(), "suspected");
-                Event::Suspected(member)
             }
-            MembershipEvent::Cleared(member) => Event::Cleared(member),
-            MembershipEvent::Reaped(id) => Event::Forgotten(id),
-            MembershipEvent::Conflict { existing, other } => {
-                self.log.conflict(&existing, &other);
-                Event::Conflict { existing, other }
-            }
+            MembershipEvent::Conflict { existing, other } => self.log.conflict(&existing, &other),
             MembershipEvent::NameLost { owner } => {
                 error!(owner = %owner.addr,
                     "another process keeps this node's name; this node is silent until that process is gone");
                 self.shared.idle_streams.close();
-                Event::NameLost { owner }
             }
-            MembershipEvent::HealthChanged(score) => {
-                self.shared.health.store(score, Ordering::Relaxed);
-                Event::HealthChanged(score)
-            }
-            MembershipEvent::Renewed(member) => return self.shared.hub.replace(member),
             MembershipEvent::Refuted { accusation, by, incarnation } => {
                 debug!(%accusation, ?by, incarnation, "refuted an update about this node");
-                self.shared.hub.renew(self.shared.context.own.as_str(), incarnation);
-                Event::Refuted { accusation, by, incarnation }
             }
-            _ => return,
-        };
-        self.shared.hub.publish(Notice::Event(event));
+            _ => {}
+        }
     }
 }

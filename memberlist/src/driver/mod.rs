@@ -95,6 +95,8 @@ pub(crate) struct Driver<T: Transport> {
     /// The idle streams that this node has opened. Dropping a sender closes its stream with a goodbye.
     idle_streams: BTreeMap<OperationId, oneshot::Sender<()>>,
     waiting: Waiting,
+    /// The memory for the events of a turn.
+    events: Vec<memberlist_protocol::Event>,
     /// Push/pulls that peers have started, and that wait until earlier ones have finished.
     push_pulls: PushPullQueue,
     /// The wrapping of packets that was last reported to the state machine.
@@ -136,6 +138,7 @@ impl<T: Transport> Driver<T> {
             streams: JoinSet::new(),
             idle_streams: BTreeMap::new(),
             waiting: Waiting::default(),
+            events: Vec::new(),
             push_pulls: PushPullQueue::default(),
             wrapping: None,
             receive_paused_until: None,
@@ -376,14 +379,6 @@ impl<T: Transport> Driver<T> {
             self.machine.set_outer_layers(wrapping.head + wrapping.tail, wrapping.sealed);
         }
         wrapping
-    }
-
-    /// Publishes all events of the state machine. The builder calls this as well, so that the handle shows
-    /// this node from the start.
-    pub(crate) fn publish_events(&mut self) {
-        while let Some(event) = self.machine.poll_event() {
-            self.handle_event(event);
-        }
     }
 
     /// Sends all packets of the state machine.

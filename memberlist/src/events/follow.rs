@@ -4,16 +4,14 @@
 //! values. So a slow follower misses nothing, and uses bounded memory.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, Weak};
-use std::task::{Context, Poll, Waker};
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll};
 
 use memberlist_protocol::{Member, MemberState, NodeId};
 use memberlist_transport::lock;
 
-use super::subscription::Hub;
-
-/// The maximum number of marked names. Above that, the follower reads all members.
-const MAX_MARKED: usize = 1024;
+use super::hub::Hub;
+use super::marks::Marks;
 
 /// The current record and state of one name.
 #[derive(Debug)]
@@ -23,52 +21,18 @@ pub(crate) struct Current {
     pub(crate) state: MemberState,
 }
 
-#[derive(Debug, Default)]
-struct Marks {
-    /// The names that have changed. `None` stands for all names.
-    names: Option<BTreeSet<NodeId>>,
-    is_closed: bool,
-    waker: Option<Waker>,
-}
-
-/// The followers of one node.
-#[derive(Debug, Default)]
-pub(super) struct Followers(Vec<Weak<Mutex<Marks>>>);
-
-impl Followers {
-    pub(super) fn add(&mut self, hub: Arc<Hub>, is_closed: bool) -> Follower {
-        let marks = Arc::new(Mutex::new(Marks { is_closed, ..Marks::default() }));
-        self.0.retain(|marks| marks.strong_count() > 0);
-        self.0.push(Arc::downgrade(&marks));
-        Follower { hub, marks }
-    }
-
-    pub(super) fn mark(&mut self, name: &NodeId) {
-        self.wake(|marks| {
-            marks.names.take_if(|names| names.insert(name.clone()) && names.len() > MAX_MARKED);
-        });
-    }
-
-    pub(super) fn close(&mut self) {
-        self.wake(|marks| marks.is_closed = true);
-    }
-
-    fn wake(&mut self, change: impl Fn(&mut Marks)) {
-        self.0.retain(|marks| {
-            let Some(marks) = marks.upgrade() else { return false };
-            let mut marks = lock(&marks);
-            change(&mut marks);
-            marks.waker.take().into_iter().for_each(Waker::wake);
-            true
-        });
-    }
-}
-
 /// One reader of changed members.
 #[derive(Debug)]
 pub(crate) struct Follower {
     hub: Arc<Hub>,
     marks: Arc<Mutex<Marks>>,
+}
+
+impl Hub {
+    pub(crate) fn follow(self: &Arc<Self>) -> Follower {
+        let state = &mut *lock(&self.state);
+        Follower { hub: Arc::clone(self), marks: state.followers.add(state.closed) }
+    }
 }
 
 impl Follower {
@@ -92,13 +56,23 @@ impl Follower {
             let members = self.hub.members();
             members.iter().map(|member| member.id().clone()).chain(known.cloned()).collect()
         });
-        Poll::Ready(Some(self.hub.current(names)))
+        // All records and states are from one moment.
+        let view = &lock(&self.hub.state).view;
+        let read = |name: NodeId| Current {
+            member: view.get(&name).cloned(),
+            state: view.state(&name),
+            name,
+        };
+        Poll::Ready(Some(names.into_iter().map(read).collect()))
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::task::Waker;
+
     use super::*;
+    use crate::events::marks::MAX_MARKED;
     use crate::events::view::tests::member;
     use crate::events::{Event, Notice};
 

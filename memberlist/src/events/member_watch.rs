@@ -7,7 +7,9 @@ use std::task::{Context, Poll, ready};
 use futures_util::{Stream, StreamExt};
 use memberlist_protocol::Member;
 
-use crate::events::subscription::{Capacity, Hub, Subscription};
+use crate::events::hub::Hub;
+use crate::events::queue::Capacity;
+use crate::events::subscription::Subscription;
 
 /// The current live members, and each change of them: see [`Memberlist::watch_members`](crate::Memberlist::watch_members).
 ///

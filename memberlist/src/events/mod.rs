@@ -1,11 +1,14 @@
 //! The events that a node reports, and their way to subscribers and to the delegate.
 //!
-//! [`Event`] lists the events. [`subscription`] queues them for each subscriber. [`view`] is the published copy of the member
-//! table, which `members()` and similar methods read. [`follow`] serves readers that need only its latest values.
+//! [`Event`] lists the events. The [`hub`] applies them to the [`view`], the published copy of the member table, and adds them
+//! to the [`queue`] of each [`subscription`]. [`follow`] serves the watches that need only the latest values.
 
 pub(crate) mod follow;
+pub(crate) mod hub;
+mod marks;
 pub(crate) mod member_changes;
 pub(crate) mod member_watch;
+pub(crate) mod queue;
 pub(crate) mod state_watch;
 pub(crate) mod subscription;
 pub(crate) mod view;
@@ -14,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use memberlist_protocol::{Member, Node, NodeId, NodeState};
+use memberlist_protocol::{Event as MembershipEvent, Member, Node, NodeId, NodeState};
 use tokio::sync::mpsc;
 
 /// A change in the cluster, as this node sees it.
@@ -90,6 +93,30 @@ pub(crate) enum Notice {
     },
     /// The sender is dropped when the delegate has received all earlier notifications.
     Fence(mpsc::Sender<()>),
+}
+
+impl Notice {
+    /// Returns the notification for an event of the state machine, if subscribers or the delegate receive it.
+    fn of(event: &MembershipEvent) -> Option<Self> {
+        Some(Self::Event(match event.clone() {
+            MembershipEvent::Joined(member) => Event::Joined(member),
+            MembershipEvent::Gone(member) => Event::Left(member),
+            MembershipEvent::Updated(member) => Event::Updated(member),
+            MembershipEvent::Suspected(member) => Event::Suspected(member),
+            MembershipEvent::Cleared(member) => Event::Cleared(member),
+            MembershipEvent::Reaped(id) => Event::Forgotten(id),
+            MembershipEvent::Conflict { existing, other } => Event::Conflict { existing, other },
+            MembershipEvent::NameLost { owner } => Event::NameLost { owner },
+            MembershipEvent::HealthChanged(score) => Event::HealthChanged(score),
+            MembershipEvent::Refuted { accusation, by, incarnation } => {
+                Event::Refuted { accusation, by, incarnation }
+            }
+            MembershipEvent::PingCompleted { node, rtt, payload } => {
+                return Some(Self::PingCompleted { node, rtt, payload });
+            }
+            _ => return None,
+        }))
+    }
 }
 
 /// The peer that has sent the state of its application.

@@ -1,335 +1,24 @@
-//! Publishes events to subscribers.
-//!
-//! The node's task applies each event to the *view*, the published list of members. Under the same lock, it adds the
-//! event to every subscriber's queue. So the events after a snapshot always continue from this snapshot. The lock is
-//! never held across a callback or an await.
-//!
-//! Most calls hold the lock only for the work on one member. The exception is the list of all members. The first reader
-//! after a change copies this list (two shared pointers per member), and the node's task waits in the meantime. Further
-//! readers share the copy.
-//!
-//! If the queue of a slow subscriber is full, a new snapshot with the number of missed events replaces its events.
+//! The reading end of a subscriber's queue.
 
-use std::collections::{BTreeSet, VecDeque};
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use bytes::Bytes;
 use futures_util::Stream;
-use futures_util::task::AtomicWaker;
-use memberlist_protocol::{Member, MemberState, NodeId};
 use memberlist_transport::lock;
 
-use crate::events::follow::{Current, Follower, Followers};
-use crate::events::view::View;
-use crate::events::{Event, Notice};
-use crate::metrics::sample::Counters;
-use crate::metrics::{Meter, Stamp};
-
-/// The memory that a queued application state needs in addition to its content, in bytes.
-const USER_STATE_OVERHEAD_BYTES: usize = 128;
-
-/// The capacity that an empty queue keeps.
-const KEPT_NOTICES: usize = 8;
-
-/// The limits of a subscriber's queue.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Capacity {
-    /// The number of events. If there are more, a snapshot replaces them.
-    pub(crate) events: usize,
-    /// The limits of other notifications, which no snapshot can replace. Those that arrive while the queue is full are
-    /// dropped and counted. `None` if the subscriber does not receive them.
-    pub(crate) others: Option<OtherLimits>,
-}
-
-/// The limits of notifications that are no events.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct OtherLimits {
-    pub(crate) pings: usize,
-    pub(crate) user_state_bytes: usize,
-}
-
-/// The published view and its subscribers.
-#[derive(Debug)]
-#[cfg_attr(test, derive(Default))]
-pub(crate) struct Hub {
-    state: Mutex<HubState>,
-    pub(crate) drops: Arc<Counters>,
-    pub(crate) meter: Meter,
-}
-
-#[derive(Debug, Default)]
-struct HubState {
-    view: View,
-    subscribers: Vec<Arc<Queue>>,
-    followers: Followers,
-    /// The member whose state is removed together with the next event.
-    leaving: Option<NodeId>,
-    closed: bool,
-}
-
-/// One subscriber's queue.
-#[derive(Debug)]
-struct Queue {
-    state: Mutex<QueueState>,
-    /// The task that waits for the next notification.
-    waker: AtomicWaker,
-    capacity: Capacity,
-}
-
-#[derive(Debug, Default)]
-struct QueueState {
-    /// The members at the time of the subscription, until they are returned as the first event.
-    first: Option<Arc<[Member]>>,
-    waiting: VecDeque<(Stamp, Notice)>,
-    /// The number or size of each kind in `waiting`.
-    events: usize,
-    pings: usize,
-    user_state_bytes: usize,
-    /// Whether the subscriber gets a snapshot next.
-    needs_snapshot: bool,
-    /// The number of events that the next snapshot replaces because the queue was full.
-    missed: u64,
-    /// Whether the node has ended.
-    closed: bool,
-    /// Whether the subscription was dropped.
-    abandoned: bool,
-}
+use super::hub::Hub;
+use super::queue::{Capacity, Queue};
+use super::{Event, Notice};
 
 impl Hub {
-    pub(crate) fn new(meter: Meter, drops: Arc<Counters>) -> Self {
-        Self { state: Mutex::default(), drops, meter }
-    }
-
-    /// Returns the number of events that wait for the slowest subscriber.
-    pub(crate) fn waiting_events(&self) -> usize {
-        let state = lock(&self.state);
-        state.subscribers.iter().map(|queue| lock(&queue.state).events).max().unwrap_or(0)
-    }
-
-    /// Returns all known members by name, including dead ones and those that left.
-    pub(crate) fn members(&self) -> Arc<[Member]> {
-        lock(&self.state).view.list()
-    }
-
-    /// Returns the live members by name.
-    pub(crate) fn live_members(&self) -> Vec<Member> {
-        self.members().iter().filter(|member| member.state.is_live()).cloned().collect()
-    }
-
-    pub(crate) fn member(&self, name: &str) -> Option<Member> {
-        lock(&self.state).view.get(name).cloned()
-    }
-
-    pub(crate) fn live_count(&self) -> usize {
-        lock(&self.state).view.live()
-    }
-
-    /// Applies an event to the view and queues the notification for all subscribers. Returns whether all
-    /// queues had room.
-    pub(crate) fn publish(&self, notice: Notice) -> bool {
-        let mut state = lock(&self.state);
-        if let Notice::Event(event) = &notice {
-            if let Some(member) = state.leaving.take() {
-                state.view.set_state(&member, MemberState::default());
-            }
-            if let Some(name) = state.view.apply(event) {
-                state.followers.mark(name);
-            }
-        }
-        let mut has_abandoned = false;
-        let mut all_had_room = true;
-        for queue in &state.subscribers {
-            match queue.push(&notice, &self.drops) {
-                Pushed::Taken => {}
-                Pushed::Dropped => all_had_room = false,
-                Pushed::Abandoned => has_abandoned = true,
-            }
-        }
-        if has_abandoned {
-            state.subscribers.retain(|queue| !lock(&queue.state).abandoned);
-        }
-        all_had_room
-    }
-
-    /// Raises a member's incarnation. This causes no event.
-    pub(crate) fn renew(&self, name: &str, incarnation: u32) {
-        lock(&self.state).view.renew(name, incarnation);
-    }
-
-    /// Replaces a member's record. This causes no event.
-    pub(crate) fn replace(&self, member: Member) {
-        let mut state = lock(&self.state);
-        state.followers.mark(member.id());
-        state.view.put(member);
-    }
-
-    pub(crate) fn member_state(&self, name: &str) -> MemberState {
-        lock(&self.state).view.state(name)
-    }
-
-    pub(crate) fn set_member_state(&self, member: &NodeId, new: MemberState) {
-        let mut state = lock(&self.state);
-        state.followers.mark(member);
-        state.view.set_state(member, new);
-    }
-
-    /// Removes a member's state with the next event, which must be its leave or death. So no reader sees the member live
-    /// without its state.
-    pub(crate) fn remove_state_with(&self, member: NodeId) {
-        lock(&self.state).leaving = Some(member);
-    }
-
-    /// Returns the records and states of these names, all from one moment.
-    pub(super) fn current(&self, names: BTreeSet<NodeId>) -> Vec<Current> {
-        let view = &lock(&self.state).view;
-        let read = |name: NodeId| Current {
-            member: view.get(&name).cloned(),
-            state: view.state(&name),
-            name,
-        };
-        names.into_iter().map(read).collect()
-    }
-
-    pub(crate) fn follow(self: &Arc<Self>) -> Follower {
-        let mut state = lock(&self.state);
-        let is_closed = state.closed;
-        state.followers.add(Arc::clone(self), is_closed)
-    }
-
     pub(crate) fn subscribe(self: &Arc<Self>, capacity: Capacity) -> NoticeStream {
         let mut state = lock(&self.state);
-        let first = Some(state.view.list());
-        let queue = Arc::new(Queue {
-            state: Mutex::new(QueueState { first, closed: state.closed, ..QueueState::default() }),
-            waker: AtomicWaker::new(),
-            capacity,
-        });
+        let queue = Arc::new(Queue::new(state.view.list(), capacity, state.closed));
         state.subscribers.push(Arc::clone(&queue));
         NoticeStream { hub: Arc::clone(self), queue }
     }
-
-    /// Ends every subscription after its queued notifications.
-    pub(crate) fn close(&self) {
-        let mut state = lock(&self.state);
-        state.closed = true;
-        state.followers.close();
-        for queue in state.subscribers.drain(..) {
-            lock(&queue.state).closed = true;
-            queue.waker.wake();
-        }
-    }
-}
-
-/// The result of queueing a notification for one subscriber.
-enum Pushed {
-    /// The notification is queued, a snapshot will replace it, or the subscriber does not receive its kind.
-    Taken,
-    /// The queue was full.
-    Dropped,
-    /// The subscriber was dropped.
-    Abandoned,
-}
-
-impl Queue {
-    fn push(&self, notice: &Notice, dropped: &Counters) -> Pushed {
-        let mut state = lock(&self.state);
-        if state.abandoned {
-            return Pushed::Abandoned;
-        }
-        match (notice, self.capacity.others) {
-            (Notice::Event(_), _) => state.push_event(notice, self.capacity.events),
-            (_, None) => return Pushed::Taken,
-            (_, Some(capacity)) => {
-                if !state.push_other(notice, capacity, dropped) {
-                    return Pushed::Dropped;
-                }
-            }
-        }
-        drop(state);
-        self.waker.wake();
-        Pushed::Taken
-    }
-}
-
-impl QueueState {
-    /// Queues an event. If the queue is full, a snapshot replaces all queued events. If a snapshot is due, the event is
-    /// not queued, since the snapshot contains its effect.
-    fn push_event(&mut self, event: &Notice, capacity: usize) {
-        if self.needs_snapshot && self.missed > 0 {
-            self.missed += 1;
-        } else if self.events >= capacity {
-            // A subscriber that has not requested its first snapshot has missed nothing: it gets a newer one.
-            if self.first.take().is_none() {
-                self.missed += self.events as u64 + 1;
-            }
-            self.drop_events();
-            self.needs_snapshot = true;
-        } else if !self.needs_snapshot {
-            self.events += 1;
-            self.waiting.push_back((Stamp::now(), event.clone()));
-        }
-    }
-
-    /// Queues a notification that is no event. Returns whether there was room.
-    fn push_other(&mut self, other: &Notice, capacity: OtherLimits, dropped: &Counters) -> bool {
-        match other {
-            Notice::UserState { state, .. } => {
-                let bytes = self.user_state_bytes + waiting_bytes(state);
-                if bytes > capacity.user_state_bytes {
-                    dropped.user_states.add_one();
-                    return false;
-                }
-                self.user_state_bytes = bytes;
-            }
-            Notice::PingCompleted { .. } if self.pings >= capacity.pings => {
-                dropped.ping_results.add_one();
-                return false;
-            }
-            Notice::PingCompleted { .. } => self.pings += 1,
-            Notice::Fence(_) => {}
-            Notice::Event(_) => return false,
-        }
-        self.waiting.push_back((Stamp::now(), other.clone()));
-        true
-    }
-
-    fn pop(&mut self, meter: &Meter) -> Option<Notice> {
-        if let Some(members) = self.first.take() {
-            return Some(Notice::Event(Event::Snapshot { members, missed: 0 }));
-        }
-        let (since, notice) = self.waiting.pop_front()?;
-        if self.waiting.is_empty() {
-            // Frees the memory of a burst.
-            self.waiting.shrink_to(KEPT_NOTICES);
-        }
-        match &notice {
-            Notice::Event(_) => {
-                self.events -= 1;
-                meter.event_taken(since);
-            }
-            Notice::PingCompleted { .. } => self.pings -= 1,
-            Notice::Fence(_) => {}
-            Notice::UserState { state, .. } => self.user_state_bytes -= waiting_bytes(state),
-        }
-        Some(notice)
-    }
-
-    /// Drops the events, which a snapshot replaces.
-    fn drop_events(&mut self) {
-        self.waiting.retain(|(_, notice)| !matches!(notice, Notice::Event(_)));
-        self.events = 0;
-    }
-
-    fn has_ended(&self) -> bool {
-        self.closed && self.first.is_none() && !self.needs_snapshot && self.waiting.is_empty()
-    }
-}
-
-fn waiting_bytes(user_state: &Bytes) -> usize {
-    user_state.len() + USER_STATE_OVERHEAD_BYTES
 }
 
 /// The receiving end of a subscription, with all notifications.
@@ -419,9 +108,11 @@ impl Stream for Subscription {
 mod tests {
     use std::time::Duration;
 
+    use bytes::Bytes;
     use memberlist_protocol::{NodeId, NodeState};
 
     use super::*;
+    use crate::events::queue::{OtherLimits, USER_STATE_OVERHEAD_BYTES};
     use crate::events::view::tests::member;
 
     fn events(events: usize) -> Capacity {

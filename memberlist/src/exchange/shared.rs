@@ -1,7 +1,6 @@
 //! The state that the handle and all tasks of a node share.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU32;
 use std::time::Duration;
 
 use memberlist_protocol::wire::{Dialect, WireFormat};
@@ -16,7 +15,7 @@ use crate::command::Commands;
 use crate::config::Config;
 use crate::delegate::Delegate;
 use crate::error::Closed;
-use crate::events::subscription::Hub;
+use crate::events::hub::Hub;
 use crate::stream::context::StreamContext;
 
 /// The state of a node outside of its state machine. It does not keep the node alive.
@@ -24,7 +23,6 @@ pub(crate) struct Shared {
     pub(crate) context: StreamContext,
     pub(crate) commands: Commands,
     pub(crate) hub: Arc<Hub>,
-    pub(crate) health: AtomicU32,
     /// The setting at the start of the node.
     pub(crate) probe_timeout: Duration,
     pub(crate) idle_streams: IdleStreams,
@@ -48,7 +46,6 @@ impl Shared {
     ) -> Self {
         let hub = Arc::new(Hub::new(context.meter.clone(), Arc::clone(&context.drops)));
         Self {
-            health: AtomicU32::new(0),
             probe_timeout: config.protocol.probe_timeout,
             idle_streams: IdleStreams::default(),
             app_states: AppStates::new(Arc::clone(&hub), delegate, config.protocol.max_push_pulls),

@@ -3,7 +3,6 @@
 //! For the state machine, a lockout looks like a cut route. So `explain` and `health` add keys and certificates to its findings.
 
 use std::net::SocketAddr;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use memberlist_protocol::{Explanation, Finding, Health, Membership, NodeId, NodeState, Stats};
@@ -33,7 +32,7 @@ impl<T: Transport> Memberlist<T> {
     ///
     /// A degraded node probes `score + 1` times more slowly.
     pub fn health_score(&self) -> u32 {
-        self.inner.shared.health.load(Ordering::Relaxed)
+        self.inner.shared.hub.health_score()
     }
 
     /// Explains why a member is in its state.

@@ -12,7 +12,8 @@ use crate::error::{Closed, WaitError};
 use crate::events::Notice;
 use crate::events::member_changes::MemberChanges;
 use crate::events::member_watch::MemberWatch;
-use crate::events::subscription::{Capacity, Subscription};
+use crate::events::queue::Capacity;
+use crate::events::subscription::Subscription;
 
 /// The longest time between two checks whether the view has settled.
 const MAX_SETTLING_CHECK_INTERVAL: Duration = Duration::from_millis(200);

@@ -9,7 +9,7 @@ use memberlist_protocol::{Membership, NodeId, NodeState, Peer};
 
 use super::expected::KnownMember;
 use crate::command::Commands;
-use crate::events::subscription::Hub;
+use crate::events::hub::Hub;
 
 /// Reads members from the node's task, without keeping the node alive. After a shutdown, there are none.
 pub(crate) struct Roster {

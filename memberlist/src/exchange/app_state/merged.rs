@@ -10,7 +10,7 @@ use memberlist_protocol::user_state::{Digest, MergedStates, Pending};
 use memberlist_transport::{RateLimit, lock};
 
 use crate::delegate::Delegate;
-use crate::events::subscription::Hub;
+use crate::events::hub::Hub;
 use crate::events::{Notice, StateSource};
 use crate::log::macros::error;
 use crate::stream::error::ChannelError;

@@ -32,7 +32,7 @@ use crate::driver::notify::{drop_messages, notify_messages, notify_rest};
 use crate::driver::own_address::follow_address;
 use crate::driver::{Driver, now};
 use crate::error::StartError;
-use crate::events::subscription::{Capacity, OtherLimits};
+use crate::events::queue::{Capacity, OtherLimits};
 use crate::exchange::Server;
 use crate::exchange::accept::accept_streams;
 use crate::exchange::reliable::inbox::{Delivery, Inbox, Messages};

@@ -12,7 +12,8 @@ use tokio::io::duplex;
 
 use super::*;
 use crate::delegate::Delegate;
-use crate::events::subscription::{Capacity, NoticeStream, OtherLimits};
+use crate::events::queue::{Capacity, OtherLimits};
+use crate::events::subscription::NoticeStream;
 use crate::events::{Notice, StateSource};
 
 mod exchanges;

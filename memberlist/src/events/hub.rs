@@ -1,0 +1,136 @@
+//! Publishes events to the view and to subscribers.
+//!
+//! The node's task applies each event to the *view*, the published list of members. Under the same lock, it adds the
+//! event to every subscriber's queue. So the events after a snapshot always continue from this snapshot. The lock is
+//! never held across a callback or an await.
+//!
+//! Most calls hold the lock for the events of one turn, and a merge has at most 256 records in a turn. The other
+//! long hold is for the list of all members. The first reader
+//! after a change copies this list (two shared pointers per member), and the node's task waits in the meantime. Further
+//! readers share the copy.
+
+use std::sync::{Arc, Mutex};
+
+use memberlist_protocol::{Event as MembershipEvent, Member, MemberState, NodeId};
+use memberlist_transport::lock;
+
+use super::Notice;
+use super::marks::Followers;
+use super::queue::{Pushed, Queue};
+use super::view::View;
+use crate::metrics::Meter;
+use crate::metrics::sample::Counters;
+
+/// The published view and its subscribers.
+#[derive(Debug)]
+#[cfg_attr(test, derive(Default))]
+pub(crate) struct Hub {
+    pub(super) state: Mutex<HubState>,
+    pub(crate) drops: Arc<Counters>,
+    pub(crate) meter: Meter,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct HubState {
+    pub(super) view: View,
+    pub(super) subscribers: Vec<Arc<Queue>>,
+    pub(super) followers: Followers,
+    health_score: u32,
+    pub(super) closed: bool,
+}
+
+impl Hub {
+    pub(crate) fn new(meter: Meter, drops: Arc<Counters>) -> Self {
+        Self { state: Mutex::default(), drops, meter }
+    }
+
+    /// Returns the number of events that wait for the slowest subscriber.
+    pub(crate) fn waiting_events(&self) -> usize {
+        let state = lock(&self.state);
+        state.subscribers.iter().map(|queue| lock(&queue.state).events).max().unwrap_or(0)
+    }
+
+    /// Returns all known members by name, including dead ones and those that left.
+    pub(crate) fn members(&self) -> Arc<[Member]> {
+        lock(&self.state).view.list()
+    }
+
+    /// Returns the live members by name.
+    pub(crate) fn live_members(&self) -> Vec<Member> {
+        self.members().iter().filter(|member| member.state.is_live()).cloned().collect()
+    }
+
+    pub(crate) fn member(&self, name: &str) -> Option<Member> {
+        lock(&self.state).view.get(name).cloned()
+    }
+
+    pub(crate) fn live_count(&self) -> usize {
+        lock(&self.state).view.live()
+    }
+
+    pub(crate) fn health_score(&self) -> u32 {
+        lock(&self.state).health_score
+    }
+
+    /// Applies the events of one turn of the state machine under one lock, and queues those for subscribers. So no reader
+    /// sees a part of a change, such as a live member whose state is already gone.
+    pub(crate) fn apply(&self, own: &NodeId, events: &[MembershipEvent]) {
+        let mut state = lock(&self.state);
+        for event in events {
+            match event {
+                MembershipEvent::MemberState { member, state: map } => {
+                    state.followers.mark(member);
+                    state.view.set_state(member, map.clone());
+                }
+                MembershipEvent::Renewed(member) => {
+                    state.followers.mark(member.id());
+                    state.view.put(member.clone());
+                }
+                MembershipEvent::Refuted { incarnation, .. } => state.view.renew(own, *incarnation),
+                MembershipEvent::HealthChanged(score) => state.health_score = *score,
+                _ => {}
+            }
+            if let Some(notice) = Notice::of(event) {
+                state.publish(&notice, &self.drops);
+            }
+        }
+    }
+
+    /// Queues a notification for all subscribers. Returns whether all queues had room.
+    pub(crate) fn publish(&self, notice: Notice) -> bool {
+        lock(&self.state).publish(&notice, &self.drops)
+    }
+
+    pub(crate) fn member_state(&self, name: &str) -> MemberState {
+        lock(&self.state).view.state(name)
+    }
+
+    /// Ends every subscription after its queued notifications.
+    pub(crate) fn close(&self) {
+        let mut state = lock(&self.state);
+        state.closed = true;
+        state.followers.close();
+        for queue in state.subscribers.drain(..) {
+            lock(&queue.state).closed = true;
+            queue.waker.wake();
+        }
+    }
+}
+
+impl HubState {
+    /// Applies an event to the view, and queues the notification. Returns whether all queues had room.
+    fn publish(&mut self, notice: &Notice, drops: &Counters) -> bool {
+        if let Notice::Event(event) = notice {
+            if let Some(name) = self.view.apply(event) {
+                self.followers.mark(name);
+            }
+        }
+        let mut all_had_room = true;
+        self.subscribers.retain(|queue| {
+            let pushed = queue.push(notice, drops);
+            all_had_room &= !matches!(pushed, Pushed::Dropped);
+            !matches!(pushed, Pushed::Abandoned)
+        });
+        all_had_room
+    }
+}
