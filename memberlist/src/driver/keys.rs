@@ -9,6 +9,7 @@ use tracing::Instrument;
 use super::Driver;
 use crate::command::Newcomer;
 use crate::keys::{self, mismatches::Mismatch};
+use crate::stream::refused::Refused;
 
 impl<T: Transport> Driver<T> {
     /// Starts the task that follows the keyring file and repairs key mismatches.
@@ -30,7 +31,7 @@ impl<T: Transport> Driver<T> {
             return;
         };
         if let Some(keys) =
-            self.shared.keys.as_ref().filter(|_| message.ends_with(crate::layers::WRONG_KEY_TEXT))
+            self.shared.keys.as_ref().filter(|_| Refused::parse(message) == Refused::WrongKey)
         {
             keys.mismatches.push(Mismatch::Rejected(peer.clone()));
         }

@@ -40,6 +40,7 @@ use crate::stream::channel::Channel;
 use crate::stream::context::StreamContext;
 use crate::stream::error::ChannelError;
 use crate::stream::open::peer_of;
+use crate::stream::refused;
 
 /// The number of streams above the limit that get a busy answer at the same time, for each stream that may be served.
 const BUSY_PER_SERVED: usize = 2;
@@ -288,7 +289,7 @@ async fn explain_rejection(
             "the peer accepts only encrypted streams; use the cluster's keyring"
         }
         LayerError::NoKey => "the stream is encrypted, but the peer has no keys",
-        LayerError::WrongKey => crate::layers::WRONG_KEY_TEXT,
+        LayerError::WrongKey => refused::WRONG_KEY,
         LayerError::Label(_) if !context.layers.sealing.seals_outgoing() => {
             "the peer expects another label"
         }

@@ -37,6 +37,7 @@ use self::slots::{MessageSlots, Outcome};
 use crate::stream::channel::Channel;
 use crate::stream::error::ChannelError;
 use crate::stream::lanes::MAX_IDLE;
+use crate::stream::refused::UNKNOWN_TOPIC;
 
 /// How long a receiver waits for the next message. The sender gives up the stream earlier, so the two do not race.
 /// Only a shortage of file descriptors ends the wait sooner.
@@ -111,13 +112,7 @@ impl Server {
                 topics::KEY_STATUS => {
                     crate::keys::status::serve(channel, shared.keys.as_ref(), peer, &body).await?
                 }
-                _ => {
-                    channel
-                        .send_error(&format!(
-                            "this node does not support requests with topic {topic}"
-                        ))
-                        .await?
-                }
+                _ => channel.send_error(&format!("{UNKNOWN_TOPIC}{topic}")).await?,
             },
             Err(_) => channel.send_error("a stream cannot begin with this message").await?,
         }

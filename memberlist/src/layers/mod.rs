@@ -99,10 +99,6 @@ impl LayerError {
     }
 }
 
-/// The rejection of a stream that no key opens. The peer's users read it, so "the peer" means this node.
-pub(crate) const WRONG_KEY_TEXT: &str =
-    "no key of the peer opens the stream; compare the keyrings (`keys list`) and labels";
-
 /// The layers of one node.
 pub(crate) struct Layers {
     format: WireFormat,

@@ -10,3 +10,4 @@ pub(crate) mod error;
 pub(crate) mod lanes;
 pub(crate) mod memory;
 pub(crate) mod open;
+pub(crate) mod refused;

@@ -20,6 +20,7 @@ use crate::stream::context::StreamContext;
 use crate::stream::error::ChannelError;
 use crate::stream::lanes::{Lane, Lanes};
 use crate::stream::open::unexpected;
+use crate::stream::refused::Refused;
 
 /// The reason why a message with a head has no receipt.
 enum Failure {
@@ -186,8 +187,13 @@ async fn receipt(
 
 fn failure(peer: &Peer, error: ChannelError) -> Failure {
     match error {
-        ChannelError::Refused(_) => Failure::HeadUnsupported,
-        ChannelError::Layer(_) | ChannelError::Content(_) => {
+        ChannelError::Refused(text)
+            if Refused::parse(&text) == Refused::UnknownTopic(topics::RELIABLE) =>
+        {
+            Failure::HeadUnsupported
+        }
+        // An earlier attempt may have been delivered, so the message must not be sent without its identifier.
+        ChannelError::Refused(_) | ChannelError::Layer(_) | ChannelError::Content(_) => {
             Failure::Refused(error.into_exchange_error(peer.clone()))
         }
         _ => Failure::Unconfirmed(error.into_exchange_error(peer.clone())),

@@ -309,6 +309,29 @@ async fn a_sender_gives_up_after_one_timeout_of_broken_streams() {
     assert!(began.elapsed() <= 2 * a.shared.context.timeout, "{:?}", began.elapsed());
 }
 
+/// The message was delivered, its receipt is lost, and the key of the retry was just removed.
+#[tokio::test(start_paused = true)]
+async fn a_refused_retry_is_not_repeated_without_its_identifier() {
+    let a = Sender::new();
+    let refusal =
+        "no key of the peer opens the stream; compare the keyrings (`keys list`) and labels";
+    let receiving = async {
+        let (mut channel, _) = a.accept().await;
+        channel.send(answer(GO_ON)).await.unwrap();
+        assert_eq!(channel.receive().await.unwrap(), StreamItem::User("hello".into()));
+        drop(channel);
+        a.accept().await.0.send_error(refusal).await.unwrap();
+        a.accept().await.1
+    };
+    let sent = tokio::select! {
+        biased;
+        copy = receiving => panic!("the message arrived again: {copy:?}"),
+        sent = a.send() => sent,
+    };
+    assert!(matches!(sent, Err(ExchangeError::Refused { message, .. }) if message == refusal));
+    assert_eq!(a.shared.reliable.supported_form(&id("b")), None);
+}
+
 /// Nodes of release 0.1.0 answer like this.
 #[tokio::test(start_paused = true)]
 async fn a_peer_without_support_for_heads_gets_only_the_message() {

@@ -20,6 +20,7 @@ use crate::stream::error::ChannelError;
 use crate::stream::lanes::Lanes;
 use crate::stream::memory::Share;
 use crate::stream::open::unexpected;
+use crate::stream::refused::Refused;
 
 /// See [`Memberlist::request`](crate::Memberlist::request).
 pub(crate) async fn send<T: Transport>(
@@ -106,16 +107,11 @@ async fn read_answer(
     timeout: Duration,
 ) -> Result<(Bytes, bool), RequestError> {
     loop {
-        return match channel.receive().await.map_err(|error| failure(peer, error))? {
+        return match channel.receive_answer().await.map_err(|error| failure(peer, error))? {
             StreamItem::Response { status: WAIT, .. } => continue,
             StreamItem::Response { status: ANSWERED, body } => Ok((body, false)),
             StreamItem::Response { status: ANSWERED_AND_KEPT, body } => Ok((body, true)),
             StreamItem::Response { status: NO_HANDLER, .. } => Err(RequestError::NoHandler),
-            // Earlier releases name a topic that they do not know.
-            StreamItem::Error(text) if text.ends_with(&format!("topic {}", topics::REQUEST)) => {
-                Err(RequestError::NoHandler)
-            }
-            StreamItem::Error(text) => Err(failure(peer, ChannelError::Refused(text))),
             StreamItem::Response { status: DROPPED, .. } => Err(RequestError::Dropped),
             StreamItem::Response { status: EXPIRED, .. } => Err(RequestError::Timeout(timeout)),
             StreamItem::Response { status: WRONG_NODE, .. } => {
@@ -132,6 +128,11 @@ async fn read_answer(
 
 fn failure(peer: &Peer, error: ChannelError) -> RequestError {
     match error {
+        ChannelError::Refused(text)
+            if Refused::parse(&text) == Refused::UnknownTopic(topics::REQUEST) =>
+        {
+            RequestError::NoHandler
+        }
         ChannelError::Busy(_) | ChannelError::Refused(_) => {
             RequestError::NotDelivered(error.into_exchange_error(peer.clone()))
         }
