@@ -22,13 +22,17 @@ impl<T: Transport> Driver<T> {
     pub(crate) fn publish_events(&mut self) {
         let mut events = std::mem::take(&mut self.events);
         events.extend(std::iter::from_fn(|| self.machine.poll_event()));
-        // The view comes first, so that a caller whose wait ends finds the result there.
-        if !events.is_empty() {
-            self.shared.hub.apply(&self.shared.context.own, &events);
-        }
         let mut rest = events.drain(..);
-        while let Some(event) = rest.next() {
-            self.handle_event(event, rest.as_slice().first());
+        while rest.len() > 0 {
+            // An application state ends a batch, so that the delegate receives it before the later events.
+            let is_state = |event: &_| matches!(event, MembershipEvent::UserState { .. });
+            let batch = rest.as_slice().split_inclusive(is_state).next().unwrap_or_default();
+            // The view comes first, so that a caller whose wait ends finds the result there.
+            self.shared.hub.apply(&self.shared.context.own, batch);
+            for _ in 0..batch.len() {
+                let Some(event) = rest.next() else { break };
+                self.handle_event(event, rest.as_slice().first());
+            }
         }
         drop(rest);
         events.shrink_to(KEPT_EVENTS);
