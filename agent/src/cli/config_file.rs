@@ -22,8 +22,9 @@ use serde_json::{Map, Value};
 
 use crate::text_file;
 
-/// The names that two flags have in the library. The flags accept them too.
-const FIELD_NAMES: [&str; 2] = ["bind_names", "shows_crashes"];
+/// Two flags, with the names of their fields in the library. `agent` accepts both.
+const FIELD_NAMES: [(&str, &str); 2] =
+    [("bind_name", "bind_names"), ("show_crashes", "shows_crashes")];
 
 /// The contents of a settings file.
 #[derive(Debug, Default)]
@@ -52,7 +53,10 @@ impl ConfigFile {
         let is_empty = text.trim().is_empty();
         let mut file = Self { settings, flags: Vec::new(), is_empty };
         match [transport.map_or(Ok(Vec::new()), transport_flags), flags(&agent, known)] {
-            [Ok(transport), Ok(agent)] => file.flags = [transport, agent].concat(),
+            [Ok(mut transport), Ok(flags)] => {
+                transport.retain(|flag| !is_switched_off(flag, &agent));
+                file.flags = [transport, flags].concat();
+            }
             // The message also has the errors of the other settings, so that users can correct all of them at once.
             results => {
                 let errors = results.into_iter().filter_map(Result::err);
@@ -221,6 +225,13 @@ fn transport_flags(table: Value) -> Result<Vec<OsString>, String> {
     Ok(flags.into_iter().map(OsString::from).collect())
 }
 
+/// Returns whether `agent` sets a flag to `false`.
+fn is_switched_off(flag: &OsString, agent: &Value) -> bool {
+    let name = flag.to_string_lossy().trim_start_matches('-').replace('-', "_");
+    let field = FIELD_NAMES.iter().find(|(flag, _)| *flag == name).map(|(_, field)| *field);
+    [name.as_str()].into_iter().chain(field).any(|name| agent[name] == false)
+}
+
 /// Converts the entries of `agent` to flags.
 fn flags(agent: &Value, known: &[&str]) -> Result<Vec<OsString>, String> {
     let Value::Object(entries) = agent else {
@@ -236,7 +247,7 @@ fn flags(agent: &Value, known: &[&str]) -> Result<Vec<OsString>, String> {
             errors.rule("agent.", name, "stands at the top of the file, not in `agent`");
             continue;
         }
-        if !known.contains(&name.as_str()) && !FIELD_NAMES.contains(&name.as_str()) {
+        if !known.contains(&name.as_str()) && FIELD_NAMES.iter().all(|(_, field)| field != name) {
             errors.unknown("agent.", name, known);
             continue;
         }

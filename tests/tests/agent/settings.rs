@@ -234,6 +234,8 @@ fn the_transport_table_of_the_library_sets_the_flags() {
     let expected = "[agent]\nadvertise = \"10.0.0.1:7000\"\nbind = \"0.0.0.0:7946\"\nbind_name = true\njoin = []\n\
         json = false\nshow_crashes = true\ntls_ca = \"other\"\ntls_cert = \"c\"\ntls_key = \"k\"\ntransport = \"quic\"\n";
     assert!(first.contains(expected), "{first}");
+    fs::write(&file, format!("{settings}bind_names = false\n")).unwrap();
+    assert!(!printed_twice(&file)[0].contains("bind_name"));
     let error = refusal(&file, "name = \"a\"\n[transport]\nport = 1\n");
     assert!(error.contains("`transport`: unknown field `port`"), "{error}");
 }
