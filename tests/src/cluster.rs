@@ -182,7 +182,7 @@ pub fn quick(name: &str) -> Config {
     protocol.probe_timeout = Duration::from_millis(150);
     protocol.gossip_interval = Duration::from_millis(50);
     protocol.suspicion_max_timeout_mult = 2;
-    // The preset's timeout of one second is too short while other tests use both cores.
+    // The preset's timeout of one second is too short while tests run in parallel on few cores.
     protocol.stream_timeout = Duration::from_secs(5);
     config
 }

@@ -2,7 +2,7 @@
 //!
 //! A new setting needs a field in [`Config`] with its default, its limits in [`validate`], and a row in `serde`, which reads
 //! and writes settings files. It also needs a row in the manual's page about tuning. Limits that depend on the transport are
-//! in `builder::check`.
+//! in `handle::builder::check`.
 
 #[cfg(feature = "serde")]
 mod serde;

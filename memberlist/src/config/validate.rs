@@ -1,4 +1,4 @@
-//! Validates the settings that need no transport. `builder::check` validates the others when the node starts.
+//! Validates the settings that need no transport. `handle::builder::check` validates the others when the node starts.
 
 use memberlist_protocol::wire::stream::StreamLimits;
 use memberlist_protocol::{ConfigError, ConfigFault, NodeId};

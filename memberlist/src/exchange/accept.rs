@@ -5,7 +5,7 @@
 //!
 //! | streams | treatment |
 //! |---|---|
-//! | the first `max_inbound_streams` | The node reads and answers the request. A push/pull may wait in the [queue](crate::driver). |
+//! | the first `max_inbound_streams` | The node reads and answers the request. A push/pull may wait in `driver::push_pull_queue`. |
 //! | the next 2 × `max_inbound_streams` | The node reads up to 72 KiB of the request, and answers `busy` with a retry delay. It still answers pings, since it would be suspected otherwise. |
 //! | any further ones | The stream waits up to 50 ms for another one to end. If none ends, the stream is closed. |
 //!

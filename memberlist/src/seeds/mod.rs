@@ -1,4 +1,4 @@
-//! Seeds, and their resolution to addresses. `join` contacts the addresses.
+//! Seeds, and their resolution to addresses. `handle::join` contacts the addresses.
 //!
 //! [`Seeds`] has the forms in which callers pass seeds. [`resolve`] looks up host names, with the [`system`]'s resolver or with `dns`.
 //! Blocking lookups run on [`detached`] threads.

@@ -13,7 +13,7 @@
 //! | `crash` | `CrashDetection` | crash detection through closed streams |
 //! | `gossip` | `Gossip` | dissemination of updates |
 //! | `user` | `UserBroadcasts` | broadcasts of the application |
-//! | `member_state` | `Maps` | the replication of member state |
+//! | `member_state` | `MemberStates` | the replication of member state |
 //! | `sync` | `StateSync` | delta sync and push/pull |
 //! | `join` | `Joins` | joins, admission and reconnects |
 //! | `io` | `Io` | packets, streams and events |
@@ -85,7 +85,7 @@ use self::gossip::Gossip;
 use self::io::Io;
 use self::join::Joins;
 use self::local::LocalNode;
-use self::member_state::Maps;
+use self::member_state::MemberStates;
 use self::peers::Topology;
 use self::probe::Prober;
 use self::rate::Rate;
@@ -164,7 +164,7 @@ pub struct Membership {
     crash: CrashDetection,
     pub(crate) gossip: Gossip,
     pub(crate) user: UserBroadcasts,
-    pub(crate) maps: Maps,
+    pub(crate) maps: MemberStates,
     pub(crate) sync: StateSync,
     joins: Joins,
     /// The rate of answers to outdated information.
@@ -222,7 +222,7 @@ impl Membership {
             prober,
             gossip,
             user,
-            maps: Maps::new(now),
+            maps: MemberStates::new(now),
             sync: StateSync::new(now),
             joins: Joins::default(),
             corrections: Rate::new(Duration::from_secs(1), now),

@@ -45,6 +45,7 @@ type Accepted = Box<(QuicStream, Source)>;
 /// The largest packet that fits a datagram on every path: QUIC's minimum UDP payload of 1200 bytes without the
 /// longest headers.
 pub(crate) const MIN_PACKET_BYTES: usize = 1150;
+
 /// Carries packets and streams over QUIC, encrypted, on one UDP port.
 ///
 /// It follows the [contract of `Transport`](Transport#contract). Where the contract leaves a choice:

@@ -1,6 +1,6 @@
 //! The replication of member state: each member owns a map, and all members store a copy.
 //!
-//! [`Maps`] owns the copies, the changes to forward, and the pulls. Invariant: each copy equals the owner's map at one
+//! [`MemberStates`] owns the copies, the changes to forward, and the pulls. Invariant: each copy equals the owner's map at one
 //! version, in the run that the member's record names. Within one run, the version of a copy never falls.
 //!
 //! Three ways bring a change to a node. All of them carry the changes since a version, so they can mix in any order.
@@ -53,7 +53,7 @@ const MAX_ENTRIES: usize = MemberState::MAX_BYTES / 4;
 
 /// The maps of all members, and their replication.
 #[derive(Debug)]
-pub(crate) struct Maps {
+pub(crate) struct MemberStates {
     store: Store,
     expiry_timer: Option<TimerKey>,
     pushes: Pushes,
@@ -63,7 +63,7 @@ pub(crate) struct Maps {
     deliveries: Budget,
 }
 
-impl Maps {
+impl MemberStates {
     pub(crate) fn new(now: Instant) -> Self {
         Self {
             store: Store::default(),
