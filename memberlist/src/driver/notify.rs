@@ -4,8 +4,11 @@
 //! sockets and timers of the whole runtime, even if other workers are idle. The other members would then suspect this
 //! node. The calls are made one at a time, in order. They use a thread only while there are notifications.
 
+use std::future::poll_fn;
+use std::iter::{from_fn, once};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::task::{Context, Poll};
 
 use memberlist_transport::RateLimit;
 use tokio::sync::mpsc;
@@ -14,67 +17,59 @@ use crate::blocking::ApplicationCalls;
 use crate::delegate::Delegate;
 use crate::events::subscription::NoticeStream;
 use crate::events::{Notice, StateSource};
-use crate::exchange::reliable::inbox::Delivery;
+use crate::exchange::reliable::inbox::{Delivery, Messages};
 use crate::exchange::shared::Shared;
 use crate::log::macros::error;
 
-/// Calls the delegate for each message.
-pub(crate) async fn notify_messages(
-    mut messages: mpsc::Receiver<Box<Delivery>>,
-    delegate: Arc<dyn Delegate>,
-) {
-    let panics = Arc::<RateLimit>::default();
-    let calls = ApplicationCalls::new();
-    while let Some(first) = messages.recv().await {
-        let (delegate, panics) = (Arc::clone(&delegate), Arc::clone(&panics));
-        let notifying = calls.run(move || {
-            let mut next = Some(first);
-            while let Some(delivery) = next {
-                catch_panic(&panics, || delegate.notify_message(delivery.message));
-                next = messages.try_recv().ok();
-            }
-            messages
-        });
-        // `None` means that the runtime is shutting down.
-        let Some(back) = notifying.await else { return };
-        messages = back;
-    }
-}
-
-/// Drops all messages, because there is no delegate.
-pub(crate) async fn drop_messages(mut messages: mpsc::Receiver<Box<Delivery>>) {
-    while messages.recv().await.is_some() {}
+/// Calls the delegate for each message. Without a delegate, the messages are dropped.
+pub(crate) async fn notify_messages(mut messages: Messages, delegate: Option<Arc<dyn Delegate>>) {
+    let Some(delegate) = delegate else {
+        while messages.next().await.is_some() {}
+        return;
+    };
+    let panics = RateLimit::default();
+    let try_next = |messages: &mut mpsc::Receiver<_>| messages.try_recv().ok();
+    let call = move |delivery: Box<Delivery>| {
+        _ = catch_panic(&panics, || delegate.notify_message(delivery.message))
+    };
+    notify_all(messages.0, mpsc::Receiver::poll_recv, try_next, call).await;
 }
 
 /// Calls the delegate for everything except messages.
 pub(crate) async fn notify_rest(
-    mut notices: NoticeStream,
+    notices: NoticeStream,
     delegate: Arc<dyn Delegate>,
     shared: Arc<Shared>,
 ) {
-    let panics = Arc::<RateLimit>::default();
+    let panics = RateLimit::default();
+    let call = move |notice| {
+        let whose = match &notice {
+            Notice::UserState { from, .. } => from.clone(),
+            _ => None,
+        };
+        if let (false, Some(peer)) = (catch_panic(&panics, || notify(&*delegate, notice)), whose) {
+            shared.app_states.forget(&peer);
+        }
+    };
+    notify_all(notices, NoticeStream::poll_next, NoticeStream::try_next, call).await;
+}
+
+/// Passes the entries of a queue to `call` on another thread, which is used until the queue is empty.
+async fn notify_all<Q: Send + 'static, N: Send + 'static>(
+    mut queue: Q,
+    poll_next: fn(&mut Q, &mut Context<'_>) -> Poll<Option<N>>,
+    try_next: fn(&mut Q) -> Option<N>,
+    mut call: impl Fn(N) + Send + 'static,
+) {
     let calls = ApplicationCalls::new();
-    while let Some(first) = notices.next().await {
-        let (delegate, shared) = (Arc::clone(&delegate), Arc::clone(&shared));
-        let panics = Arc::clone(&panics);
+    while let Some(first) = poll_fn(|cx| poll_next(&mut queue, cx)).await {
         let notifying = calls.run(move || {
-            let mut next = Some(first);
-            while let Some(notice) = next {
-                let whose = match &notice {
-                    Notice::UserState { from, .. } => from.clone(),
-                    _ => None,
-                };
-                if let (false, Some(peer)) =
-                    (catch_panic(&panics, || notify(&*delegate, notice)), whose)
-                {
-                    shared.app_states.forget(&peer);
-                }
-                next = notices.try_next();
-            }
-            notices
+            once(first).chain(from_fn(|| try_next(&mut queue))).for_each(&call);
+            (queue, call)
         });
+        // `None` means that the runtime is shutting down.
         let Some(back) = notifying.await else { return };
-        notices = back;
+        (queue, call) = back;
     }
 }
 

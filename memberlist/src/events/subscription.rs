@@ -29,11 +29,7 @@ pub(crate) struct NoticeStream {
 }
 
 impl NoticeStream {
-    pub(crate) async fn next(&mut self) -> Option<Notice> {
-        poll_fn(|cx| self.poll_next(cx)).await
-    }
-
-    fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Notice>> {
+    pub(crate) fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Notice>> {
         // A notification that arrives after the check wakes this task.
         self.queue.waker.register(cx.waker());
         match self.try_next() {

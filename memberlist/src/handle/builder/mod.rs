@@ -22,20 +22,20 @@ use memberlist_transport_net::NetTransport;
 use rand::rngs::{StdRng, SysRng};
 use rand::{RngExt, SeedableRng};
 use tokio::sync::{Notify, Semaphore, mpsc};
-use tracing::{Instrument, Span, error_span};
+use tracing::{Instrument, error_span};
 
 use self::check::{Checked, check};
 use crate::command::Commands;
 use crate::config::Config;
 use crate::delegate::Delegate;
-use crate::driver::notify::{drop_messages, notify_messages, notify_rest};
+use crate::driver::notify::{notify_messages, notify_rest};
 use crate::driver::own_address::follow_address;
 use crate::driver::{Driver, now};
 use crate::error::StartError;
 use crate::events::queue::{Capacity, OtherLimits};
 use crate::exchange::Server;
 use crate::exchange::accept::accept_streams;
-use crate::exchange::reliable::inbox::{Delivery, Inbox, Messages};
+use crate::exchange::reliable::inbox::{Inbox, Messages};
 use crate::exchange::request::{Handler, IncomingRequests};
 use crate::exchange::shared::Shared;
 use crate::handle::{Inner, Memberlist};
@@ -165,7 +165,9 @@ impl Builder {
         let shared = Arc::new(Shared { handler, ..shared });
         let inbox = messages.unwrap_or_else(|| {
             let (sender, receiver) = mpsc::channel(queue_capacity(&config));
-            take_messages(receiver, observed.then_some(&delegate), &span);
+            let notifying =
+                notify_messages(Messages(receiver), observed.then(|| Arc::clone(&delegate)));
+            tokio::spawn(notifying.instrument(span.clone()));
             sender
         });
         if observed {
@@ -194,19 +196,17 @@ impl Builder {
         span.in_scope(|| driver.publish_events());
         let running = Box::new(driver).run().instrument(span);
         tokio::spawn(unless_frozen(transport.memory_process(), running));
-        let join_permits = Semaphore::new(config.join_concurrency.min(Semaphore::MAX_PERMITS));
-        let resolver = resolver(&config);
         let inner = Arc::new(Inner {
             transport,
             shared,
             alive,
-            config,
             lanes: Lanes::new(),
-            join_permits,
+            join_permits: Semaphore::new(config.join_concurrency.min(Semaphore::MAX_PERMITS)),
             broadcast_turn: Default::default(),
-            resolver,
+            resolver: resolver(&config),
             seed_results_changed: Notify::new(),
             seed_tasks: crate::handle::join::tasks::SeedTasks::new(rng.random()).into(),
+            config,
         });
         inner.use_seeds(inner.config.seeds.clone());
         Ok(Memberlist::of(inner))
@@ -246,21 +246,6 @@ fn resolver(config: &Config) -> Arc<Resolver> {
         #[cfg(feature = "dns")]
         config.dns.clone(),
     ))
-}
-
-/// Starts the task that passes messages to the delegate. Without a delegate, the task drops them.
-fn take_messages(
-    messages: mpsc::Receiver<Box<Delivery>>,
-    delegate: Option<&Arc<dyn Delegate>>,
-    span: &Span,
-) {
-    match delegate {
-        Some(delegate) => {
-            let notifying = notify_messages(messages, Arc::clone(delegate));
-            tokio::spawn(notifying.instrument(span.clone()))
-        }
-        None => tokio::spawn(drop_messages(messages)),
-    };
 }
 
 /// Returns the capacity of the message queue, at most the limit of the runtime.

@@ -23,8 +23,8 @@ use tokio::time::sleep;
 use tracing::{Instrument, error_span};
 
 use crate::error::{JoinError, SeedError, SeedResult};
-use crate::handle::join::parse_seed;
 use crate::handle::join::tasks::SeedTasks;
+use crate::handle::join::{Seed, read_seed};
 use crate::handle::{Inner, Memberlist};
 use crate::log::macros::{debug, info, warn};
 use crate::seeds::resolve::Resolver;
@@ -103,10 +103,10 @@ async fn resolve(
     seed: &str,
     default_port: u16,
 ) -> Result<Vec<Peer>, SeedError> {
-    let (address, name) = parse_seed(seed, default_port)?;
-    let failed = |message| SeedError::Resolve { host: address.host().to_owned(), message };
+    let Seed { name, host, groups } = read_seed(resolver, seed, default_port).await?;
+    let failed = |message| SeedError::Resolve { host, message };
     let mut addrs = Ok(Vec::new());
-    for group in resolver.targets(&address).await.map_err(failed)? {
+    for group in groups {
         addrs = resolver.addresses(&group).await;
         if addrs.is_ok() {
             break;

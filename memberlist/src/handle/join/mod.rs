@@ -25,6 +25,7 @@ use crate::driver::own_address::check_address;
 use crate::error::{Attempt, Closed, JoinError, SeedError, SeedResult};
 use crate::handle::Memberlist;
 use crate::seeds::address::JoinAddress;
+use crate::seeds::resolve::Resolver;
 use crate::seeds::target::Target;
 
 /// The number of addresses of one name that are contacted at the same time.
@@ -39,6 +40,15 @@ struct Seed {
     host: String,
     /// Each group is a fallback for the groups before it.
     groups: Vec<Vec<Target>>,
+}
+
+async fn read_seed(resolver: &Resolver, seed: &str, default_port: u16) -> Result<Seed, SeedError> {
+    let (address, name) = parse_seed(seed, default_port)?;
+    let host = address.host().to_owned();
+    match resolver.targets(&address).await {
+        Ok(groups) => Ok(Seed { name, host, groups }),
+        Err(message) => Err(SeedError::Resolve { host, message }),
+    }
 }
 
 /// A contact with one address that has ended.
@@ -84,13 +94,12 @@ impl<T: Transport> Memberlist<T> {
     }
 
     async fn join_seed(&self, seed: String, automatic: bool) -> Result<SeedResult, Closed> {
-        let Seed { name, host, groups } = match self.read_seed(&seed).await {
-            Ok(read) => read,
-            Err(error) => {
-                return Ok(SeedResult { seed, attempts: Vec::new(), error: Some(error) });
-            }
-        };
         let mut attempts = Vec::new();
+        let port = self.inner.config.default_port;
+        let Seed { name, host, groups } = match read_seed(&self.inner.resolver, &seed, port).await {
+            Ok(read) => read,
+            Err(error) => return Ok(SeedResult { seed, attempts, error: Some(error) }),
+        };
         let mut error = None;
         for group in groups {
             match self.inner.resolver.addresses(&group).await {
@@ -110,15 +119,6 @@ impl<T: Transport> Memberlist<T> {
         attempts.sort_by_key(|attempt| attempt.addr);
         let error = error.filter(|_| attempts.is_empty());
         Ok(SeedResult { seed, attempts, error })
-    }
-
-    async fn read_seed(&self, seed: &str) -> Result<Seed, SeedError> {
-        let (address, name) = parse_seed(seed, self.inner.config.default_port)?;
-        let host = address.host().to_owned();
-        match self.inner.resolver.targets(&address).await {
-            Ok(groups) => Ok(Seed { name, host, groups }),
-            Err(message) => Err(SeedError::Resolve { host, message }),
-        }
     }
 
     /// Joins through the addresses of one name, in this order.
