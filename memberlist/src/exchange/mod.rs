@@ -5,7 +5,8 @@
 //! many of them in turn.
 //!
 //! [`start`] runs the exchanges that the state machine requests. [`Server::answer`] serves those that peers start, within
-//! the limits of [`accept`]. A new kind needs a topic in [`topics`], an arm in [`Server::answer`], and a module here.
+//! the limits of [`accept`]. Two [`topics`] do not reach that match: `accept` takes idle streams, and `stream::channel`
+//! handles challenges. `docs/ARCHITECTURE.md` shows how to add a kind.
 
 pub(crate) mod accept;
 pub(crate) mod app_state;

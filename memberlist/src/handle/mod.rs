@@ -44,7 +44,7 @@ macro_rules! handle {
         /// [`shutdown`](Self::shutdown) is called or the last clone is dropped. Neither of these sends a leave
         /// message, so call [`leave`](Self::leave) first. Otherwise the other members report a failure.
         ///
-        /// Methods that only read, such as [`members`](Self::members), never wait for the node, and may be called in a
+        /// Methods that are not async, such as [`members`](Self::members), never wait for the node, and may be called in a
         /// delegate. Futures may be dropped at any time. If the future of a join is dropped, the node stops dialling.
         ///
         /// ```

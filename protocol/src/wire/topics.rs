@@ -1,6 +1,6 @@
 //! The topics of requests on a stream. `docs/WIRE.md` has their layouts.
 //!
-//! A number is never used again, since older nodes may still send it.
+//! A number is never used again, since older nodes may still send it. `docs/ARCHITECTURE.md` shows how to add one.
 
 /// Requests about keys.
 pub const KEYS: u16 = 1;
