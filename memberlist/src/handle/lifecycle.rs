@@ -61,7 +61,7 @@ impl<T: Transport> Memberlist<T> {
 
     /// Joins a cluster through *seeds*, which are addresses of some of its members.
     ///
-    /// Pass one [`SocketAddr`] or string, or several of either. All seeds are tried at the same time, and each has its own
+    /// Pass one [`SocketAddr`](std::net::SocketAddr) or string, or several of either. All seeds are tried at the same time, and each has its own
     /// result. A string is written as `[name/]host[:port]`. The host is an IP address or a host name. The default port is
     /// [`Config::default_port`]. The name is optional, and says which node is expected at the address.
     ///
