@@ -84,8 +84,10 @@ pub enum BroadcastError {
     /// User broadcasts are switched off.
     #[error("user broadcasts are switched off (`max_user_broadcasts` is 0)")]
     Disabled,
-    /// This node has left the cluster.
-    #[error("this node has left the cluster; join again before sending")]
+    /// This node has left the cluster, or another process has taken its name.
+    #[error(
+        "this node has left the cluster, or has lost its name; it must be a member again before it sends"
+    )]
     Left,
     /// The queue of broadcasts is full, or needs more than 500 ms to send.
     #[error(

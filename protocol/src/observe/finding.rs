@@ -278,7 +278,7 @@ impl fmt::Display for Finding {
             ),
             Self::OftenSuspected { times, within } => write!(
                 f,
-                "other members have reported this node as suspect or dead {times} time{} in {}, so it is not steady: \
+                "other members have reported this node as suspect or dead at least {times} time{} in {}, so it is not steady: \
                  check its network and its CPU time",
                 if *times == 1 { "" } else { "s" },
                 Span(*within)
