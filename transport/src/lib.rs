@@ -144,7 +144,7 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> ReadWrite for S {}
 ///
 /// **Addresses** are canonical: an IPv4 address never appears as an IPv4-mapped IPv6 address.
 ///
-/// The suite in [`conformance`](crate::conformance) checks this contract, as far as a test can.
+/// The suite in [`conformance`] checks this contract, as far as a test can.
 pub trait Transport: Send + Sync + 'static {
     /// A reliable stream to a peer.
     type Stream: AsyncRead + AsyncWrite + Send + Unpin + 'static;
@@ -240,7 +240,7 @@ pub trait Transport: Send + Sync + 'static {
     ///
     /// Then the operating system closes the [idle streams](Self::make_idle) of a process that ends, and
     /// [`check_process`](Self::check_process) is refused. The default is `false`: probes find the crashes. A
-    /// transport over TCP returns [`ip::TCP_SHOWS_CRASHES`](crate::ip::TCP_SHOWS_CRASHES), which is `false` on Windows.
+    /// transport over TCP returns [`ip::TCP_SHOWS_CRASHES`], which is `false` on Windows.
     fn shows_crashes(&self) -> bool {
         false
     }
