@@ -1,4 +1,4 @@
-//! Pacing: limits for rates, backoff, and the wait for a quiet time.
+//! Pacing: limits for rates, and backoff.
 
 use std::time::{Duration, Instant};
 
@@ -57,19 +57,5 @@ impl Doubling {
     /// Returns the delay after this number of doublings.
     pub(crate) fn delay(self, first: Duration, doublings: u32) -> Duration {
         first.saturating_mul(1 << doublings.min(self.0))
-    }
-}
-
-/// The times of the first and the last change in a series.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Quiet {
-    pub(crate) first: Instant,
-    pub(crate) last: Instant,
-}
-
-impl Quiet {
-    /// Returns when the series has paused for `pause`, or has lasted for `longest`.
-    pub(crate) fn reached_at(self, pause: Duration, longest: Duration) -> Instant {
-        (self.last + pause).min(self.first + longest)
     }
 }

@@ -46,7 +46,7 @@ mod linux {
     /// Multicast groups of rtnetlink(7): links, IPv4 addresses, IPv6 addresses.
     const GROUPS: u32 = 1 | 0x10 | 0x100;
     /// An interface that comes up reports several changes within this time.
-    const SETTLES_IN: Duration = Duration::from_millis(200);
+    const COMBINE_FOR: Duration = Duration::from_millis(200);
 
     /// A netlink socket. Tokio's `UdpSocket` can receive from any datagram socket.
     #[derive(Debug)]
@@ -63,7 +63,7 @@ mod linux {
 
         pub(super) async fn changed(&self) -> io::Result<()> {
             self.0.readable().await?;
-            tokio::time::sleep(SETTLES_IN).await;
+            tokio::time::sleep(COMBINE_FOR).await;
             // The content of the notifications is not used. An error means that some were lost, so the addresses have
             // changed.
             while self.0.try_recv(&mut [0; 64]).is_ok() {}

@@ -28,11 +28,10 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use self::inquiry::Inquiry;
-use self::watch::Watch;
+use self::watch::{Changes, Watch};
 use super::io::exchange::{StreamEnd, StreamResponse};
 use super::io::outgoing::Outgoing;
 use super::probe::pings::Purpose;
-use super::rate::Quiet;
 use super::table::digest::ViewDigest;
 use super::timer::{Timer, TimerKey};
 use super::{Membership, OperationId, StreamRequest, StreamRequestKind};
@@ -60,8 +59,9 @@ pub(crate) struct CrashDetection {
     watch_timer: Option<TimerKey>,
     /// The digest of the members at the last check for changes.
     view: ViewDigest,
-    /// Changes of the members that the ring does not include yet, and their number.
-    changes: Option<(Quiet, u32)>,
+    changes: Option<Changes>,
+    /// The number of live members when the ring was last due.
+    live_members: usize,
     /// The running inquiries, by the name of the member.
     inquiries: BTreeMap<NodeId, Inquiry>,
     /// Connection attempts of this node, for its own inquiries and as a witness.

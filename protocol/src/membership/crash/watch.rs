@@ -1,28 +1,28 @@
 //! Which members a node watches, and the idle streams to them.
 //!
 //! The names of all members form a ring, in the order of their hashes. A node keeps a stream to each of the next three
-//! members, so three others keep one to it, and six members see each crash. The ring is computed 400 ms after a change. In
-//! a join burst, it waits until the members have been the same for a second, so that few unneeded streams are opened.
+//! members, so three others keep one to it, and six members see each crash. The ring is computed 400 ms after a change. It
+//! waits while the number of members changes quickly, as in a join burst, so that few unneeded streams are opened.
 
 use std::time::{Duration, Instant};
 
 use super::CrashDetection;
 use crate::membership::io::Io;
 use crate::membership::io::exchange::StreamEnd;
-use crate::membership::rate::{Doubling, Quiet};
+use crate::membership::rate::Doubling;
 use crate::membership::table::digest::ViewDigest;
 use crate::membership::timer::{Timer, Timers};
 use crate::membership::{Event, Membership, OperationId, StreamRequestKind};
 use crate::node::{NodeId, Peer};
 
-/// How long the members must be the same before the ring is computed.
-const SETTLING: Duration = Duration::from_secs(1);
-/// The longest delay of the ring, if the members change all the time.
-const MAX_SETTLING: Duration = Duration::from_secs(30);
-/// The delay of the ring after a few changes. Under continuous churn, the members are never the same for long.
-const SHORT_SETTLING: Duration = Duration::from_millis(400);
-/// The number of changes that counts as a join burst.
-const BURST_CHANGES: u32 = 8;
+/// The time between a change of the members and the new ring.
+const RING_DELAY: Duration = Duration::from_millis(400);
+/// The change in the number of members that counts as a burst.
+const BURST_MEMBERS: usize = 8;
+/// The time by which a burst postpones the ring.
+const BURST_DELAY: Duration = Duration::from_secs(1);
+/// The time after which a burst no longer postpones the ring.
+const MAX_BURST: Duration = Duration::from_secs(30);
 /// The backoff after a stream has ended. It doubles with each further stream that ends early.
 const FIRST_BACKOFF: Duration = Duration::from_secs(1);
 const BACKOFF: Doubling = Doubling(8);
@@ -40,26 +40,35 @@ pub(super) struct Watch {
     failures: u32,
 }
 
+/// Changes of the members that the ring does not include yet.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Changes {
+    first_at: Instant,
+    ring_due_at: Instant,
+}
+
 impl CrashDetection {
     /// Schedules a new ring.
     pub(crate) fn members_changed(&mut self, timers: &mut Timers, now: Instant) {
-        let (quiet, count) = self.changes.get_or_insert((Quiet { first: now, last: now }, 0));
-        quiet.last = now;
-        *count = count.saturating_add(1);
+        self.changes.get_or_insert(Changes { first_at: now, ring_due_at: now + RING_DELAY });
         self.arm_watch_timer(timers, now);
     }
 
-    fn ring_due_at(&self) -> Option<Instant> {
-        let (quiet, count) = self.changes?;
-        Some(quiet.reached_at(
-            SETTLING,
-            if count < BURST_CHANGES { SHORT_SETTLING } else { MAX_SETTLING },
-        ))
+    /// Returns whether the ring must be computed now, or postpones it during a burst.
+    ///
+    /// The number of members decides, since one push/pull can add hundreds. Churn replaces members, and is no burst.
+    fn take_due_ring(&mut self, live_members: usize, now: Instant) -> bool {
+        let Some(changes) = self.changes.take_if(|it| it.ring_due_at <= now) else { return false };
+        let before = std::mem::replace(&mut self.live_members, live_members);
+        if before.abs_diff(live_members) >= BURST_MEMBERS && now < changes.first_at + MAX_BURST {
+            self.changes = Some(Changes { ring_due_at: now + BURST_DELAY, ..changes });
+        }
+        self.changes.is_none()
     }
 
     /// Sets the timer to the next time at which a stream or the ring is due.
     fn arm_watch_timer(&mut self, timers: &mut Timers, now: Instant) {
-        let ring = self.ring_due_at();
+        let ring = self.changes.map(|changes| changes.ring_due_at);
         let backoffs = self.watches.values().filter(|watch| watch.stream.is_none());
         let next = backoffs.map(|watch| watch.since).chain(ring).min();
         let timer = self.watch_timer;
@@ -74,6 +83,7 @@ impl CrashDetection {
         // After a new join, the members differ from this.
         self.view = ViewDigest::default();
         self.changes = None;
+        self.live_members = 0;
         self.inquiries.clear();
         let watches = std::mem::take(&mut self.watches);
         let streams = watches.into_values().filter_map(|watch| watch.stream);
@@ -120,8 +130,7 @@ impl Membership {
         if !self.detects_crashes() {
             return self.crash.stop_watching(&mut self.io);
         }
-        if self.crash.ring_due_at().is_some_and(|due| due <= now) {
-            self.crash.changes = None;
+        if self.crash.take_due_ring(self.members.live(), now) {
             let watched = self.select(now).watched();
             self.crash.set_watched(watched, &mut self.io, now);
         }

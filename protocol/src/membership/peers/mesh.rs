@@ -29,7 +29,6 @@ use rand::seq::IndexedRandom;
 use super::Selector;
 use super::probes::Reap;
 use super::ring::{distance_from, nearest};
-use crate::membership::rate::Quiet;
 use crate::membership::table::digest::{self, ViewDigest};
 use crate::membership::table::members::Record;
 use crate::membership::table::zones::ZoneId;
@@ -259,8 +258,7 @@ impl Selector<'_> {
         let first = self.topology.mesh.computed.map_or(began, |(_, at)| at);
         // An overloaded host may have missed the changes of the last seconds.
         let pause = if self.is_overloaded { MAX_UNSTABLE } else { STABLE_AFTER };
-        let is_stable =
-            Quiet { first, last: changed_at }.reached_at(pause, MAX_UNSTABLE) <= self.now;
+        let is_stable = (changed_at + pause).min(first + MAX_UNSTABLE) <= self.now;
         let live = self.topology.mesh.partners.iter().filter(|name| self.is_live(name)).count();
         if is_stable {
             self.topology.mesh.computed = Some((view, self.now));

@@ -281,6 +281,25 @@ fn a_join_burst_opens_no_stream_twice() {
     assert!(opened == closed && opened <= 3, "{opened} {closed}");
 }
 
+/// A busy node receives many members with each push/pull or delta sync, and nothing in between.
+#[test]
+fn a_join_burst_that_arrives_in_batches_opens_no_stream_twice() {
+    let mut one = SingleNode::with_app(quiet(), IdleStreams);
+    one.healthy = true;
+    let extensions = Extensions::own(&[], true, "", crate::RunId::new(1), None);
+    for batch in 0..6 {
+        let names: Vec<_> = (1..=15).map(|i| batch * 15 + i).collect();
+        let announce = |i: &usize| Message::announcement(alive_of(*i), extensions.as_bytes());
+        let mut messages = vec![dead("n0", 0, name(names[0]).leak())];
+        messages.extend(names.iter().map(announce));
+        one.receive(names[0], &messages);
+        one.advance(ms(700));
+    }
+    assert_eq!(one.machine.members.live(), 91);
+    one.advance(secs(2));
+    assert_eq!(requests(&mut one).len(), 3);
+}
+
 #[test]
 fn a_node_that_leaves_closes_its_streams() {
     let (mut one, _) = watching(20);
