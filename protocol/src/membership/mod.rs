@@ -66,7 +66,8 @@ pub use event::{
     SuspicionSummary,
 };
 pub use getters::Pending;
-pub use gossip::queue::{Encoded, Invalidates, Relation};
+pub use gossip::encoded::Encoded;
+pub use gossip::queue::{Invalidates, Relation};
 pub use io::exchange::{StreamEnd, StreamRequest, StreamRequestKind, StreamResponse};
 pub use io::outgoing::Transmit;
 pub use io::serve::{BUSY_TEXT, StreamAnswer, StreamQuestion};

@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-pub use super::gossip::queue::{BroadcastQueue, Part, Space};
+pub use super::gossip::encoded::Part;
+pub use super::gossip::queue::{BroadcastQueue, Space};
 pub use super::scale::{push_pull_interval, retransmit_limit};
 use super::table::members::Record;
 pub use super::table::members::partition_to_end;

@@ -4,7 +4,8 @@
 //! limit says. Updates and user broadcasts share the space of a packet, so neither can displace the other completely.
 
 use super::QueuedUpdate;
-use super::queue::{Encoded, Part, Space};
+use super::encoded::{Encoded, Part};
+use super::queue::Space;
 use crate::membership::io::outgoing::Carrier;
 use crate::membership::user::queue::Queued;
 use crate::membership::{Membership, scale};

@@ -6,12 +6,14 @@
 //! | module | content |
 //! |---|---|
 //! | `queue` | the transmit-limited queue, which user broadcasts use too |
+//! | `encoded` | a queued message, in both wire formats |
 //! | `fill` | which updates a packet carries |
 //! | `eager` | rounds that send new updates at once |
 //! | `tick` | periodic rounds, which repair losses |
 //! | `zones` | updates for other zones |
 
 mod eager;
+pub(crate) mod encoded;
 mod fill;
 pub(crate) mod queue;
 mod tick;
@@ -21,7 +23,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use self::eager::Eager;
-use self::queue::{BroadcastQueue, Encoded, Relation};
+use self::encoded::Encoded;
+use self::queue::{BroadcastQueue, Relation};
 use super::io::Io;
 use super::timer::TimerKey;
 use super::{Membership, OperationId};

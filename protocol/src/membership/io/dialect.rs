@@ -10,7 +10,7 @@
 use std::sync::Arc;
 
 use super::Io;
-use crate::membership::gossip::queue::Encoded;
+use crate::membership::gossip::encoded::Encoded;
 use crate::membership::{Membership, Record};
 use crate::message::Message;
 use crate::node::{Node, Peer, canonical};

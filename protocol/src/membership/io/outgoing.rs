@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::membership::Membership;
-use crate::membership::gossip::queue::Encoded;
+use crate::membership::gossip::encoded::Encoded;
 use crate::message::{
     Ack, CrashCheck, CrashStep, Dead, IndirectPing, Message, MessageKind, Nack, Ping, PingSource,
     Suspect, View,

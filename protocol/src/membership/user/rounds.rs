@@ -29,7 +29,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::membership::gossip::queue::{BroadcastQueue, Encoded, Part};
+use crate::membership::gossip::encoded::{Encoded, Part};
+use crate::membership::gossip::queue::BroadcastQueue;
 use crate::membership::io::outgoing::{Outgoing, Sendable};
 use crate::membership::peers::SUCCESSORS;
 use crate::membership::rate::Budget;
