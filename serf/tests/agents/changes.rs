@@ -1,6 +1,6 @@
 //! Names that are in use, and the replacement of all agents.
 
-use memberlist_serf::Status;
+use memberlist_serf::{Config, Status};
 
 use crate::nodes::{Agent, Member, wait};
 
@@ -9,7 +9,7 @@ use crate::nodes::{Agent, Member, wait};
 async fn a_name_in_use_costs_only_the_second_node() {
     let dir = tempfile::tempdir().unwrap();
     let (mut agents, members) = crate::pool(dir.path(), None).await;
-    let second = Member::start("go2", None).await;
+    let second = Member::start(Config::new("go2")).await;
     let refused = second.serf.join(agents[0].addr).await.unwrap_err();
     assert!(format!("{refused:?}").contains("NameNotFree"), "{refused:?}");
     // A second agent stops at the end of its vote. The vote about an agent comes last, since only agents log their votes.
@@ -61,7 +61,7 @@ async fn no_event_is_lost_while_all_agents_are_replaced() {
         let left = old.run("leave", &[]);
         assert!(left.contains("Graceful leave complete"), "{left}");
         drop(old);
-        let new = Member::start(&format!("n{}", 2 - i), None).await;
+        let new = Member::start(Config::new(format!("n{}", 2 - i))).await;
         let seed = agents.first().map_or_else(|| members[0].serf.memberlist().addr(), |a| a.addr);
         new.serf.join(seed).await.unwrap();
         members.push(new);

@@ -13,10 +13,15 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
+use memberlist::Encryption;
 use memberlist::security::{KeySize, SecretKey};
-use memberlist_serf::{Answer, KeyCommand, QueryOptions, Status};
+use memberlist_serf::{Answer, Config, KeyCommand, QueryOptions, Status};
 
 use crate::nodes::{Agent, BOUND, Member, wait};
+
+/// With this value, each Rust member forwards a query 16 times, and so to all 14 others. With Serf's 8 transmissions,
+/// gossip misses a member now and then, and the tests could not require an answer of each.
+const RETRANSMIT_MULT: u32 = 8;
 
 /// Starts three agents and twelve Rust members.
 async fn pool(dir: &Path, key: Option<&str>) -> (Vec<Agent>, Vec<Member>) {
@@ -30,7 +35,10 @@ async fn pool(dir: &Path, key: Option<&str>) -> (Vec<Agent>, Vec<Member>) {
     }
     let mut members = Vec::new();
     for i in 0..12 {
-        let member = Member::start(&format!("rust{i}"), key).await;
+        let mut config = Config::new(format!("rust{i}"));
+        config.memberlist.encryption = key.map(|key| Encryption::from_base64(key).unwrap());
+        config.memberlist.protocol.retransmit_mult = RETRANSMIT_MULT;
+        let member = Member::start(config).await;
         member.serf.join(agents[i % 3].addr).await.unwrap();
         members.push(member);
     }

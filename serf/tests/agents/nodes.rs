@@ -7,7 +7,6 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use std::{env, fs};
 
-use memberlist::Encryption;
 use memberlist_serf::{Config, Event, Serf, Status, Subscription};
 use tokio::task::JoinHandle;
 
@@ -131,9 +130,7 @@ pub(crate) struct Member {
 }
 
 impl Member {
-    pub(crate) async fn start(name: &str, key: Option<&str>) -> Self {
-        let mut config = Config::new(name);
-        config.memberlist.encryption = key.map(|key| Encryption::from_base64(key).unwrap());
+    pub(crate) async fn start(config: Config) -> Self {
         Self::of(Serf::bind("127.0.0.1:0", config).await.unwrap())
     }
 
