@@ -14,7 +14,7 @@ concurrency:
 
 jobs:
   stages:
-    name: ${{ matrix.stages }}
+    name: ${{ matrix.command }}
     runs-on: ubuntu-latest
     timeout-minutes: 60
     # The stages install Debian's packages, and create network namespaces as root.
@@ -25,7 +25,7 @@ jobs:
       fail-fast: false
       matrix:
         # The stages of one job share their builds.
-        stages: [lint, test system interop demo, simulate search, package platforms]
+        command: [run lint, run test system interop demo, run simulate search, full package platforms]
     steps:
       - uses: actions/checkout@v4
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
@@ -33,7 +33,7 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
-      - run: .ci/run ${{ matrix.stages }}
+      - run: .ci/${{ matrix.command }}
 
   semver:
     runs-on: ubuntu-latest
