@@ -6,8 +6,8 @@
 //! - The pings run within the suspicion timeout. Neither a late confirmation nor a late timer shortens them.
 //! - A reported death starts a suspicion, or shortens the running one to half of the minimum timeout.
 //! - One more ping goes over a stream, since a firewall may block packets alone.
-//! - The pings continue until another member has answered a later request, so that they fit a slow network. They start
-//!   again if this node was isolated while they ran (see `isolation`).
+//! - The pings continue for the member's last round trip, and until another member has answered a later request, so that
+//!   they fit a slow network. They start again if this node was isolated while they ran (see `isolation`).
 //!
 //! Leave messages and proven crashes need no verification. Go accepts each reported death at once.
 
@@ -124,8 +124,15 @@ impl Membership {
                         now,
                     )
             };
-            unanswered == PINGS && began.is_some_and(is_trusted)
+            unanswered == PINGS && began.is_some_and(is_trusted) && !self.awaits_ack(position, now)
         })
+    }
+
+    /// Returns whether the first ping of the verification is younger than the member's last round trip.
+    fn awaits_ack(&self, position: usize, now: Instant) -> bool {
+        let record = self.members.at(position);
+        let began = record.suspicion().and_then(|it| it.verification.began);
+        began.zip(record.rtt()).is_some_and(|(began, rtt)| now < began + rtt)
     }
 
     /// Sends the next ping of a verification. Returns `false` if none is needed, so that the member is dead.
@@ -135,7 +142,8 @@ impl Membership {
         }
         // While other answers arrive, the pings only wait for a slow network. Otherwise they may be lost, and start again.
         let began = self.members.at(position).suspicion().and_then(|it| it.verification.began);
-        let is_slow = began.is_some_and(|began| self.has_contact_since(began));
+        let is_slow = began.is_some_and(|began| self.has_contact_since(began))
+            || self.awaits_ack(position, now);
         let record = self.members.at_mut(position);
         let incarnation = record.incarnation();
         let Some(suspicion) = &mut record.suspicion else { return false };

@@ -26,6 +26,18 @@ fn a_reported_death_counts_after_two_unanswered_pings() {
 }
 
 #[test]
+fn the_pings_wait_for_the_round_trip_of_a_slow_member() {
+    let mut one = observer();
+    one.machine.members.get_mut("n1").unwrap().set_rtt(ms(1800));
+    one.receive(2, &[dead("n1", 1, "n2")]);
+    // The first ping is sent after 1 s.
+    one.advance(ms(2800));
+    assert_eq!(one.state(1), Some(NodeState::Suspect));
+    one.advance(ms(200));
+    assert_eq!(one.state(1), Some(NodeState::Dead));
+}
+
+#[test]
 fn a_member_can_refute_a_reported_death() {
     let mut one = observer();
     one.receive(2, &[dead("n1", 1, "n2")]);
