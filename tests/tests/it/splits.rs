@@ -62,6 +62,26 @@ async fn nodes_that_start_during_a_partition_merge_unless_checks_are_disabled() 
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_last_survivor_of_many_members_finds_a_new_seed() {
+    let cluster = Cluster::new(Setup::Memory);
+    // Each node also has a seed at which no process runs yet.
+    let mut nodes = Vec::new();
+    for i in 0..40 {
+        nodes.push(start(&cluster, i, &[0, 99]).await);
+    }
+    agree(&nodes.iter().collect::<Vec<_>>()).await;
+    sleep(Duration::from_secs(30)).await;
+    cluster.rules().partition(&(0..39).map(addr).collect::<Vec<_>>(), &[39, 99].map(addr));
+    for node in &nodes[..39] {
+        node.shutdown().await;
+    }
+    sleep(Duration::from_secs(10)).await;
+    let _seed = start(&cluster, 99, &[]).await;
+    sleep(Duration::from_secs(20)).await;
+    assert_eq!(state(&nodes[39], "n99"), Some(NodeState::Alive));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_seed_that_left_returns_only_after_a_restart() {
     for setup in FORMATS {
         let cluster = Cluster::new(setup);

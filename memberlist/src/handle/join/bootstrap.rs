@@ -53,7 +53,11 @@ async fn check_periodically<T: Transport>(
         let own_addr = inner.transport.advertise_addr();
         // This drops the reference, so that a slow lookup does not keep the node alive.
         let members = Memberlist::of(inner).member_count();
-        if members <= 1 || !schedule.takes_turn(members) {
+        // The members of an isolated node may all be gone, and then take no turn for it.
+        let Ok(is_isolated) = commands.call(|machine, now| machine.is_isolated(now)).await else {
+            return;
+        };
+        if members <= 1 || !(schedule.takes_turn(members) || is_isolated) {
             continue;
         }
         let (resolved, _) = resolve_all(&resolver, &seeds, port).await;

@@ -15,7 +15,7 @@ use crate::membership::Membership;
 use crate::observe::HealthCause;
 
 /// Up to this number of live members, the loss of all others is too ordinary for a delay.
-const SMALL_CLUSTER: usize = 3;
+pub(crate) const SMALL_CLUSTER: usize = 3;
 /// The number of random members that an isolated node pings in each probe interval.
 const SEARCH_PINGS: usize = 3;
 /// The longest round trip of these pings, in probe intervals.
@@ -87,6 +87,11 @@ impl Membership {
         self.isolation_time_left(now).filter(|_| self.prober.isolation.is_isolated)
     }
 
+    /// Returns whether no member answers, so that this node suspects none of them.
+    pub fn is_isolated(&self, now: Instant) -> bool {
+        self.isolated_for_at_most(now).is_some()
+    }
+
     /// Returns whether any ack or nack has arrived after this time.
     pub(crate) fn has_answer_after(&self, time: Instant) -> bool {
         self.prober.isolation.answered_at > Some(time)
@@ -136,7 +141,7 @@ impl Membership {
 
     /// Pings a few members if this node is isolated.
     pub(super) fn search_for_contact(&mut self, now: Instant) {
-        if self.isolated_for_at_most(now).is_none() {
+        if !self.is_isolated(now) {
             return;
         }
         self.check_contact(now);
