@@ -130,11 +130,12 @@ impl Membership {
         let incarnation = self.local.raise_above(reported);
         self.store_own_incarnation();
         self.stats.refutations += 1;
+        let is_incident =
+            matches!(claimed, NodeState::Suspect | NodeState::Dead) && self.counts_refutations();
         let by = by.and_then(|name| NodeId::new(name).ok());
         if claimed != NodeState::Left {
             self.change_health(1, HealthCause::Accused { of: claimed, by: by.clone() }, now);
         }
-        let is_incident = matches!(claimed, NodeState::Suspect | NodeState::Dead);
         if is_incident && self.local.steadiness.note_refutation(now) {
             self.store_own_extensions();
             self.io.push_event(Event::Renewed(self.own()));

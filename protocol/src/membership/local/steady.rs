@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use crate::membership::Membership;
+use crate::membership::probe::isolation::SMALL_CLUSTER;
 use crate::observe::Finding;
 
 /// This number of refutations within [`PERIOD`] marks a node. A whole period without a refutation clears the mark.
@@ -51,6 +52,14 @@ impl Steadiness {
 }
 
 impl Membership {
+    /// Returns whether a refutation now indicates a problem of this node.
+    ///
+    /// A small cluster has no isolation, so a member that is cut off suspects all others. Only that member is degraded.
+    pub(super) fn counts_refutations(&self) -> bool {
+        let has_score = self.config.lifeguard.health_aware_probe;
+        self.members.live() > SMALL_CLUSTER || !has_score || self.prober.health_score() > 0
+    }
+
     /// Clears the mark when its time is over.
     pub(crate) fn check_steady(&mut self, now: Instant) {
         if self.local.steadiness.marked_until.take_if(|until| *until <= now).is_some() {

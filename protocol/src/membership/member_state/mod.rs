@@ -175,13 +175,11 @@ impl Membership {
 
     fn apply_delta(&mut self, delta: &Delta<'_>, now: Instant) -> Effect {
         let Head { member, run, version } = delta.head;
-        if self.is_self(member)
-            && run == self.local.run()
-            && version > self.member_state(member).version()
-        {
-            self.begin_new_run(now);
+        if self.is_self(member) {
+            self.check_own_map(delta.head, now);
+            return Effect::Known;
         }
-        if self.is_self(member) || version <= self.maps.store.last_version(member, run) {
+        if version <= self.maps.store.last_version(member, run) {
             return Effect::Known;
         }
         let Some(member) = self.running_member(member, run) else { return Effect::Missing };
@@ -199,6 +197,18 @@ impl Membership {
         }
         self.advance_map(member, run, new, now);
         Effect::Applied
+    }
+
+    /// Reacts to a peer's copy of this node's map.
+    fn check_own_map(&mut self, Head { member, run, version }: Head<'_>, now: Instant) {
+        if run == self.local.run() {
+            if version > self.member_state(member).version() {
+                self.begin_new_run(now);
+            }
+        } else if self.local.incarnation() == 1 && !self.local.has_left() {
+            // The peer still lists an earlier run. Digests and delta sync hide that while the incarnations are equal.
+            self.renew(1, now);
+        }
     }
 
     /// Returns the name of the member if it is live in this run. If its record has lost the run id, its map has it.

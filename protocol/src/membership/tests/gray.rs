@@ -174,6 +174,34 @@ fn a_member_with_a_flapping_link_is_not_steady_until_five_minutes_after_its_repa
 }
 
 #[test]
+fn a_flapping_link_in_a_cluster_of_three_marks_only_its_member() {
+    let mut net = running(3, 1);
+    for _ in 0..8 {
+        net.lose(|from, to, _| from == 1 || to == 1);
+        net.run(secs(12));
+        net.lose_nothing();
+        net.run(secs(15));
+    }
+    let is_steady = |i| net.hosts[0].machine.member(&name(i)).unwrap().is_steady();
+    assert_eq!([0, 1, 2].map(is_steady), [true, false, true]);
+}
+
+/// The new process joins a new seed. It then receives the others by delta sync, which does not compare run ids.
+#[test]
+fn a_restart_without_packets_replaces_the_map_of_the_earlier_run() {
+    let mut net = running(7, 1);
+    set(&mut net, 2, "old", 1);
+    converge(&mut net, secs(5));
+    net.lose(|_, _, kind| kind != Kind::Stream);
+    net.restart(0);
+    net.restart(2);
+    set(&mut net, 2, "new", 1);
+    net.call(2, |machine, _| machine.join(peer(0)));
+    let has_new = |net: &Net| (0..7).all(|i| copy(net, i, 2).get("new").is_some());
+    assert!(net.until(secs(30), has_new).is_some());
+}
+
+#[test]
 fn the_last_survivor_admits_the_replacements_of_its_members() {
     for n in [4, 12] {
         let mut net = running(n, 1);
