@@ -274,7 +274,8 @@ impl Packet<'_> {
     }
 
     /// Lets the packet return an announcement with extensions as [`Message::ExtendedAlive`]. Otherwise it is a
-    /// [`Message::Alive`]. The same holds for [`Message::WitnessedSuspect`] and [`Message::ProvenDead`].
+    /// [`Message::Alive`]. The same holds for [`Message::WitnessedSuspect`], [`Message::ProvenDead`] and
+    /// [`Message::LeaveOfRun`].
     #[must_use]
     pub fn with_extensions(self) -> Self {
         let content = match self.content {

@@ -91,6 +91,7 @@ impl Prober {
     /// Returns the timeout of the direct ping if a probe of this member is quick.
     ///
     /// Only the successor has enough recent round trips. Relays keep their own timeouts, since their paths may be longer.
+    /// Without quick probes, `simulator outages` misses its limits for the time until a lost host is suspect.
     pub(super) fn quick_timeout(
         &self,
         member: &NodeId,

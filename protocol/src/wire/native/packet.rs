@@ -129,7 +129,7 @@ pub struct PacketMessages<'a> {
 impl<'a> PacketMessages<'a> {
     /// Returns an announcement with extensions as [`Message::ExtendedAlive`]. Otherwise it is a [`Message::Alive`].
     ///
-    /// The same holds for [`Message::WitnessedSuspect`] and [`Message::ProvenDead`].
+    /// The same holds for [`Message::WitnessedSuspect`], [`Message::ProvenDead`] and [`Message::LeaveOfRun`].
     #[must_use]
     pub fn with_extensions(self) -> Self {
         Self { extended: true, ..self }
