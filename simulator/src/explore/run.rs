@@ -201,6 +201,7 @@ impl Run<'_> {
             }
             self.join_isolated();
             if seconds % 10 == 0 {
+                self.world.note(&what);
                 self.join_islands();
             }
             seconds += 1;
