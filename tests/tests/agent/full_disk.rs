@@ -42,19 +42,19 @@ fn an_agent_whose_output_is_full_stays_a_member() {
     assert_eq!(wait_for_end(&mut b).code(), Some(1));
 }
 
-/// Starts an agent that writes to a disk of 16 KiB, of which 4 KiB are free.
+/// Starts an agent that writes to a disk of 64 KiB, of which 4 KiB are free.
 ///
 /// The disk is in a mount namespace of the agent. Returns `None` if that is not allowed.
 fn start_on_small_disk(disk: &str) -> Option<Child> {
     let unshare = ["--map-root-user", "--mount"];
-    let mount = r#"mount -t tmpfs -o size=16k tmpfs "$0""#;
+    let mount = r#"mount -t tmpfs -o size=64k tmpfs "$0""#;
     let allowed = Command::new("unshare").args(unshare).args(["sh", "-c", mount, disk]).output();
     if !allowed.is_ok_and(|done| done.status.success()) {
         memberlist_tests::skip::report("user-namespaces");
         return None;
     }
     let start =
-        format!(r#"{mount} && head -c 12288 /dev/zero > "$0/other" && exec "$@" > "$0/lines""#);
+        format!(r#"{mount} && head -c 61440 /dev/zero > "$0/other" && exec "$@" > "$0/lines""#);
     let child = Command::new("unshare")
         .args(unshare)
         .args(["sh", "-c", &start, disk])
@@ -77,7 +77,7 @@ fn lines_lost_on_a_full_disk_are_counted_once_it_has_space() {
     let mut input = agent.stdin.take().unwrap();
     let in_namespace = |file: &str| format!("/proc/{}/root{disk}/{file}", agent.id());
 
-    // An answer to `help` has more than 1 KiB.
+    // An answer to `help` has more than 1 KiB. Some answers may come after the removal, so all of them fit the disk.
     input.write_all(&b"help\n".repeat(8)).unwrap();
     logged(&mut log, "could not write to standard output");
     fs::remove_file(in_namespace("other")).unwrap();

@@ -31,8 +31,10 @@ pub(crate) async fn a_short_partition_causes_no_deaths(setup: Setup) {
     assert!(cluster.rules().packets_lost() > 0 && cluster.rules().dials_held() > 0);
     cluster.rules().heal();
     agree(&all).await;
+    // The log receives an event after the member list has changed.
+    until("a suspicion is cleared", || log.count(|event| matches!(event, Event::Cleared(_))) > 0)
+        .await;
     assert_eq!(log.gone(), [""; 0]);
-    assert!(log.count(|event| matches!(event, Event::Cleared(_))) > 0);
 }
 
 /// Splits a cluster until each side has declared the other one dead or, with `until_reaped`, has reaped it.
