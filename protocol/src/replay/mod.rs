@@ -4,6 +4,8 @@
 //! sessions of its sender and its receiver, and a counter for this pair. A node accepts a stamp only if it names the
 //! node's own session, and only once. So a recorded packet is useless at other members, and after a restart.
 //!
+//! A packet that was lost would stay new for ever. So a session *closes* when a successor replaces it in the member table.
+//!
 //! A [`ReplayGuard`] never evicts the counters of a peer. If it is full, its owner replaces it and draws a new session.
 
 mod window;
@@ -14,12 +16,14 @@ use std::time::Instant;
 
 use foldhash::fast::RandomState;
 
-use self::window::Window;
+use self::window::{MAX_REORDERING, Window};
 use crate::run_id::RunId;
 
 const SESSION_BYTES: usize = 5;
 /// The distance from the highest counter at which a repeated stamp gets an answer.
 const FAR_BEHIND: u32 = 8;
+/// The counter in the answer to a stamp of a closed session.
+const CLOSED: u32 = u32::MAX;
 /// The kind and the length of the part that holds a stamp.
 const STAMP_HEADER: [u8; 2] = [13, Stamp::BYTES as u8 - 2];
 
@@ -93,7 +97,7 @@ pub enum Freshness {
     Fresh,
     /// The packet is new, and the first one of this session from its source address.
     NewPeer,
-    /// The packet has arrived before, or later ones have overtaken it by more than 10 s.
+    /// The packet has arrived before, or later ones have overtaken it by more than 10 s, or its session is closed.
     Repeated,
     /// The packet names another session. It is recorded, or its sender has missed a restart of this node.
     OtherSession,
@@ -104,6 +108,17 @@ pub enum Freshness {
 struct Link {
     sent: u32,
     received: Window,
+    closes_at: Option<Instant>,
+}
+
+impl Link {
+    fn is_closed(&self, now: Instant) -> bool {
+        self.closes_at.is_some_and(|at| at < now)
+    }
+
+    fn accepts(&mut self, counter: u32, now: Instant) -> bool {
+        !self.is_closed(now) && self.received.insert(counter, now)
+    }
 }
 
 /// Writes and checks the stamps of one session.
@@ -146,6 +161,17 @@ impl ReplayGuard {
         self.peers.remove(&addr);
     }
 
+    /// Rejects the packets of a session, once those on their way have arrived.
+    pub(crate) fn close(&mut self, session: SessionId, now: Instant) {
+        self.links.entry(session).or_default().closes_at.get_or_insert(now + MAX_REORDERING);
+    }
+
+    pub(crate) fn reopen(&mut self, session: SessionId) {
+        if let Some(link) = self.links.get_mut(&session) {
+            link.closes_at = None;
+        }
+    }
+
     /// Returns the stamp for the next packet to this session.
     pub fn stamp(&mut self, receiver: SessionId) -> Stamp {
         let link = self.links.entry(receiver).or_default();
@@ -158,7 +184,7 @@ impl ReplayGuard {
     pub fn check(&mut self, stamp: Stamp, from: SocketAddr, now: Instant) -> Freshness {
         if stamp.receiver != self.own {
             Freshness::OtherSession
-        } else if !self.links.entry(stamp.sender).or_default().received.insert(stamp.counter, now) {
+        } else if !self.links.entry(stamp.sender).or_default().accepts(stamp.counter, now) {
             Freshness::Repeated
         } else if self.set_session_at(from, stamp.sender) {
             Freshness::NewPeer
@@ -168,10 +194,17 @@ impl ReplayGuard {
     }
 
     /// Returns the highest stamp of the sender, if this repeated stamp is far behind it. Unlike a duplicate of the
-    /// network, such a stamp may come from a process whose memory was restored from a snapshot.
-    pub(crate) fn far_ahead_of(&self, stamp: Stamp) -> Option<Stamp> {
-        let counter = self.links.get(&stamp.sender)?.received.highest;
+    /// network, such a stamp may come from a process whose memory was restored from a snapshot. All stamps of a closed
+    /// session are far behind.
+    pub(crate) fn far_ahead_of(&self, stamp: Stamp, now: Instant) -> Option<Stamp> {
+        let link = self.links.get(&stamp.sender)?;
+        let counter = if link.is_closed(now) { CLOSED } else { link.received.highest };
         (counter.saturating_sub(stamp.counter) >= FAR_BEHIND).then_some(Stamp { counter, ..stamp })
+    }
+
+    /// Returns whether the stamp shows that a peer has closed this session.
+    pub(crate) fn is_closed_by(&self, stamp: Stamp) -> bool {
+        stamp.sender == self.own && stamp.counter == CLOSED
     }
 
     /// Returns whether the stamp is one of this session, with a counter that it has not reached yet.

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 /// How long a packet is accepted after a later one has overtaken it.
-const MAX_REORDERING: Duration = Duration::from_secs(10);
+pub(super) const MAX_REORDERING: Duration = Duration::from_secs(10);
 const MAX_GAPS: usize = 256;
 
 /// The highest counter, and the gaps below it. A sender without loss needs no heap memory.

@@ -3,6 +3,9 @@
 //! A member announces its session in its record. If the record is outdated or missing, the receiver drops the packet and
 //! answers with a stamp alone, which has its session. A ping still gets its ack, so a restart causes no suspicion.
 //!
+//! A replaced session may belong to a process that still runs, such as one that was paused. The answer to its packets makes
+//! it draw a new session.
+//!
 //! Packets without a stamp are accepted, since earlier releases send them.
 
 use std::collections::VecDeque;
@@ -19,7 +22,7 @@ use crate::membership::Membership;
 use crate::membership::probe::pings::Purpose;
 use crate::membership::rate::Budget;
 use crate::message::Message;
-use crate::node::{NodeId, NodeState, Peer};
+use crate::node::{Node, NodeId, NodeState, Peer};
 use crate::replay::{Freshness, ReplayGuard, SessionId, Stamp};
 use crate::run_id::RunId;
 use crate::stats::DropReason;
@@ -67,16 +70,27 @@ impl Io {
             *sessions = Sessions::new(SessionId::first(run, random));
         }
     }
-
-    /// Lets a newer record decide about the session at its address.
-    pub(crate) fn note_announcement(&mut self, addr: SocketAddr) {
-        if let Some(sessions) = &mut self.sessions {
-            sessions.guard.clear_session_at(addr);
-        }
-    }
 }
 
 impl Membership {
+    /// Closes the sessions that an announcement replaces: the former one of the member, and those of dead and left members at
+    /// its address. Call this before the table stores the announcement.
+    pub(crate) fn note_announcement(&mut self, node: &Node, now: Instant) {
+        let Some(Sessions { guard, .. }) = self.io.sessions.as_deref_mut() else { return };
+        guard.clear_session_at(node.addr);
+        // Go nodes forward announcements without the session.
+        let Some(session) = node.extensions.session() else { return };
+        let former = self.members.known(node.id.as_str()).map(|known| known.node);
+        let gone = self.members.at_addr(node.addr).filter(|record| record.state().is_gone());
+        let replaced = former.into_iter().chain(gone.map(|record| &record.node));
+        for replaced in replaced.filter_map(|node| node.extensions.session()) {
+            if replaced != session {
+                guard.close(replaced, now);
+            }
+        }
+        guard.reopen(session);
+    }
+
     /// Returns the stamp of a packet. Returns `None` if this node or the receiver uses no stamps.
     pub(super) fn stamp_for(&mut self, out: &Outgoing) -> Option<Stamp> {
         let guard = &self.io.sessions.as_ref()?.guard;
@@ -109,7 +123,7 @@ impl Membership {
         &mut self,
         from: &Peer,
         stamp: Option<Stamp>,
-        packet: Packet<'p>,
+        mut packet: Packet<'p>,
         now: Instant,
     ) -> Option<Packet<'p>> {
         let (Some(sessions), Some(stamp)) = (&mut self.io.sessions, stamp) else {
@@ -119,8 +133,11 @@ impl Membership {
             Freshness::Fresh => {}
             Freshness::NewPeer => self.greet_session(from.addr, stamp.sender, now),
             Freshness::Repeated => {
-                let highest = sessions.guard.far_ahead_of(stamp);
-                if let Some(highest) =
+                let highest = sessions.guard.far_ahead_of(stamp, now);
+                // Two nodes may have closed each other's sessions. An echo gets no echo, so they cannot loop.
+                if let Some(echo) = packet.take_stamp() {
+                    self.check_echo(echo, now);
+                } else if let Some(highest) =
                     highest.filter(|_| sessions.echoes.available_at(Duration::ZERO, now) <= now)
                 {
                     sessions.echoes.spend(ECHO_SPACING, now);
@@ -138,9 +155,13 @@ impl Membership {
         Some(packet)
     }
 
-    /// Begins a new run if a peer has received a stamp that this node has not written yet.
+    /// Replaces a session that a peer has closed. Begins a new run if a peer has received a stamp that this node has not
+    /// written yet.
     pub(super) fn check_echo(&mut self, highest: Stamp, now: Instant) {
-        if self.io.sessions.as_ref().is_some_and(|sessions| sessions.guard.is_unwritten(highest)) {
+        let Some(sessions) = &self.io.sessions else { return };
+        if sessions.guard.is_closed_by(highest) {
+            self.replace_session(now);
+        } else if sessions.guard.is_unwritten(highest) {
             self.begin_new_run(now);
         }
     }
@@ -191,12 +212,15 @@ impl Membership {
         }
     }
 
-    /// Draws and announces a new session if the guard is full.
+    /// Replaces the session if the guard is full.
     pub(super) fn limit_sessions(&mut self, now: Instant) {
         let max_peers = MAX_PEERS + 4 * self.members.len();
-        if !self.io.sessions.as_ref().is_some_and(|sessions| sessions.guard.is_full(max_peers)) {
-            return;
+        if self.io.sessions.as_ref().is_some_and(|sessions| sessions.guard.is_full(max_peers)) {
+            self.replace_session(now);
         }
+    }
+
+    fn replace_session(&mut self, now: Instant) {
         self.io.sessions = Some(Sessions::new(SessionId::new(self.rng.random())));
         self.announce_extensions(now);
     }

@@ -196,6 +196,7 @@ impl Membership {
     }
 
     fn accept_alive(&mut self, mut node: Node, alive: &Alive<'_>, now: Instant) {
+        self.note_announcement(&node, now);
         let id = node.id.clone();
         let known = self.members.position(alive.node);
         // Go peers may send fewer than six version numbers. The record then keeps the known ones.
@@ -232,7 +233,6 @@ impl Membership {
             self.members.set_node(position, share(&mut *self.app, node));
         }
         let node = Arc::clone(&self.members.at(position).node);
-        self.io.note_announcement(node.addr);
         self.check_announced(&node.id, node.addr, known.is_some() && was.is_gone());
         if was != NodeState::Alive {
             self.members.set_state(position, NodeState::Alive, now);

@@ -108,3 +108,59 @@ fn only_the_echo_of_an_unwritten_stamp_begins_a_new_run() {
         assert_eq!(one.machine.io.own_session() == Some(own), is_written);
     }
 }
+
+/// Announces a run of `n1` with the session of this guard.
+fn announce(one: &mut SingleNode, guard: &ReplayGuard, incarnation: u32) {
+    let extensions = crate::Extensions::own(
+        &[],
+        false,
+        "",
+        crate::RunId::new(incarnation),
+        Some(guard.session()),
+    );
+    let announced = alive("n1", 1, incarnation);
+    let message = Message::announcement(announced, extensions.as_bytes());
+    one.machine.handle_packet(&peer(2), &packet(&[message]), one.now).unwrap();
+}
+
+#[test]
+fn a_session_closes_soon_after_its_successor_appears() {
+    let mut one = SingleNode::with_app(quiet(), WithKeys);
+    let own = one.machine.io.own_session().unwrap();
+    let [mut first, second] = [1, 2].map(|n| ReplayGuard::new(SessionId::new(n << 32)));
+    one.add_members([2]);
+    announce(&mut one, &first, 1);
+    announce(&mut one, &second, 2);
+    let mut is_delivered = |one: &mut SingleNode| {
+        receive(one, first.stamp(own), &[Message::User(b"was lost")]);
+        std::iter::from_fn(|| one.machine.poll_event())
+            .filter(|it| matches!(it, Event::UserMessage { .. }))
+            .count()
+            == 1
+    };
+    assert!(is_delivered(&mut one), "the packet may have been on its way");
+    one.now += Duration::from_secs(11);
+    assert!(!is_delivered(&mut one));
+    announce(&mut one, &ReplayGuard::new(SessionId::new(1 << 32)), 3);
+    assert!(is_delivered(&mut one), "the first process has the name again");
+}
+
+#[test]
+fn a_running_process_replaces_its_closed_session_and_keeps_its_run() {
+    let mut one = SingleNode::with_app(quiet(), WithKeys);
+    let own = one.machine.io.own_session().unwrap();
+    let run = one.machine.own().node.run_id();
+    let mut other = ReplayGuard::new(SessionId::new(u64::MAX));
+    other.close(own, one.now);
+    let stamp = ReplayGuard::new(own).stamp(other.session());
+    let echo = other.far_ahead_of(stamp, one.now + Duration::from_secs(11)).unwrap();
+    let mut bytes = Vec::new();
+    let mut writer =
+        PacketWriter::new(&mut bytes, Dialect::Native, false, Room { head: 0, ..ROOM });
+    assert!(writer.push_stamp(other.stamp(own)) && writer.push_stamp(echo));
+    writer.finish();
+    one.machine.handle_packet(&peer(1), &bytes, one.now).unwrap();
+    assert_ne!(one.machine.io.own_session(), Some(own));
+    assert_eq!(one.machine.own().node.extensions.session(), one.machine.io.own_session());
+    assert_eq!(one.machine.own().node.run_id(), run);
+}
