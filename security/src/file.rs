@@ -18,6 +18,8 @@ use crate::keyring::MAX_KEYS;
 const MAX_FILE_BYTES: u64 = 64 * 1024;
 /// The age from which a temporary file counts as abandoned. A save takes milliseconds.
 const ABANDONED_AFTER: Duration = Duration::from_secs(60);
+/// The maximum number of symbolic links in a chain, as on Linux.
+const MAX_LINKS: usize = 40;
 /// The bytes for one key in the file: quotes, comma, indentation and line end.
 const BYTES_PER_KEY: usize = 52;
 
@@ -136,7 +138,7 @@ impl KeyringFile {
     /// [`Keyring::keys`](crate::Keyring::keys).
     ///
     /// - On Unix, only the owner can read the new file.
-    /// - A symbolic link at `path` is replaced by the file.
+    /// - A symbolic link at `path` stays, and its [target](Self::target) is replaced.
     /// - If the directory cannot be synced, for example because it is not readable, the file is saved and a warning is
     ///   logged. After a crash of the system, the old file may then be back.
     ///
@@ -149,7 +151,17 @@ impl KeyringFile {
             return Err(KeyringFileError::Empty { path: path.to_owned() });
         }
         let unwritable = |error| KeyringFileError::Unwritable { path: path.to_owned(), error };
-        replace(path, render(keys).as_bytes(), sync_dir).map_err(unwritable)
+        replace(&Self::target(path), render(keys).as_bytes(), sync_dir).map_err(unwritable)
+    }
+
+    /// Returns the file that the symbolic links at `path` lead to, or `path` if it is no link. The file need not exist.
+    pub fn target(path: impl AsRef<Path>) -> PathBuf {
+        let mut path = path.as_ref().to_owned();
+        for _ in 0..MAX_LINKS {
+            let Ok(next) = fs::read_link(&path) else { break };
+            path = dir_of(&path).join(next);
+        }
+        path
     }
 
     /// Removes temporary files that killed processes have left during [`save`](Self::save), and returns their number.
@@ -159,7 +171,7 @@ impl KeyringFile {
     /// # Errors
     /// Fails if the directory cannot be read, or a file cannot be removed.
     pub fn remove_leftovers(path: impl AsRef<Path>) -> io::Result<usize> {
-        let path = path.as_ref();
+        let path = &Self::target(path);
         let Some(name) = path.file_name() else { return Ok(0) };
         let name = name.to_string_lossy();
         let mut removed = 0;
@@ -185,6 +197,13 @@ fn read(path: &Path) -> Result<(Zeroizing<Vec<u8>>, bool), KeyringFileError> {
         io::ErrorKind::NotFound => KeyringFileError::Missing { path: path.to_owned() },
         _ => KeyringFileError::Unreadable { path: path.to_owned(), error },
     };
+    // To open a named pipe would block until another process writes to it.
+    if !fs::metadata(path).map_err(failed)?.is_file() {
+        return Err(failed(io::Error::new(
+            io::ErrorKind::InvalidInput,
+            "it is not a regular file",
+        )));
+    }
     let file = File::open(path).map_err(failed)?;
     let metadata = file.metadata().map_err(failed)?;
     let too_large = || KeyringFileError::TooLarge { path: path.to_owned(), limit: MAX_FILE_BYTES };
