@@ -276,7 +276,9 @@ impl<T: Transport> Serf<T> {
         self.inner.keyring.as_ref()
     }
 
-    /// Lists or changes the keys of all members.
+    /// Lists or changes the keys of all members, without checks, as `serf keys` does.
+    ///
+    /// [`checked_keys`](Self::checked_keys) and [`rotate_keys`](Self::rotate_keys) cut off no member.
     ///
     /// # Errors
     /// Fails if the request is too long.

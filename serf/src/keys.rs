@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use memberlist::security::{Keyring, SecretKey};
+use memberlist::security::{Fingerprint, Keyring, SecretKey};
 use memberlist::{Memberlist, Transport};
 
 use crate::wire::{KeyRequest, KeyResponse, Message};
@@ -64,6 +64,8 @@ pub struct KeyReport {
     pub primary_keys: BTreeMap<String, usize>,
     /// The remarks of members that have carried the command out, by name. A list that exceeds an answer is truncated.
     pub remarks: BTreeMap<String, String>,
+    /// With [`KeyCommand::List`]: the keys of each member, the primary first.
+    pub(crate) held: BTreeMap<String, Vec<Fingerprint>>,
 }
 
 impl KeyReport {
@@ -82,6 +84,10 @@ impl KeyReport {
             return;
         }
         self.done += 1;
+        // Older Serf agents name no primary key, but list it first.
+        let keys = [&response.primary].into_iter().chain(&response.keys);
+        let keys = keys.filter_map(|key| Some(SecretKey::from_base64(key).ok()?.fingerprint()));
+        self.held.insert(from.clone(), keys.collect());
         if !response.message.is_empty() {
             self.remarks.insert(from, response.message);
         }

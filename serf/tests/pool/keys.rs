@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::time::Duration;
 
 use memberlist::Encryption;
+use memberlist::memory::LinkConfig;
 use memberlist::security::{Keyring, SecretKey};
-use memberlist_serf::KeyCommand;
+use memberlist_serf::{KeyCommand, KeysError};
 
 use crate::net::Net;
 
@@ -62,4 +64,50 @@ async fn a_list_of_35_keys_is_truncated_with_a_remark() {
     assert!((15..35).contains(&listed), "{report:?}");
     assert_eq!(report.remarks["n2"], format!("the list is truncated to {listed} of 35 keys"));
     assert_eq!(report.primary_keys, BTreeMap::from([(base64(1), 2)]));
+}
+
+fn with_first_key(config: &mut memberlist_serf::Config) {
+    config.memberlist.encryption = Some(Encryption::new(Keyring::new(key(1))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_checked_step_that_would_cut_off_a_member_is_not_taken() {
+    let [first, second] = Net::new().pool_with(with_first_key).await;
+    first.keyring().unwrap().install(key(2)).unwrap();
+    for (command, cut_off) in
+        [(KeyCommand::Use(key(2)), &["n2"][..]), (KeyCommand::Remove(key(1)), &["n1", "n2"])]
+    {
+        let error = first.checked_keys(&command).await.unwrap_err();
+        assert!(
+            matches!(&error, KeysError::WouldCutOff { members, .. } if members == cut_off),
+            "{error}"
+        );
+    }
+    assert_eq!(first.keyring().unwrap().keys(), [key(1), key(2)]);
+    second.rotate_keys(key(3), false).await.unwrap();
+    assert_eq!(
+        [&first, &second].map(|member| member.keyring().unwrap().keys()),
+        [[key(3)], [key(3)]]
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn two_rotations_at_once_cut_off_no_member() {
+    for gap in (0..4000).step_by(100).map(Duration::from_millis) {
+        let net = Net::new();
+        let pool: [_; 4] = net.pool_with(with_first_key).await;
+        let delay = Duration::from_millis(20);
+        net.0.set_default_link(LinkConfig { delay, jitter: delay, ..LinkConfig::default() });
+        let late = async {
+            tokio::time::sleep(gap).await;
+            pool[3].rotate_keys(key(3), false).await
+        };
+        let ended = tokio::join!(pool[0].rotate_keys(key(2), false), late);
+        let rings = pool.each_ref().map(|member| member.keyring().unwrap());
+        let is_understood =
+            |sender: &&Keyring| rings.iter().all(|ring| ring.contains(&sender.primary()));
+        assert!(rings.iter().all(is_understood), "after {gap:?}: {rings:?}, {ended:?}");
+        pool[1].rotate_keys(key(4), false).await.unwrap();
+        assert!(rings.iter().all(|ring| ring.keys() == [key(4)]), "after {gap:?}: {rings:?}");
+    }
 }

@@ -1,0 +1,166 @@
+//! Key steps that cut off no member.
+//!
+//! Serf's requests carry no revisions, so a member cannot reject an outdated step. Each step therefore follows a list of all
+//! members' keys at once, and a removal waits until a concurrent activation would show in that list.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use memberlist::Transport;
+use memberlist::security::{Fingerprint, SecretKey};
+
+use crate::error::SendError;
+use crate::handle::Serf;
+use crate::keys::{KeyCommand, KeyReport};
+use crate::member::Status;
+
+/// The shortest time between the two lists that precede a removal.
+const MIN_PAUSE: Duration = Duration::from_secs(1);
+
+/// Why a key step was not taken, or a rotation did not finish. No member was cut off.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum KeysError {
+    /// A request was not sent.
+    #[error(transparent)]
+    Send(#[from] SendError),
+    /// Live members lack the key to activate, still encrypt with the key to remove, or did not answer.
+    #[error("did not {step} key {key}, because this would cut off {}; {advice}", members.join(", "))]
+    WouldCutOff {
+        /// The step: `activate` or `remove`.
+        step: &'static str,
+        /// The key.
+        key: Fingerprint,
+        /// The members that would be cut off.
+        members: Vec<String>,
+        /// What to do first.
+        advice: &'static str,
+    },
+    /// Members have failed. A pool sends no keys to returning members, so a change must wait for them.
+    #[error(
+        "kept key {key}, because the change would lock out the failed members {}; repeat it after their return, after \
+         `force-leave NAME`, or with --force",
+        members.join(", ")
+    )]
+    WouldLockOut {
+        /// The old key.
+        key: Fingerprint,
+        /// The failed members.
+        members: Vec<String>,
+    },
+    /// Members did not carry out a step of a rotation. The report has their reasons.
+    #[error("the rotation stopped, because only {} of {} members took a step; repeat it", .0.done, .0.members)]
+    Incomplete(Box<KeyReport>),
+    /// Another key was installed during the rotation.
+    #[error(
+        "the keys of the pool keep changing; another member may rotate them, so retry when it has finished"
+    )]
+    Unsettled,
+}
+
+impl<T: Transport> Serf<T> {
+    /// Works like [`keys`](Self::keys), but first checks that the command cuts off no member.
+    ///
+    /// # Errors
+    /// Returns [`KeysError::WouldCutOff`] or [`KeysError::WouldLockOut`] if the check fails. Nothing changes then.
+    pub async fn checked_keys(&self, command: &KeyCommand) -> Result<KeyReport, KeysError> {
+        match command {
+            KeyCommand::Use(key) => {
+                self.check_activation(key.fingerprint(), &self.list_keys().await?)?
+            }
+            KeyCommand::Remove(key) => {
+                self.check_no_failed_member(key.fingerprint())?;
+                self.check_removals(&[key.fingerprint()]).await?;
+            }
+            KeyCommand::List | KeyCommand::Install(_) => {}
+        }
+        Ok(self.keys(command).await?)
+    }
+
+    /// Replaces the keys of all members by this one, and returns the report of the last step.
+    ///
+    /// With `force`, the rotation locks out failed members. It still protects live ones.
+    ///
+    /// # Errors
+    /// Fails at the first step that a member does not take, or that would cut off a member. Repeat the call to continue.
+    pub async fn rotate_keys(&self, key: SecretKey, force: bool) -> Result<KeyReport, KeysError> {
+        let new = key.fingerprint();
+        if let Some(keyring) = self.keyring().filter(|_| !force) {
+            self.check_no_failed_member(keyring.primary())?;
+        }
+        let before = self.list_keys().await?;
+        self.take_step(KeyCommand::Install(key.clone())).await?;
+        let listed = self.list_keys().await?;
+        let known: BTreeSet<_> = before.held.values().flatten().chain([&new]).collect();
+        if !listed.held.values().flatten().all(|key| known.contains(key)) {
+            return Err(KeysError::Unsettled);
+        }
+        self.check_activation(new, &listed)?;
+        let mut last = self.take_step(KeyCommand::Use(key)).await?;
+        let old = listed.keys.keys().filter_map(|text| SecretKey::from_base64(text).ok());
+        let old: Vec<_> = old.filter(|old| old.fingerprint() != new).collect();
+        let names: Vec<_> = old.iter().map(SecretKey::fingerprint).collect();
+        self.check_removals(&names).await?;
+        for old in old {
+            if !force {
+                self.check_no_failed_member(old.fingerprint())?;
+            }
+            last = self.take_step(KeyCommand::Remove(old)).await?;
+        }
+        Ok(last)
+    }
+
+    async fn list_keys(&self) -> Result<KeyReport, SendError> {
+        self.keys(&KeyCommand::List).await
+    }
+
+    async fn take_step(&self, command: KeyCommand) -> Result<KeyReport, KeysError> {
+        let report = self.keys(&command).await?;
+        if report.is_complete() { Ok(report) } else { Err(KeysError::Incomplete(Box::new(report))) }
+    }
+
+    fn check_activation(&self, key: Fingerprint, listed: &KeyReport) -> Result<(), KeysError> {
+        let members = self.members_without(listed, |held| held.contains(&key));
+        let advice = "install the key again, and check that these members answer";
+        if members.is_empty() {
+            Ok(())
+        } else {
+            Err(KeysError::WouldCutOff { step: "activate", key, members, advice })
+        }
+    }
+
+    /// Checks twice that no member encrypts with these keys. Messages under them arrive in between.
+    async fn check_removals(&self, keys: &[Fingerprint]) -> Result<(), KeysError> {
+        let pause = self.inner.config.memberlist.protocol.probe_interval.max(MIN_PAUSE);
+        for pause in [Duration::ZERO, pause] {
+            tokio::time::sleep(pause).await;
+            let listed = self.list_keys().await?;
+            for key in keys.iter().copied() {
+                let members = self.members_without(&listed, |held| held.first() != Some(&key));
+                if !members.is_empty() {
+                    let advice = "activate another key, and check that these members answer";
+                    return Err(KeysError::WouldCutOff { step: "remove", key, members, advice });
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the live members that have not listed keys that fit.
+    fn members_without(
+        &self,
+        listed: &KeyReport,
+        fits: impl Fn(&[Fingerprint]) -> bool,
+    ) -> Vec<String> {
+        let live = self.members().into_iter().filter(|member| member.status.is_live());
+        live.map(|member| member.name)
+            .filter(|name| !listed.held.get(name).is_some_and(|held| fits(held)))
+            .collect()
+    }
+
+    fn check_no_failed_member(&self, key: Fingerprint) -> Result<(), KeysError> {
+        let failed = self.members().into_iter().filter(|member| member.status == Status::Failed);
+        let members: Vec<_> = failed.map(|member| member.name).collect();
+        if members.is_empty() { Ok(()) } else { Err(KeysError::WouldLockOut { key, members }) }
+    }
+}
