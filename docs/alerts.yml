@@ -223,6 +223,27 @@ groups:
           summary: '{{ $labels.node }} has its keys in memory only'
           description: A restart can lock the node out. Give it a writable keyring file, or put the keys into its secret.
 
+      - alert: MemberlistRotationOverdue
+        expr: memberlist_keyring_overdue > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.node }} cannot finish the scheduled key rotation'
+          description: Run `keys list`, which names the members that block it.
+
+      # A key is safe for 2^32 messages of all members. The mean of the members' estimates is that count.
+      - alert: MemberlistKeyIsWornOut
+        expr: >-
+          avg by (cluster, key) (
+            (memberlist_key_primary == 1) * ignoring (key) group_left () memberlist_keyring_primary_messages
+          ) > 2 ^ 31
+        labels:
+          severity: warning
+        annotations:
+          summary: 'key {{ $labels.key }} has encrypted about {{ $value | humanize }} messages, over half of its limit'
+          description: Rotate the key now, and set a schedule with --rotate-every.
+
       - alert: MemberlistKeyIsOld
         expr: >-
           max by (cluster, key) (

@@ -1,5 +1,13 @@
 //! Text files as editors save them.
 
+use std::fs::File;
+use std::io::Read;
+
+use memberlist::security::SecretKey;
+
+/// A file with one key is far shorter than this number of bytes.
+const MAX_KEY_FILE_BYTES: u64 = 4096;
+
 /// The error of a file in UTF-16.
 pub(crate) const UTF_16: &str = "the file is saved as UTF-16; save it as UTF-8";
 
@@ -10,6 +18,18 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<&str, &'static str> {
     }
     let text = bytes.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(bytes);
     std::str::from_utf8(text).map_err(|_| "the file is not saved as UTF-8")
+}
+
+/// Reads a file with one key in base64. An error does not repeat the path, which may be a key.
+pub(crate) fn read_key(path: &str) -> Result<SecretKey, String> {
+    let mut bytes = Vec::new();
+    let read =
+        File::open(path).and_then(|file| file.take(MAX_KEY_FILE_BYTES).read_to_end(&mut bytes));
+    read.map_err(|error| format!("--file: {error}"))?;
+    let text = decode(&bytes).map_err(|error| format!("--file: {error}"))?;
+    SecretKey::from_base64(text).map_err(|error| {
+        format!("--file: {error}; the file must have one key, as keygen prints it")
+    })
 }
 
 /// Returns whether a file is encoded in UTF-16, with a byte-order mark or without.

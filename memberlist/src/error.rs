@@ -51,6 +51,19 @@ pub enum StartError {
     /// Two settings contradict each other: no two nodes with them could communicate.
     #[error("{0}")]
     Contradiction(&'static str),
+    /// The settings rotate the key on a schedule, but this node cannot write its keyring file.
+    #[error(
+        "a rotation on a schedule must write the keyring file {}, which failed: {error}; make the file and its directory \
+         writable, or rotate by editing the file, without a schedule",
+        path.display()
+    )]
+    ReadOnlyKeyring {
+        /// The keyring file.
+        path: std::path::PathBuf,
+        /// The error of the operating system.
+        #[source]
+        error: std::io::Error,
+    },
     /// [`Config::label`](crate::Config::label) is too long.
     #[error(transparent)]
     Label(#[from] memberlist_security::LabelTooLong),

@@ -33,8 +33,8 @@ pub const MAX_KEYS: usize = 64;
 /// With random nonces of 96 bits, a key is safe for 2^32 messages. Above that, the probability that two messages
 /// share a nonce exceeds 2^-32. Two such messages reveal their contents and allow forgeries.
 ///
-/// The limit applies to all members together, and each process counts only its own messages. In a large cluster, add
-/// up the counts of [`KeyInfo::sealed`], and replace the key well before a single member gets the warning.
+/// The limit applies to all members together, and this crate counts only the messages of one process. A node of
+/// `memberlist` estimates the count of its whole cluster, and warns when that reaches this number.
 pub const NONCE_WARNING: u64 = 1 << 31;
 
 /// The reason why a keyring was not changed.

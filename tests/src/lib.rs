@@ -17,6 +17,7 @@
 pub mod cluster;
 pub mod events;
 pub mod fake_peer;
+pub mod key_cluster;
 pub mod keys;
 pub mod lossy;
 pub mod process;

@@ -9,6 +9,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::str::FromStr;
+use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
 use memberlist::security::{KeySize, Keyring, KeyringFileError, Label, RandomnessError, SecretKey};
@@ -29,6 +30,16 @@ pub(crate) struct Security {
     /// empty, the agent creates it from --key. Otherwise the keys in the file count
     #[arg(long, value_name = "FILE")]
     keyring: Option<PathBuf>,
+
+    /// Replace the key at this age, such as 30d, and before it has encrypted too many messages. Needs a keyring file
+    /// that the agent can write
+    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+    rotate_every: Option<Duration>,
+
+    /// How long a scheduled rotation keeps the previous key for members that have left [default: 1d, or half of
+    /// --rotate-every if that is shorter]
+    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+    grace_period: Option<Duration>,
 
     /// Send without encryption, while a running cluster is being encrypted
     #[arg(long)]
@@ -84,7 +95,10 @@ impl Security {
         Label::new(label).map_err(|error| format!("--label: {error}"))?;
         let keyless = self.keys.is_empty() && self.keyring.is_none() && !has_file;
         let labelless = label.is_empty() && !has_file;
+        let (is_scheduled, has_grace) = (self.rotate_every.is_some(), self.grace_period.is_some());
         let switches = [
+            (is_scheduled && self.keyring.is_none() && !has_file, "--rotate-every", "--keyring"),
+            (has_grace && !is_scheduled && !has_file, "--grace-period", "--rotate-every"),
             (self.no_encrypt_outgoing && keyless, "--no-encrypt-outgoing", "--key or --keyring"),
             (self.no_verify_incoming && keyless, "--no-verify-incoming", "--key or --keyring"),
             (self.accept_v0 && keyless, "--accept-v0", "--key or --keyring"),
@@ -121,6 +135,12 @@ impl Security {
             encryption.encrypt_outgoing &= !self.no_encrypt_outgoing;
             encryption.verify_incoming &= !self.no_verify_incoming;
             encryption.accept_v0 |= self.accept_v0;
+            encryption.rotate_every = self.rotate_every.or(encryption.rotate_every);
+            encryption.grace_period = self.grace_period.or(encryption.grace_period);
+        } else if self.rotate_every.or(self.grace_period).is_some() {
+            return Err(
+                "--rotate-every and --grace-period mean nothing without --keyring".to_owned()
+            );
         }
         Ok(())
     }

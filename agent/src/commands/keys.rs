@@ -1,11 +1,14 @@
 //! The `keys` commands.
 
-use memberlist::security::{Fingerprint, KeyError, Keyring, SecretKey};
+use std::time::Duration;
+
+use memberlist::security::{Fingerprint, KeyError, SecretKey};
 use memberlist::{KeyFailure, Keys, KeysError, Memberlist, Transport};
-use memberlist_serf::{KeyCommand, Serf, Status};
+use memberlist_serf::{KeyCommand, Serf};
 
 use crate::output::keys::KeysReport;
 use crate::output::report::Report;
+use crate::text_file;
 
 /// A `keys` command.
 #[derive(Debug)]
@@ -23,7 +26,9 @@ pub(crate) enum KeysCommand {
     Rotate {
         key: Option<SecretKey>,
         force: bool,
+        grace: Duration,
     },
+    GiveUp(Vec<String>),
     /// With `--here`: changes this node only.
     Here(HereStep),
 }
@@ -38,10 +43,18 @@ pub(crate) enum HereStep {
 
 impl KeysCommand {
     /// Parses the words after `keys`. Errors do not repeat them, because one may be a key.
-    pub(crate) fn parse(rest: &str) -> Result<Self, String> {
-        let (flags, words): (Vec<&str>, Vec<&str>) =
-            rest.split_whitespace().partition(|word| ["--force", "--here"].contains(word));
+    pub(crate) fn parse(words: &[&str]) -> Result<Self, String> {
+        let (flags, mut words): (Vec<&str>, Vec<&str>) =
+            words.iter().partition(|word| ["--force", "--here"].contains(word));
         let (force, here) = (flags.contains(&"--force"), flags.contains(&"--here"));
+        let grace = take_value(&mut words, "--grace")?.map(parse_grace).transpose()?;
+        if grace.is_some() && (words.first() != Some(&"rotate") || force) {
+            return Err("--grace works only with keys rotate, and not with --force".to_owned());
+        }
+        let grace = grace.unwrap_or_default();
+        let from_file =
+            take_value(&mut words, "--file")?.map(read_key).transpose()?.map(|key| key.to_base64());
+        words.extend(from_file.as_deref().map(String::as_str));
         if here {
             return HereStep::parse(&words, force).map(Self::Here);
         }
@@ -50,16 +63,24 @@ impl KeysCommand {
             ["install", key] => (Self::Install(parse_key(key)?), false),
             ["activate", key] => (Self::Activate { key: parse_fingerprint(key)?, force }, true),
             ["remove", key] => (Self::Remove { key: parse_fingerprint(key)?, force }, true),
-            ["rotate"] => (Self::Rotate { key: None, force }, true),
-            ["rotate", key] => (Self::Rotate { key: Some(parse_key(key)?), force }, true),
-            ["install"] => return Err("keys install needs one KEY".to_owned()),
+            ["rotate"] => (Self::Rotate { key: None, force, grace }, true),
+            ["rotate", key] => (Self::Rotate { key: Some(parse_key(key)?), force, grace }, true),
+            ["give-up"] => return Err("keys give-up needs the NAME of a failed member".to_owned()),
+            ["give-up", ref names @ ..] if from_file.is_none() => {
+                (Self::GiveUp(names.iter().map(|name| (*name).to_owned()).collect()), false)
+            }
+            ["install"] => return Err("keys install needs one KEY, or --file".to_owned()),
             ["activate" | "remove"] => {
                 return Err("keys activate and keys remove need one fingerprint or KEY".to_owned());
             }
-            ["list" | "install" | "activate" | "remove" | "rotate", ..] => {
+            ["list" | "install" | "activate" | "remove" | "rotate" | "give-up", ..] => {
                 return Err("this keys command has too many words".to_owned());
             }
-            _ => return Err("keys needs list, install, activate, remove or rotate".to_owned()),
+            _ => {
+                return Err(
+                    "keys needs list, install, activate, remove, rotate or give-up".to_owned()
+                );
+            }
         };
         match force && !forcible {
             true => {
@@ -76,7 +97,7 @@ impl KeysCommand {
             return Report::error(Some("keys"), text);
         };
         match self.run(keys).await {
-            Ok(report) => Report::Keys(report),
+            Ok(report) => Report::Keys(report.into()),
             Err(StepError(text)) => Report::error(Some("keys"), text),
         }
     }
@@ -88,29 +109,37 @@ impl KeysCommand {
             let found = keyring.keys().into_iter().find(|key| key.fingerprint() == wanted);
             found.ok_or("this node does not have the key; use the key instead of its fingerprint")
         };
-        let (step, key) = match self {
+        let error = |text| Report::error(Some("keys"), text);
+        let (step, command, force) = match self {
             Self::Here(_) => return self.execute(pool.memberlist()).await,
-            Self::List => ("list", Ok(KeyCommand::List)),
-            Self::Install(key) => ("install", Ok(KeyCommand::Install(key))),
-            Self::Activate { key, .. } => ("activate", find(key).map(KeyCommand::Use)),
-            Self::Remove { key, force: false } if !failed_members(pool).is_empty() => {
-                return kept_key(pool, key);
-            }
-            Self::Remove { key, .. } => ("remove", find(key).map(KeyCommand::Remove)),
-            Self::Rotate { key: Some(key), force } => {
-                return rotate(pool, keyring, key, force).await;
+            Self::List => ("list", Ok(KeyCommand::List), false),
+            Self::Install(key) => ("install", Ok(KeyCommand::Install(key)), false),
+            Self::Activate { key, force } => ("activate", find(key).map(KeyCommand::Use), force),
+            Self::Remove { key, force } => ("remove", find(key).map(KeyCommand::Remove), force),
+            Self::Rotate { key: Some(key), force, grace: Duration::ZERO } => {
+                let done = pool.rotate_keys(key.clone(), force).await;
+                return pool_report(pool, "rotate", &KeyCommand::Use(key), done).await;
             }
             // New members need the key, and no command shows it.
             Self::Rotate { key: None, .. } => {
-                let text =
-                    "in a Serf pool, rotate needs a KEY; `memberlist-agent keygen` prints one";
-                return Report::error(Some("keys"), text);
+                return error(
+                    "in a Serf pool, rotate needs a KEY; `memberlist-agent keygen` prints one",
+                );
             }
+            Self::Rotate { .. } => {
+                return error("a Serf pool has no grace period; take the steps one by one");
+            }
+            Self::GiveUp(_) => return error("in a Serf pool, use force-leave NAME"),
         };
-        match key {
-            Ok(command) => in_pool(pool, step, &command).await,
-            Err(error) => Report::error(Some("keys"), error),
-        }
+        let command = match command {
+            Ok(command) => command,
+            Err(text) => return error(text),
+        };
+        let done = match force {
+            true => pool.keys(&command).await.map_err(Into::into),
+            false => pool.checked_keys(&command).await,
+        };
+        pool_report(pool, step, &command, done).await
     }
 
     async fn run<T: Transport>(self, keys: Keys<'_, T>) -> Result<KeysReport, StepError> {
@@ -128,30 +157,36 @@ impl KeysCommand {
                 note = unknown.then_some("no member had this key");
                 ("remove", Some(key), checked_unless(force, keys).remove(key).await?)
             }
-            Self::Rotate { key: None, force } => {
-                let (key, report) = checked_unless(force, keys).rotate().await?;
+            Self::Rotate { key, force, grace } => {
+                let keys = checked_unless(force, keys).with_grace(grace);
+                let (key, report) = match key {
+                    Some(key) => (key.fingerprint(), keys.rotate_to(key).await?),
+                    None => keys.rotate().await?,
+                };
                 ("rotate", Some(key), report)
             }
-            Self::Rotate { key: Some(key), force } => (
-                "rotate",
-                Some(key.fingerprint()),
-                checked_unless(force, keys).rotate_to(key).await?,
-            ),
+            Self::GiveUp(names) => {
+                note = Some("the next rotation locks out the members that were given up");
+                ("give-up", None, keys.give_up(&names).await?)
+            }
             Self::Here(step) => return Ok(step.execute(keys).await?),
         };
-        if matches!(step, "rotate" | "remove") && !report.absent.is_empty() {
-            note.get_or_insert("members that have left may need a copy of the keyring to return");
-        }
         let mut report = KeysReport::new(step, key, &report);
         report.note = note;
         Ok(report)
     }
 }
 
-/// Sends a request about keys to the members of a Serf pool. The report has the keys after it.
-async fn in_pool<T: Transport>(pool: &Serf<T>, step: &'static str, command: &KeyCommand) -> Report {
-    let done = match pool.keys(command).await {
+/// Reports a step in a Serf pool, with the keys after it.
+async fn pool_report<T: Transport>(
+    pool: &Serf<T>,
+    step: &'static str,
+    command: &KeyCommand,
+    done: Result<memberlist_serf::KeyReport, memberlist_serf::KeysError>,
+) -> Report {
+    let done = match done {
         Ok(done) => done,
+        Err(memberlist_serf::KeysError::Incomplete(done)) => *done,
         Err(error) => return Report::error(Some("keys"), error),
     };
     let listed = match command {
@@ -159,49 +194,9 @@ async fn in_pool<T: Transport>(pool: &Serf<T>, step: &'static str, command: &Key
         _ => pool.keys(&KeyCommand::List).await,
     };
     match listed {
-        Ok(listed) => Report::Keys(KeysReport::of_pool(step, command, &done, &listed)),
+        Ok(listed) => Report::Keys(KeysReport::of_pool(step, command, &done, &listed).into()),
         Err(error) => Report::error(Some("keys"), error),
     }
-}
-
-fn failed_members<T: Transport>(pool: &Serf<T>) -> Vec<String> {
-    let failed = pool.members().into_iter().filter(|member| member.status == Status::Failed);
-    failed.map(|member| member.name).collect()
-}
-
-/// Members of a Serf pool do not send keys to returning members, so a change must wait for them.
-fn kept_key<T: Transport>(pool: &Serf<T>, key: Fingerprint) -> Report {
-    let text = format!(
-        "kept key {key}, because the change would lock out the failed members {}; repeat it after their return, or with --force",
-        failed_members(pool).join(", ")
-    );
-    Report::error(Some("keys"), text)
-}
-
-/// Replaces all keys of a Serf pool by one. Stops at the first step that a member does not complete.
-async fn rotate<T: Transport>(
-    pool: &Serf<T>,
-    keyring: &Keyring,
-    key: SecretKey,
-    force: bool,
-) -> Report {
-    if !force && !failed_members(pool).is_empty() {
-        return kept_key(pool, keyring.primary());
-    }
-    let new = key.fingerprint();
-    let old = keyring.keys().into_iter().filter(|old| old.fingerprint() != new);
-    let mut last = in_pool(pool, "rotate", &KeyCommand::Install(key.clone())).await;
-    for command in [KeyCommand::Use(key)].into_iter().chain(old.map(KeyCommand::Remove)) {
-        match &last {
-            Report::Keys(report) if report.done == report.members => {}
-            _ => break,
-        }
-        last = in_pool(pool, "rotate", &command).await;
-    }
-    if let Report::Keys(report) = &mut last {
-        report.key = Some(new.to_string());
-    }
-    last
 }
 
 impl HereStep {
@@ -247,6 +242,27 @@ fn checked_unless<T: Transport>(forced: bool, keys: Keys<'_, T>) -> Keys<'_, T> 
     if forced { keys.forced() } else { keys }
 }
 
+/// Removes a flag and its value from the words, and returns the value.
+fn take_value<'a>(words: &mut Vec<&'a str>, flag: &str) -> Result<Option<&'a str>, String> {
+    let Some(at) = words.iter().position(|word| *word == flag) else { return Ok(None) };
+    let value = *words.get(at + 1).ok_or_else(|| format!("{flag} needs a value"))?;
+    words.drain(at..=at + 1);
+    Ok(Some(value))
+}
+
+fn parse_grace(text: &str) -> Result<Duration, String> {
+    humantime::parse_duration(text)
+        .map_err(|_| "--grace needs a duration with its unit, such as 1d".to_owned())
+}
+
+/// Reads the key of `--file` in the agent, where a named pipe would block all commands.
+fn read_key(path: &str) -> Result<SecretKey, String> {
+    match std::fs::metadata(path).is_ok_and(|file| !file.is_file()) {
+        true => Err("--file: this is not a regular file".to_owned()),
+        false => text_file::read_key(path),
+    }
+}
+
 fn parse_key(text: &str) -> Result<SecretKey, String> {
     SecretKey::from_base64(text).map_err(|error: KeyError| format!("read as base64: {error}"))
 }
@@ -263,6 +279,10 @@ fn parse_fingerprint(text: &str) -> Result<Fingerprint, String> {
 mod tests {
     use super::*;
 
+    fn parse(line: &str) -> Result<KeysCommand, String> {
+        KeysCommand::parse(&line.split_whitespace().collect::<Vec<_>>())
+    }
+
     #[test]
     fn errors_repeat_no_key() {
         let key = SecretKey::from_bytes(&[7; 32]).unwrap();
@@ -278,8 +298,10 @@ mod tests {
             format!("rotate {cut}"),
             format!("install --force {text}"),
             format!("list {text}"),
+            format!("install --file {text}"),
+            format!("rotate --grace {text}"),
         ] {
-            let error = KeysCommand::parse(&line).unwrap_err();
+            let error = parse(&line).unwrap_err();
             assert!(!error.contains(&cut[..8]), "{error}");
         }
     }
@@ -293,7 +315,7 @@ mod tests {
             (format!("remove {} --force", key.to_base64().as_str()), true),
             (format!(" --force  remove {name}"), true),
         ] {
-            let command = KeysCommand::parse(&text).unwrap();
+            let command = parse(&text).unwrap();
             let KeysCommand::Remove { key, force } = command else { panic!("{command:?}") };
             assert_eq!((key, force), (name, forced));
         }

@@ -48,7 +48,7 @@ pub(crate) struct BadCommand {
 }
 
 /// Every command with its description, in the order of the help.
-pub(crate) const HELP: [(&str, &str); 33] = [
+pub(crate) const HELP: [(&str, &str); 36] = [
     ("members", "list the members, and those that left or failed"),
     ("info", "print the name, addresses, health and uptime of this node"),
     ("join ADDR...", "join a cluster through any of these members"),
@@ -71,6 +71,9 @@ pub(crate) const HELP: [(&str, &str); 33] = [
     ("keys activate ID", "make all members encrypt with a key (fingerprint or base64)"),
     ("keys remove ID", "remove a key from all members; --force skips the checks of a step"),
     ("keys rotate [KEY]", "replace all keys by a new key; --force locks out failed members"),
+    ("keys give-up NAME...", "let rotations ignore these failed members, and lock them out"),
+    ("keys ... --grace TIME", "rotate, but keep the old keys for members that return in time"),
+    ("keys ... --file FILE", "read the KEY from a file"),
     ("keys ... --here", "install, activate or remove a key on this node only"),
     ("tls reload", "read the certificate files again (QUIC, TCP)"),
     ("event NAME [PAYLOAD]", "send an event to a Serf pool"),
@@ -149,7 +152,13 @@ fn parse_rest(command: &str, mut rest: Arguments<'_>) -> Result<Command, String>
             Command::Join(seeds.split_whitespace().map(str::to_owned).collect())
         }
         (STATE, _) => Command::State(StateCommand::parse(rest)?),
-        ("keys", _) => Command::Keys(KeysCommand::parse(&rest.text())?),
+        // A name or a path may contain spaces. Otherwise a script may have quoted several words together.
+        ("keys", words) if words.first() == Some(&"give-up") || words.contains(&"--file") => {
+            Command::Keys(KeysCommand::parse(words)?)
+        }
+        ("keys", _) => {
+            Command::Keys(KeysCommand::parse(&rest.text().split_whitespace().collect::<Vec<_>>())?)
+        }
         ("tls", ["reload"]) => Command::TlsReload,
         ("tls", words) if words.first() != Some(&"reload") => {
             return Err("tls needs reload".to_owned());

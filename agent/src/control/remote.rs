@@ -3,11 +3,13 @@
 use std::ffi::OsString;
 use std::path::PathBuf;
 
+use clap::error::ErrorKind;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 
 use super::EVENTS;
 use crate::commands::HELP;
 use crate::commands::state::STATE;
+use crate::text_file;
 
 /// A command for a running agent.
 pub(crate) struct Remote {
@@ -56,7 +58,9 @@ pub(crate) fn subcommands() -> impl Iterator<Item = Command> {
             .disable_version_flag(true)
             .disable_help_subcommand(true)
             .args(common_flags());
-        let is_word = |word: &str| !word.is_empty() && word.chars().all(|c| c.is_ascii_lowercase());
+        let is_word = |word: &str| {
+            !word.is_empty() && word.chars().all(|c| c.is_ascii_lowercase() || c == '-')
+        };
         let parts: Vec<_> = forms(name)
             .into_iter()
             .map(|(rest, what)| (rest.split_once(' ').unwrap_or((rest, "")), what))
@@ -78,6 +82,12 @@ pub(crate) fn subcommands() -> impl Iterator<Item = Command> {
         if name == STATE {
             return command;
         }
+        let command = match name {
+            "keys" => command.args(KEYS_VALUES.map(|(flag, value, what)| {
+                Arg::new(flag).long(flag).value_name(value).global(true).help(what)
+            })),
+            _ => command,
+        };
         command.args(KEYS_FLAGS.map(|(flag, what)| {
             Arg::new(flag).long(flag).action(ArgAction::SetTrue).global(true).help(what)
         }))
@@ -87,6 +97,15 @@ pub(crate) fn subcommands() -> impl Iterator<Item = Command> {
 /// The flags of `keys`, which are a part of the command for the agent.
 const KEYS_FLAGS: [(&str, &str); 2] =
     [("here", "Change the keys of this node only"), ("force", "Skip the checks of a step")];
+
+const KEYS_VALUES: [(&str, &str, &str); 2] = [
+    (
+        "grace",
+        "TIME",
+        "With rotate: keep the old keys for this time, such as 1d, for members that have left",
+    ),
+    ("file", "FILE", "Read the key from this file, so that it is not in the list of processes"),
+];
 
 /// The flag of `force-leave`, which is a part of the command, too.
 const PRUNE: (&str, &str) = ("prune", "Delete the record of the member");
@@ -118,10 +137,10 @@ impl Remote {
         let name = args.first()?.to_str()?;
         let command = subcommands().find(|command| command.get_name() == name)?;
         let command = command.bin_name(format!("memberlist-agent {name}"));
-        Some(command.try_get_matches_from(args).map(|matches| Self::of(name, &matches)))
+        Some(command.try_get_matches_from(args).and_then(|matches| Self::of(name, &matches)))
     }
 
-    fn of(name: &str, matches: &ArgMatches) -> Self {
+    fn of(name: &str, matches: &ArgMatches) -> Result<Self, clap::Error> {
         let mut words = vec![name.to_owned()];
         words.extend(matches.subcommand_name().map(str::to_owned));
         let innermost = matches.subcommand().map_or(matches, |(_, matches)| matches);
@@ -131,9 +150,20 @@ impl Remote {
                 words.push(format!("--{flag}"));
             }
         }
-        let text = |flag| innermost.get_one::<String>(flag).cloned();
+        let text = |flag| innermost.try_get_one::<String>(flag).ok().flatten().cloned();
+        words.extend(
+            text("grace")
+                .into_iter()
+                .flat_map(|time| ["--grace".to_owned(), time.replace(' ', "")]),
+        );
+        // The agent may have another user and another working directory.
+        if let Some(path) = text("file") {
+            let key = text_file::read_key(&path)
+                .map_err(|error| clap::Error::raw(ErrorKind::Io, error + "\n"))?;
+            words.push(key.to_base64().to_string());
+        }
         let socket = text("socket").map(PathBuf::from);
-        Self { words, json: innermost.get_flag("json"), agent: text("agent"), socket }
+        Ok(Self { words, json: innermost.get_flag("json"), agent: text("agent"), socket })
     }
 
     #[cfg(not(unix))]

@@ -16,6 +16,8 @@ pub(crate) struct Credentials {
 #[derive(Serialize)]
 struct Keyring {
     primary_age_s: u64,
+    primary_messages: u64,
+    overdue: Option<String>,
     unsaved: bool,
     reload_error: Option<String>,
 }
@@ -33,6 +35,8 @@ impl Credentials {
         let date = |time| humantime::format_rfc3339_seconds(time).to_string();
         let keyring = node.keys().map(|keys| keys.status()).map(|status| Keyring {
             primary_age_s: status.primary_age.as_secs(),
+            primary_messages: status.primary_messages,
+            overdue: status.overdue,
             unsaved: status.is_unsaved,
             reload_error: status.reload_error,
         });
@@ -53,6 +57,11 @@ impl Credentials {
         if let Some(keyring) = &self.keyring {
             let age = humantime::format_duration(Duration::from_secs(keyring.primary_age_s));
             lines.push(format!("the key has been primary for {age}"));
+            lines.push(format!(
+                "the cluster has encrypted about {} messages with it",
+                keyring.primary_messages
+            ));
+            lines.extend(labelled("the key rotation is overdue:", &keyring.overdue));
             lines.extend(
                 keyring
                     .unsaved

@@ -1,14 +1,15 @@
 //! The report of a `keys` command.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use memberlist::security::{Fingerprint, SecretKey};
-use memberlist::{HeldKey, KeyReport};
+use memberlist::{HeldKey, KeyReport, NodeId};
 use memberlist_serf::KeyCommand;
 use serde::Serialize;
 
 /// The result of a command, and the keys that the members have after it.
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 pub(crate) struct KeysReport {
     pub(super) step: &'static str,
     /// The fingerprint of the key that the step installs, activates or removes.
@@ -27,6 +28,13 @@ pub(crate) struct KeysReport {
     pub(super) locked_out: Vec<String>,
     /// The members that cannot store their keys.
     pub(super) unsaved: Vec<String>,
+    /// The members that have left recently, and lack the new key after this removal.
+    pub(super) left: Vec<String>,
+    /// The members whose keyring file has a removed key.
+    pub(super) stale: Vec<String>,
+    /// Why a scheduled step is overdue.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) overdue: Option<String>,
     /// A further remark about the result.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) note: Option<&'static str>,
@@ -40,6 +48,9 @@ pub(super) struct KeyRow {
     pub(super) held_by: usize,
     /// The number of members that encrypt with the key.
     pub(super) primary_of: usize,
+    /// The rest of the key's grace period.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) removed_in_s: Option<u64>,
 }
 
 impl KeysReport {
@@ -52,7 +63,10 @@ impl KeysReport {
             bits: bits.get(&fingerprint).copied().unwrap_or_default(),
             held_by: uses.holders,
             primary_of: uses.primary_of,
+            removed_in_s: report.expiring.get(&fingerprint).map(Duration::as_secs),
         };
+        let names = |members: &[NodeId]| members.iter().map(ToString::to_string).collect();
+        let has_removed = step == "remove" || step == "rotate" && report.expiring.is_empty();
         let failures: BTreeMap<String, String> =
             report.failures().map(|(id, why)| (id.to_string(), why.to_string())).collect();
         Self {
@@ -62,14 +76,12 @@ impl KeysReport {
             done: report.answers.len() - failures.len(),
             keys: report.keys().into_iter().map(row).collect(),
             failures,
-            absent: report.absent.iter().map(ToString::to_string).collect(),
-            locked_out: report
-                .failed
-                .iter()
-                .filter(|_| matches!(step, "remove" | "rotate"))
-                .map(ToString::to_string)
-                .collect(),
-            unsaved: report.unsaved.iter().map(ToString::to_string).collect(),
+            absent: names(&report.absent),
+            locked_out: if has_removed { names(&report.failed) } else { Vec::new() },
+            unsaved: names(&report.unsaved),
+            left: if has_removed { names(&report.left) } else { Vec::new() },
+            stale: names(&report.stale),
+            overdue: report.overdue.clone(),
             note: None,
         }
     }
@@ -81,6 +93,7 @@ impl KeysReport {
             bits: held.size.bytes() * 8,
             held_by: 1,
             primary_of: usize::from(held.primary),
+            removed_in_s: None,
         };
         Self {
             step,
@@ -88,11 +101,8 @@ impl KeysReport {
             members: 1,
             done: 1,
             keys: held.iter().map(row).collect(),
-            failures: BTreeMap::new(),
-            absent: Vec::new(),
-            locked_out: Vec::new(),
-            unsaved: Vec::new(),
             note: Some("of this node alone"),
+            ..Self::default()
         }
     }
 
@@ -110,6 +120,7 @@ impl KeysReport {
                 bits: read.size().bytes() * 8,
                 held_by: *held_by,
                 primary_of: listed.primary_keys.get(key).copied().unwrap_or_default(),
+                removed_in_s: None,
             })
         };
         Self {
@@ -119,11 +130,9 @@ impl KeysReport {
             done: done.done,
             keys: listed.keys.iter().filter_map(row).collect(),
             failures: done.failures.clone(),
-            absent: Vec::new(),
-            locked_out: Vec::new(),
-            unsaved: Vec::new(),
             note: (!listed.remarks.is_empty())
                 .then_some("members with too many keys have listed only the first ones"),
+            ..Self::default()
         }
     }
 

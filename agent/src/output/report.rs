@@ -182,7 +182,7 @@ pub(crate) enum Report {
         field: String,
         value: String,
     },
-    Keys(KeysReport),
+    Keys(Box<KeysReport>),
     /// The certificate files were read again, after a command or a change. If `reloaded` is true, new connections use
     /// them. Otherwise the previous certificates stay in use.
     Tls {

@@ -178,9 +178,12 @@ impl KeysReport {
         }
         text.push_str("\n  fingerprint       bits  held by  seals with it");
         for row in &self.keys {
-            let KeyRow { fingerprint, bits, held_by, primary_of } = row;
+            let KeyRow { fingerprint, bits, held_by, primary_of, removed_in_s } = row;
             let _ =
                 write!(text, "\n  {fingerprint:<16}  {bits:>4}  {held_by:>7}  {primary_of:>13}");
+            if let Some(left) = removed_in_s.map(std::time::Duration::from_secs) {
+                let _ = write!(text, "  removed in {}", humantime::format_duration(left));
+            }
         }
         for (name, why) in &self.failures {
             let _ = write!(text, "\n  failed  {}: {}", clean(name), clean(why));
@@ -188,19 +191,28 @@ impl KeysReport {
         for name in &self.absent {
             let _ = write!(text, "\n  away    {}: not asked", clean(name));
         }
-        for name in &self.locked_out {
-            let _ = write!(
-                text,
-                "\n  warning {}: has failed, and is locked out unless it has a remaining key",
-                clean(name)
-            );
+        let warnings = [
+            (&self.locked_out, "has failed, and is locked out unless it has a remaining key"),
+            (
+                &self.left,
+                "has left recently, and needs a copy of the keyring to return; `keys rotate --grace 1d` avoids that",
+            ),
+            (
+                &self.unsaved,
+                "cannot store its keys, so a restart undoes changes; give it a writable --keyring",
+            ),
+            (
+                &self.stale,
+                "its keyring file is stale, since it has a removed key; copy a current file to it",
+            ),
+        ];
+        for (names, warning) in warnings {
+            for name in names {
+                let _ = write!(text, "\n  warning {}: {warning}", clean(name));
+            }
         }
-        for name in &self.unsaved {
-            let _ = write!(
-                text,
-                "\n  warning {}: cannot store its keys, so a restart undoes changes; give it a writable --keyring",
-                clean(name)
-            );
+        if let Some(reason) = &self.overdue {
+            let _ = write!(text, "\n  overdue {}", clean(reason));
         }
         text
     }

@@ -183,6 +183,17 @@ pub struct Encryption {
     /// The node checks the file each second, and [applies outside changes](crate::guide::rotation#keys-from-a-secret-store).
     /// A relative path is resolved when the node starts.
     pub keyring_file: Option<PathBuf>,
+    /// The age at which the cluster [replaces its key](crate::guide::rotation#rotate-on-a-schedule), at least 10 s. Default:
+    /// none.
+    ///
+    /// A key is also replaced after about 2^30 messages of all members, a quarter of its limit. The node needs a
+    /// [`keyring_file`](Self::keyring_file) that it can write, and a wire format other than HashiCorp's.
+    pub rotate_every: Option<Duration>,
+    /// How long a scheduled rotation keeps the previous key. Default: a day, or half of
+    /// [`rotate_every`](Self::rotate_every) if that is shorter.
+    ///
+    /// A member that has left gets the new key if it returns within this time. The limit is 32 intervals.
+    pub grace_period: Option<Duration>,
 }
 
 #[cfg(feature = "encryption")]
@@ -195,7 +206,14 @@ impl Encryption {
             verify_incoming: true,
             accept_v0: false,
             keyring_file: None,
+            rotate_every: None,
+            grace_period: None,
         }
+    }
+
+    /// Returns the grace period of a schedule with this interval.
+    pub(crate) fn grace_for(&self, interval: Duration) -> Duration {
+        self.grace_period.unwrap_or((interval / 2).min(Duration::from_secs(86_400)))
     }
 
     /// Creates settings with one key, and both switches on. The key is 16, 24 or 32 bytes in base64.

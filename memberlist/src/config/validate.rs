@@ -71,8 +71,44 @@ impl Config {
         require(self.seeds.iter().all(readable), "seeds", "must be written as [name/]host[:port]");
         require(NodeId::new(&self.name).is_ok(), "name", "must have 1 to 255 bytes");
         require(Label::new(&self.label).is_ok(), "label", "must have at most 255 bytes");
+        #[cfg(feature = "encryption")]
+        if let Some(encryption) = &self.encryption {
+            errors.extend(schedule_errors(encryption, self.protocol.wire_format));
+        }
         errors
     }
+}
+
+#[cfg(feature = "encryption")]
+fn schedule_errors(
+    encryption: &super::Encryption,
+    format: memberlist_protocol::WireFormat,
+) -> Vec<ConfigFault> {
+    let (every, grace) = ("encryption.rotate_every", "encryption.grace_period");
+    let Some(interval) = encryption.rotate_every else {
+        let error = ConfigFault { field: grace, rule: "needs `rotate_every`" };
+        return encryption.grace_period.map(|_| error).into_iter().collect();
+    };
+    let checks = [
+        (every, interval.as_secs() >= 10, "must be at least 10 s"),
+        (
+            every,
+            encryption.keyring_file.is_some(),
+            "needs a `keyring_file`, or a restart would lock the node out",
+        ),
+        (
+            every,
+            format != memberlist_protocol::WireFormat::Hashicorp,
+            "needs key requests, which HashiCorp's wire format does not have",
+        ),
+        (
+            grace,
+            encryption.grace_for(interval) <= interval.saturating_mul(32),
+            "must be at most 32 times `rotate_every`",
+        ),
+    ];
+    let broken = checks.into_iter().filter(|(_, holds, _)| !holds);
+    broken.map(|(field, _, rule)| ConfigFault { field, rule }).collect()
 }
 
 pub(crate) fn stream_limits(config: &Config) -> StreamLimits {

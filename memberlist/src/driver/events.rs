@@ -41,6 +41,10 @@ impl<T: Transport> Driver<T> {
 
     /// Handles the other effects of an event. `next` is the event that follows it.
     fn handle_event(&mut self, event: MembershipEvent, next: Option<&MembershipEvent>) {
+        #[cfg(feature = "encryption")]
+        if matches!(event, MembershipEvent::Joined(_) | MembershipEvent::Refuted { .. }) {
+            self.shared.keys.iter().for_each(|keys| keys.plan.note_return());
+        }
         match event {
             MembershipEvent::UserMessage { from, origin, payload } => {
                 let message = UserMessage { payload, from, origin, reliable: false };

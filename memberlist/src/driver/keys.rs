@@ -12,7 +12,7 @@ use crate::keys::{self, mismatches::Mismatch};
 use crate::stream::refused::Refused;
 
 impl<T: Transport> Driver<T> {
-    /// Starts the task that follows the keyring file and repairs key mismatches.
+    /// Starts the task that follows the keyring file, repairs key mismatches and spreads the history of the keys.
     pub(super) fn maintain_keys(&mut self) {
         if self.shared.keys.is_none() {
             return;

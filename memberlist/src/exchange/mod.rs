@@ -113,6 +113,10 @@ impl Server {
                 topics::KEY_STATUS => {
                     crate::keys::status::serve(channel, shared.keys.as_ref(), peer, &body).await?
                 }
+                #[cfg(feature = "encryption")]
+                topics::KEY_HISTORY => {
+                    crate::keys::spread::serve(channel, shared.keys.as_ref(), &body).await?
+                }
                 _ => channel.send_error(&format!("{UNKNOWN_TOPIC}{topic}")).await?,
             },
             Err(_) => channel.send_error("a stream cannot begin with this message").await?,

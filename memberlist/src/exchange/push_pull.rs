@@ -34,6 +34,8 @@ pub(super) async fn ask(
     match channel.call(own).await {
         Ok(StreamItem::PushPull(state)) => {
             channel.meter_push_pull(began);
+            #[cfg(feature = "encryption")]
+            shared.keys.iter().for_each(|keys| keys.plan.note_push_pull(peer));
             Ok(StreamResponse::PushPull(state))
         }
         Ok(other) => Err(unexpected(peer, &other)),

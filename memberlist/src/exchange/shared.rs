@@ -57,10 +57,16 @@ impl Shared {
                 let own = context.own.clone();
                 let roster = crate::keys::roster::Roster {
                     own,
+                    format: context.format,
                     hub: Arc::clone(&hub),
                     commands: commands.clone(),
                 };
-                crate::keys::local::LocalKeys::new(encryption, roster)
+                let seed = std::array::from_fn(|at| id_secret[at % id_secret.len()]);
+                crate::keys::local::LocalKeys::new(
+                    encryption,
+                    roster,
+                    rand::SeedableRng::from_seed(seed),
+                )
             }),
             context,
             commands,

@@ -5,103 +5,115 @@
 //! hexadecimal bytes and, for an absent member, the Unix time at which its absence began.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Write;
-use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
-use std::{fs, io};
 
 use memberlist_protocol::{NodeId, NodeState};
 
-use crate::log::macros::warn;
+use super::local::LocalKeys;
+use super::roster::KnownMember;
+use super::side_file::{self, name_from_hex, name_to_hex};
 
-/// A member in any state.
-pub(crate) struct KnownMember {
-    pub(crate) name: NodeId,
-    pub(crate) addr: SocketAddr,
-    pub(crate) state: NodeState,
-    /// Whether the member has failed, and is not reaped yet or within its `reconnect_timeout`.
-    pub(crate) may_return: bool,
+/// The members that are not live.
+pub(crate) struct Absent {
+    /// The members that may return.
+    pub(crate) failed: BTreeSet<NodeId>,
+    /// Those of them that only the file lists. They may have left while this node was down.
+    pub(crate) unknown: Vec<NodeId>,
+    /// The members that have left, or that the operator has given up.
+    pub(crate) gone: BTreeSet<NodeId>,
 }
 
-/// The members that have not left. An absent member has the Unix time at which its absence began.
-#[derive(Clone, Default, PartialEq, Eq, Debug)]
-pub(crate) struct ExpectedMembers(BTreeMap<NodeId, Option<u64>>);
+/// Gives up these members unless they are live, and stores the expected members for the next run of this node.
+pub(crate) async fn absent_members(keys: &LocalKeys, give_up: &[NodeId]) -> Absent {
+    let mut expected = Arc::clone(&keys.expected).lock_owned().await;
+    let before = expected.members.clone();
+    let mut known = keys.roster.all().await;
+    known.retain(|member| member.name != keys.roster.own);
+    // After a shutdown, the roster is empty and has no settings.
+    if let Some(timeout) = keys.roster.reconnect_timeout().await {
+        expected.give_up(give_up, &known);
+        expected.update(&known, SystemTime::now(), timeout);
+    }
+    let absent = expected.absent(&known);
+    if let Some(path) = keys.file.clone().filter(|_| expected.members != before) {
+        let limits = Arc::clone(&keys.log_limits);
+        let write = move || side_file::MEMBERS.write(&path, &expected.render(), &limits.unsaved);
+        // The call fails only if the runtime shuts down.
+        let _ = crate::blocking::file_call(write).await;
+    }
+    absent
+}
+
+#[derive(Default)]
+pub(crate) struct ExpectedMembers {
+    /// The members that have not left. An absent member has the Unix time at which its absence began.
+    members: BTreeMap<NodeId, Option<u64>>,
+    /// The failed members that the operator has given up, with their incarnation. A member that returns has a higher one.
+    given_up: BTreeMap<NodeId, u32>,
+}
 
 impl ExpectedMembers {
+    fn give_up(&mut self, names: &[NodeId], known: &[KnownMember]) {
+        let former = std::mem::take(&mut self.given_up);
+        for member in known.iter().filter(|member| member.state == NodeState::Dead) {
+            if names.contains(&member.name) || former.get(&member.name) == Some(&member.incarnation)
+            {
+                self.given_up.insert(member.name.clone(), member.incarnation);
+            }
+        }
+        self.members.retain(|name, _| !names.contains(name));
+    }
+
     /// Applies the member table. A member that the table lacks counts as absent for `timeout`.
-    pub(crate) fn update(&mut self, known: &[KnownMember], now: SystemTime, timeout: Duration) {
+    fn update(&mut self, known: &[KnownMember], now: SystemTime, timeout: Duration) {
         let now = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
-        let mut unknown = std::mem::take(&mut self.0);
+        let mut unknown = std::mem::take(&mut self.members);
         for member in known {
             let absent_since = unknown.remove(&member.name).flatten();
             if member.state.is_live() {
-                self.0.insert(member.name.clone(), None);
-            } else if member.may_return {
-                self.0.insert(member.name.clone(), absent_since.or(Some(now)));
+                self.members.insert(member.name.clone(), None);
+            } else if member.may_return() && !self.given_up.contains_key(&member.name) {
+                self.members.insert(member.name.clone(), absent_since.or(Some(now)));
             }
         }
         for (name, absent_since) in unknown {
             let since = absent_since.unwrap_or(now);
             if now.saturating_sub(since) < timeout.as_secs() {
-                self.0.insert(name, Some(since));
+                self.members.insert(name, Some(since));
             }
         }
     }
 
-    pub(crate) fn absent(&self) -> BTreeSet<NodeId> {
-        self.0.iter().filter(|(_, since)| since.is_some()).map(|(name, _)| name.clone()).collect()
-    }
-
-    /// Reads the file, and skips invalid lines.
-    pub(crate) fn load(keyring_file: &Path) -> Self {
-        let path = path(keyring_file, "");
-        match fs::read(&path) {
-            Ok(bytes) => Self::parse(&String::from_utf8_lossy(&bytes)),
-            Err(error) => {
-                if error.kind() != io::ErrorKind::NotFound {
-                    warn!(path = %path.display(), %error, "could not read the members of the last run");
-                }
-                Self::default()
-            }
+    fn absent(&self, known: &[KnownMember]) -> Absent {
+        let failed = self.members.iter().filter(|(_, since)| since.is_some());
+        let failed: BTreeSet<_> = failed.map(|(name, _)| name.clone()).collect();
+        let mut unknown = failed.clone();
+        for member in known {
+            unknown.remove(&member.name);
         }
+        let left = known.iter().filter(|member| member.state == NodeState::Left);
+        let gone = left.map(|member| &member.name).chain(self.given_up.keys()).cloned().collect();
+        Absent { failed, unknown: unknown.into_iter().collect(), gone }
     }
 
-    pub(crate) fn save(&self, keyring_file: &Path) -> io::Result<()> {
-        let temporary = path(keyring_file, ".new");
-        fs::write(&temporary, self.render())?;
-        fs::rename(temporary, path(keyring_file, ""))
-    }
-
-    fn parse(text: &str) -> Self {
+    /// Reads the text of the file, and skips invalid lines.
+    pub(super) fn parse(text: &str) -> Self {
         let entry = |line: &str| {
             let mut words = line.split_whitespace();
-            let hex = words.next()?;
-            let byte = |at: usize| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok();
-            let bytes = (0..hex.len()).step_by(2).map(byte).collect::<Option<_>>()?;
-            let name = NodeId::new(String::from_utf8(bytes).ok()?.as_str()).ok()?;
+            let name = name_from_hex(words.next()?)?;
             Some((name, words.next().and_then(|since| since.parse().ok())))
         };
-        Self(text.trim_start_matches('\u{feff}').lines().filter_map(entry).collect())
+        Self { members: text.lines().filter_map(entry).collect(), ..Self::default() }
     }
 
     fn render(&self) -> String {
-        let mut text = String::new();
-        // Writing to a string cannot fail.
-        for (name, absent_since) in &self.0 {
-            let _ = name.as_str().bytes().try_for_each(|byte| write!(text, "{byte:02x}"));
-            let _ = absent_since.iter().try_for_each(|since| write!(text, " {since}"));
-            text.push('\n');
-        }
-        text
+        let line = |(name, absent_since): (&NodeId, &Option<u64>)| match absent_since {
+            Some(since) => format!("{} {since}\n", name_to_hex(name)),
+            None => name_to_hex(name) + "\n",
+        };
+        self.members.iter().map(line).collect()
     }
-}
-
-fn path(keyring_file: &Path, suffix: &str) -> PathBuf {
-    let mut path = keyring_file.as_os_str().to_owned();
-    path.push(".members");
-    path.push(suffix);
-    path.into()
 }
 
 #[cfg(test)]
@@ -112,13 +124,19 @@ mod tests {
 
     fn known(name: &str, state: NodeState) -> KnownMember {
         let name = NodeId::new(name).unwrap();
-        let may_return = state == NodeState::Dead;
-        KnownMember { name, addr: ([10, 0, 0, 1], 1).into(), state, may_return }
+        KnownMember {
+            name,
+            addr: ([10, 0, 0, 1], 1).into(),
+            state,
+            incarnation: 1,
+            is_recent: true,
+        }
     }
 
     fn absent_at(expected: &mut ExpectedMembers, known: &[KnownMember], time: u64) -> Vec<String> {
+        expected.give_up(&[], known);
         expected.update(known, SystemTime::UNIX_EPOCH + Duration::from_secs(time), TIMEOUT);
-        expected.absent().iter().map(ToString::to_string).collect()
+        expected.absent(known).failed.iter().map(ToString::to_string).collect()
     }
 
     #[test]
@@ -138,9 +156,21 @@ mod tests {
     }
 
     #[test]
+    fn a_member_that_was_given_up_counts_again_after_its_return() {
+        let mut expected = ExpectedMembers::default();
+        let dead = [known("a", NodeState::Dead)];
+        expected.give_up(&[dead[0].name.clone()], &dead);
+        assert_eq!(absent_at(&mut expected, &dead, 1000), [""; 0]);
+        let dead_again = [KnownMember { incarnation: 2, ..known("a", NodeState::Dead) }];
+        assert_eq!(absent_at(&mut expected, &dead_again, 1001), ["a"]);
+    }
+
+    #[test]
     fn an_edited_file_is_read() {
-        let read =
-            ExpectedMembers::parse("\u{feff}6E31 7\r\n\r\nzz\r\n6\r\n\u{e4}\u{e4}\r\n6e32\r\n");
+        let directory = tempfile::tempdir().unwrap();
+        let text = "\u{feff}6E31 7\r\n\r\nzz\r\n6\r\n\u{e4}\u{e4}\r\n6e32\r\n";
+        std::fs::write(directory.path().join("ring.members"), text).unwrap();
+        let read = ExpectedMembers::parse(&side_file::MEMBERS.read(&directory.path().join("ring")));
         assert_eq!(read.render(), "6e31 7\n6e32\n");
     }
 }

@@ -3,25 +3,37 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
-use std::time::SystemTime;
+use std::time::Duration;
 
-use memberlist_security::{Fingerprint, Keyring, KeyringFile, SecretKey};
+use memberlist_security::{Fingerprint, Keyring, KeyringFile, NONCE_WARNING, SecretKey};
 use memberlist_transport::{RateLimit, lock};
+use rand::rngs::StdRng;
 
 use super::expected::ExpectedMembers;
+use super::history::History;
 use super::mismatches::Mismatches;
 use super::roster::Roster;
+use super::spread::Plan;
 use super::successors::Successors;
+use super::summary::{Summary, Usage, whole_minutes_since};
+use super::{change, side_file};
 use crate::config::Encryption;
 use crate::metrics::sample::KeyringStatus;
+
+/// The number of messages at which a schedule replaces a key: a quarter of the limit, and so well before the warning.
+pub(crate) const MESSAGES_PER_KEY: u64 = NONCE_WARNING / 2;
+/// The time after an activation at which a schedule finishes the rotation of another member.
+const ABANDONED_AFTER: Duration = Duration::from_secs(120);
 
 /// The keys of this node. The layers share the keyring.
 pub(crate) struct LocalKeys {
     pub(crate) keyring: Keyring,
     pub(crate) roster: Roster,
     pub(crate) file: Option<PathBuf>,
+    pub(crate) schedule: Option<Schedule>,
     pub(crate) mismatches: Mismatches,
-    /// This lock is held while the file is written.
+    pub(crate) plan: Plan,
+    /// This lock is held while the files of the keyring and the history are written.
     pub(crate) saving: Arc<tokio::sync::Mutex<()>>,
     /// This lock is held while the file of these members is written.
     pub(crate) expected: Arc<tokio::sync::Mutex<ExpectedMembers>>,
@@ -29,32 +41,75 @@ pub(crate) struct LocalKeys {
     pub(crate) changes: Arc<Mutex<Changes>>,
     /// An unfinished rotation that this node started.
     pub(crate) rotating: Mutex<Option<Rotating>>,
-    pub(crate) log_limits: KeyLogLimits,
+    pub(crate) log_limits: Arc<KeyLogLimits>,
+}
+
+/// The settings of automatic rotations.
+#[derive(Clone, Copy)]
+pub(crate) struct Schedule {
+    pub(crate) interval: Duration,
+    pub(crate) grace: Duration,
 }
 
 impl LocalKeys {
-    pub(crate) fn new(encryption: &Encryption, roster: Roster) -> Self {
+    /// Loads the files beside the keyring file. `rng` chooses peers.
+    pub(crate) fn new(encryption: &Encryption, roster: Roster, rng: StdRng) -> Self {
         let file = encryption.keyring_file.as_deref();
-        Self {
+        let members = file.map(|file| side_file::MEMBERS.read(file)).unwrap_or_default();
+        let schedule = |interval| Schedule { interval, grace: encryption.grace_for(interval) };
+        let keys = Self {
             keyring: encryption.keyring.clone(),
             roster,
             file: file.map(|file| std::path::absolute(file).unwrap_or_else(|_| file.to_owned())),
+            schedule: encryption.rotate_every.map(schedule),
             mismatches: Mismatches::default(),
+            plan: Plan::new(rng),
             saving: Arc::default(),
-            expected: Arc::new(file.map(ExpectedMembers::load).unwrap_or_default().into()),
+            expected: Arc::new(ExpectedMembers::parse(&members).into()),
             changes: Arc::new(Mutex::new(Changes::at_start(encryption))),
             rotating: Mutex::default(),
-            log_limits: KeyLogLimits::default(),
-        }
+            log_limits: Arc::default(),
+        };
+        // The file may be a restored one. It stays as it is, and the watcher reports it.
+        change::drop_removed(&keys, &mut lock(&keys.changes), &fingerprints(&keys.keyring.keys()));
+        keys
     }
 
     pub(crate) fn status(&self) -> KeyringStatus {
         let mut changes = lock(&self.changes);
+        let usage = self.measure(&mut changes);
         KeyringStatus {
-            primary_age: changes.note_primary(self.keyring.primary()).elapsed().unwrap_or_default(),
+            primary_age: usage.age,
+            primary_messages: usage.messages,
             is_unsaved: changes.made != changes.saved,
             reload_error: changes.reload_error.clone(),
+            overdue: changes.overdue.clone(),
         }
+    }
+
+    pub(crate) fn usage(&self) -> Usage {
+        self.measure(&mut lock(&self.changes))
+    }
+
+    pub(super) fn measure(&self, changes: &mut Changes) -> Usage {
+        changes.history.measure(&self.keyring.list()[0], self.roster.hub.live_count().max(1))
+    }
+
+    /// Returns the time until a grace period ends, or the schedule needs a step.
+    pub(crate) fn due_in(&self) -> Duration {
+        let mut changes = lock(&self.changes);
+        let Usage { key: primary, age, messages } = self.measure(&mut changes);
+        let held: Vec<_> = self.keyring.list().iter().map(|held| held.fingerprint).collect();
+        let Changes { history, successors, .. } = &*changes;
+        let lacks_grace =
+            |key| successors.succeeds(&primary, key) && history.grace_left(key).is_none();
+        let scheduled = self.schedule.map(|Schedule { interval, .. }| match () {
+            () if messages >= MESSAGES_PER_KEY => Duration::ZERO,
+            () if held.iter().any(lacks_grace) => interval.min(ABANDONED_AFTER).saturating_sub(age),
+            () => interval.saturating_sub(age),
+        });
+        let graces = held.iter().filter_map(|key| history.grace_left(key));
+        graces.chain(scheduled).min().unwrap_or(Duration::MAX)
     }
 
     /// Describes the latest key mismatch with the peer at this address, or with any peer.
@@ -99,14 +154,25 @@ pub(crate) struct Changes {
     /// The content of the file when this node last wrote it or applied it. `None` if it has never been readable.
     pub(crate) in_file: Option<Vec<Fingerprint>>,
     pub(crate) reload_error: Option<String>,
+    /// Whether the file has a key that the cluster has removed.
+    pub(crate) is_stale: bool,
     pub(crate) successors: Successors,
-    primary: (Fingerprint, SystemTime),
+    pub(crate) history: History,
+    /// Whether the files of the successors and the history are outdated.
+    pub(crate) has_unsaved_history: bool,
+    /// Why this node's last automatic step has failed.
+    pub(crate) overdue: Option<String>,
 }
 
 impl Changes {
     fn at_start(encryption: &Encryption) -> Self {
         let file = encryption.keyring_file.as_deref();
+        let read = |side_file: &side_file::SideFile| {
+            file.map(|file| side_file.read(file)).unwrap_or_default()
+        };
         let modified = file.and_then(|file| file.metadata().ok()?.modified().ok());
+        let file_age = modified.map(whole_minutes_since).unwrap_or_default();
+        let stored = Summary::parse(&read(&side_file::HISTORY));
         Self {
             made: 0,
             saved: 0,
@@ -114,17 +180,16 @@ impl Changes {
                 .and_then(|file| KeyringFile::load(file).ok())
                 .map(|file| fingerprints(&file.keys)),
             reload_error: None,
-            successors: file.map(Successors::load).unwrap_or_default(),
-            primary: (encryption.keyring.primary(), modified.unwrap_or_else(SystemTime::now)),
+            is_stale: false,
+            successors: Successors::parse(&read(&side_file::ROTATION)),
+            history: History::restore(&stored, encryption.keyring.primary(), file_age),
+            has_unsaved_history: false,
+            overdue: None,
         }
     }
 
-    /// Records the current primary key, and returns since when it has been primary.
-    pub(crate) fn note_primary(&mut self, key: Fingerprint) -> SystemTime {
-        if self.primary.0 != key {
-            self.primary = (key, SystemTime::now());
-        }
-        self.primary.1
+    pub(super) fn is_saved(&self) -> bool {
+        self.made == self.saved && !self.has_unsaved_history
     }
 }
 
@@ -147,7 +212,8 @@ pub(crate) struct Rotating {
 impl LocalKeys {
     /// Creates the keys of a node without a driver.
     pub(crate) fn testing(own: &str, encryption: &Encryption) -> Self {
-        let own = own.parse().unwrap();
-        Self::new(encryption, Roster { own, hub: Arc::default(), commands: Default::default() })
+        let (own, format) = (own.parse().unwrap(), Default::default());
+        let roster = Roster { own, format, hub: Arc::default(), commands: Default::default() };
+        Self::new(encryption, roster, rand::SeedableRng::seed_from_u64(0))
     }
 }

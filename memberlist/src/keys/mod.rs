@@ -6,15 +6,20 @@
 //! [`Rotation`](memberlist_protocol::keys::Rotation). Go memberlist changes the local keyring only. Its streams carry only pings, push/pulls and user
 //! messages, so a node cannot change the keys of a Go node.
 
-mod expected;
+pub(crate) mod change;
+pub(crate) mod expected;
+mod history;
 pub(crate) mod local;
 pub(crate) mod mismatches;
 mod repair;
 pub(crate) mod report;
 pub(crate) mod roster;
 pub(crate) mod serve;
+pub(crate) mod side_file;
+pub(crate) mod spread;
 pub(crate) mod status;
 mod successors;
+pub(crate) mod summary;
 #[cfg(test)]
 mod tests;
 mod watch;
@@ -34,14 +39,18 @@ pub(crate) type KeyRequest = keys::KeyRequest<SecretKey>;
 const _: () = assert!(keys::MAX_KEYS == memberlist_security::MAX_KEYS);
 
 /// The maximum number of members that receive a request at the same time.
-pub(crate) const CONCURRENCY: usize = 16;
+pub(crate) const CONCURRENCY: usize = 128;
 
-/// Follows the keyring file and repairs key mismatches, until the future is dropped.
+/// Follows the keyring file, repairs key mismatches and spreads the history, until the future is dropped.
 pub(crate) async fn maintain(
     transport: &impl Transport,
     context: &StreamContext,
     keys: &LocalKeys,
 ) {
     let watcher = watch::Watcher { transport, context, keys };
-    tokio::join!(watcher.run(), repair::run(transport, context, keys));
+    tokio::join!(
+        watcher.run(),
+        repair::run(transport, context, keys),
+        spread::run(transport, context, keys)
+    );
 }

@@ -16,9 +16,10 @@ use memberlist_security::KeyInfo;
 use memberlist_transport::Transport;
 use tokio::time::sleep;
 
+use super::change::apply;
 use super::local::LocalKeys;
 use super::mismatches::Mismatch;
-use super::serve::{apply, newer_primary, succeeds_primary};
+use super::serve::{newer_primary, succeeds_primary};
 use super::{KeyFailure, KeyRequest, status};
 use crate::command::{Command, Newcomer};
 use crate::log::macros::{debug, info};
@@ -40,7 +41,7 @@ pub(super) async fn run<T: Transport>(transport: &T, context: &StreamContext, ke
             Mismatch::Rejected(peer) => (Some(peer), 1),
         };
         if let Some(peer) = peer.filter(|peer| keys.mismatches.remember(peer.addr)) {
-            if keys.roster.is_native(&peer).await {
+            if keys.roster.may_be_native(&peer).await {
                 compare(transport, context, keys, &peer, skipped).await;
             }
         }

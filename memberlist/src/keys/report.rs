@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use memberlist_protocol::keys::{self, KeyTable};
-use memberlist_protocol::{ExchangeError, NodeId};
+use memberlist_protocol::{ExchangeError, NodeId, Shown};
 use memberlist_security::{Fingerprint, KeyInfo, KeySize, RandomnessError};
 
 /// A key in the keyring of a member.
@@ -129,6 +130,15 @@ pub struct KeyReport {
     /// The members that have no keyring file, or cannot write it. A restart undoes their changes. Members of earlier
     /// releases do not report this.
     pub unsaved: Vec<NodeId>,
+    /// The members that have left within `reconnect_timeout`, by default a day. After a removal without a
+    /// [grace period](crate::Keys::with_grace), they need a current keyring to return.
+    pub left: Vec<NodeId>,
+    /// The keys in a grace period, each with the time until its removal.
+    pub expiring: BTreeMap<Fingerprint, Duration>,
+    /// The members whose keyring file has a removed key. Only [`list`](crate::Keys::list) fills this field and the next.
+    pub stale: Vec<NodeId>,
+    /// Why an automatic rotation or removal is overdue. The text names the members that block it.
+    pub overdue: Option<String>,
 }
 
 impl KeyReport {
@@ -240,12 +250,12 @@ pub enum KeysError {
     Randomness(#[from] RandomnessError),
     /// An old key was kept, because [failed members](KeyReport::failed) or seeds may have no newer one.
     ///
-    /// They get the primary key when they return. Then repeat the step. If the key is stolen or the members are gone
-    /// for good, use [`forced`](crate::Keys::forced).
+    /// They get the primary key when they return. Then repeat the step. If they are gone for good,
+    /// [give them up](crate::Keys::give_up). If the key is stolen, use [`forced`](crate::Keys::forced).
     #[error(
         "kept key {key}, because its removal would lock out {}; they get the new key when they return. Then finish \
-         with `keys rotate`. The live members already use the new key. To lock the others out, as for a stolen key, \
-         repeat this step with `--force` (`Keys::forced`){}",
+         with `keys rotate`. The live members already use the new key. For a member that is gone for good, run \
+         `keys give-up NAME` (`Keys::give_up`). To lock all of them out, as for a stolen key, repeat this step with `--force` (`Keys::forced`){}",
         locked_out(seeds, report),
         unsaved(report)
     )]
@@ -257,13 +267,16 @@ pub enum KeysError {
         /// The answers of all members.
         report: Box<KeyReport>,
     },
+    /// No live member lists a member with this name as failed, so no member was given up.
+    #[error("{} is not a failed member; `keys list` names them", Shown(.0))]
+    NotFailed(String),
 }
 
 pub(crate) fn names(members: &[NodeId]) -> String {
     members.iter().map(NodeId::as_str).collect::<Vec<_>>().join(", ")
 }
 
-fn locked_out(seeds: &[String], report: &KeyReport) -> String {
+pub(crate) fn locked_out(seeds: &[String], report: &KeyReport) -> String {
     match seeds {
         [] => format!("the failed members {}", names(&report.failed)),
         _ => format!("any members behind the unreachable seeds {}", seeds.join(", ")),
@@ -295,7 +308,7 @@ fn reasons(key: &Fingerprint, members: &BTreeSet<NodeId>, report: &KeyReport) ->
     groups.into_iter().map(group).collect::<Vec<_>>().join("; ")
 }
 
-fn failures(report: &KeyReport) -> String {
+pub(crate) fn failures(report: &KeyReport) -> String {
     let each = report.failures().map(|(id, failure)| format!("{id}: {failure}"));
     each.collect::<Vec<_>>().join("; ")
 }

@@ -4,16 +4,32 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use memberlist_protocol::wire::Dialect;
+use memberlist_protocol::wire::{Dialect, WireFormat};
 use memberlist_protocol::{Membership, NodeId, NodeState, Peer};
 
-use super::expected::KnownMember;
-use crate::command::Commands;
+use crate::command::{Command, Commands};
 use crate::events::hub::Hub;
+
+/// A member in any state.
+pub(crate) struct KnownMember {
+    pub(crate) name: NodeId,
+    pub(crate) addr: SocketAddr,
+    pub(crate) state: NodeState,
+    pub(crate) incarnation: u32,
+    /// Whether the member is not reaped yet, or within its `reconnect_timeout`.
+    pub(crate) is_recent: bool,
+}
+
+impl KnownMember {
+    pub(super) fn may_return(&self) -> bool {
+        self.state == NodeState::Dead && self.is_recent
+    }
+}
 
 /// Reads members from the node's task, without keeping the node alive. After a shutdown, there are none.
 pub(crate) struct Roster {
     pub(crate) own: NodeId,
+    pub(crate) format: WireFormat,
     pub(crate) hub: Arc<Hub>,
     pub(crate) commands: Commands,
 }
@@ -38,7 +54,20 @@ impl Roster {
         there.max_by_key(|known| known.state.is_live()).map(|known| known.name)
     }
 
-    pub(super) async fn is_native(&self, peer: &Peer) -> bool {
+    /// Returns whether a peer may read the native format, which alone has key requests.
+    ///
+    /// In a mixed cluster, a member shows its format in its acks. A member without an ack may lack the key of the ping, so
+    /// it gets the request anyway.
+    pub(crate) async fn may_be_native(&self, peer: &Peer) -> bool {
+        if self.format != WireFormat::Mixed {
+            return self.format == WireFormat::Native;
+        }
+        self.has_shown_native(peer).await
+            || self.commands.ask(|reply| Command::Ping(peer.clone(), reply)).await == Ok(None)
+            || self.has_shown_native(peer).await
+    }
+
+    async fn has_shown_native(&self, peer: &Peer) -> bool {
         let peer = peer.clone();
         self.commands.call(move |machine, _| machine.dialect_for(&peer)).await
             == Ok(Dialect::Native)
@@ -47,16 +76,18 @@ impl Roster {
 
 fn known_members(machine: &Membership, now: Instant) -> Vec<KnownMember> {
     let timeout = machine.config().reconnect_timeout;
-    let members = machine.members().map(|member| (member.node, member.state, true));
+    let members =
+        machine.members().map(|member| (member.node, member.state, member.incarnation, true));
     let reaped = machine.tombstones().map(|tombstone| {
         let is_recent = now.saturating_duration_since(tombstone.since) <= timeout;
-        (Arc::clone(&tombstone.node), tombstone.state, is_recent)
+        (Arc::clone(&tombstone.node), tombstone.state, tombstone.incarnation, is_recent)
     });
-    let all = members.chain(reaped).map(|(node, state, is_recent)| KnownMember {
+    let all = members.chain(reaped).map(|(node, state, incarnation, is_recent)| KnownMember {
         name: node.id.clone(),
         addr: node.addr,
         state,
-        may_return: state == NodeState::Dead && is_recent,
+        incarnation,
+        is_recent,
     });
     all.collect()
 }

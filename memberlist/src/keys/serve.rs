@@ -1,20 +1,16 @@
 //! Sends key requests to a member, and carries out the key requests of other members.
 
-use std::path::Path;
-use std::sync::{Arc, Mutex};
-
 use bytes::Bytes;
 use memberlist_protocol::keys::{Answering, Asking, KeyResult};
 use memberlist_protocol::wire::Dialect;
 use memberlist_protocol::wire::stream::{MessageFrames, RemoteState, StreamItem};
 use memberlist_protocol::{ExchangeError, Peer, Shown};
-use memberlist_security::{
-    Fingerprint, Keyring, KeyringError, KeyringFile, KeyringFileError, SecretKey,
-};
+use memberlist_security::{Fingerprint, SecretKey};
 use memberlist_transport::{ReadWrite, Transport, lock};
 
-use super::local::{Changes, LocalKeys, fingerprints};
-use super::{HeldKey, KeyFailure, KeyRequest, TOPIC};
+use super::change::apply;
+use super::local::LocalKeys;
+use super::{HeldKey, KeyFailure, KeyRequest, TOPIC, spread};
 use crate::command::Newcomer;
 use crate::layers::StreamKeys;
 use crate::log::macros::{info, warn};
@@ -152,157 +148,6 @@ fn note_change(
     info!(peer = %Shown(peer), request = request.name(), ?done, more, "a member changed the keys of this node");
 }
 
-/// Carries out a request on this node's keyring, and updates the keyring file.
-pub(crate) async fn apply(
-    keys: &LocalKeys,
-    request: &KeyRequest,
-) -> Result<Vec<HeldKey>, KeyFailure> {
-    change_keyring(keys, request, Origin::Network)?;
-    saved(keys).await
-}
-
-/// Adds a key that the operator gives to each node directly. This node never sends the key to a peer with an older key,
-/// because the older key may be exposed.
-pub(crate) async fn install_by_hand(
-    keys: &LocalKeys,
-    key: SecretKey,
-) -> Result<Vec<HeldKey>, KeyFailure> {
-    change_keyring(keys, &KeyRequest::Install(key), Origin::Operator)?;
-    saved(keys).await
-}
-
-/// The source of a change.
-#[derive(Clone, Copy, PartialEq)]
-pub(crate) enum Origin {
-    Network,
-    Operator,
-    /// The keyring file, so the change needs no saving.
-    File,
-}
-
-/// Carries out a request on the keyring, without saving it.
-pub(crate) fn change_keyring(
-    keys: &LocalKeys,
-    request: &KeyRequest,
-    origin: Origin,
-) -> Result<(), KeyFailure> {
-    let mut changes = lock(&keys.changes);
-    let changed =
-        change(&keys.keyring, request).map_err(|error| KeyFailure::Refused(error.to_string()))?;
-    changes.made += u64::from(changed && origin != Origin::File);
-    changes.note_primary(keys.keyring.primary());
-    match request {
-        KeyRequest::Install(key) if origin == Origin::Network => {
-            changes.successors.add(key.fingerprint(), &keys.keyring.list());
-        }
-        KeyRequest::Remove(key, _) => {
-            let key = Fingerprint::from_bytes(*key);
-            changes.successors.remove(&key);
-            // An unfinished rotation must not continue with a key that was removed.
-            lock(&keys.rotating).take_if(|rotating| rotating.key.fingerprint() == key);
-        }
-        _ => {}
-    }
-    Ok(())
-}
-
-/// Returns the keys of this node after they were written to the keyring file.
-///
-/// An earlier change may not be in the file yet. Every request fails until it is. Otherwise, a key that was reported as
-/// removed could return with the next start.
-async fn saved(keys: &LocalKeys) -> Result<Vec<HeldKey>, KeyFailure> {
-    save(keys).await?;
-    Ok(keys.keyring.list().into_iter().map(HeldKey::from).collect())
-}
-
-/// Carries out a request on the keyring. Returns whether the keyring file must be written.
-fn change(ring: &Keyring, request: &KeyRequest) -> Result<bool, KeyringError> {
-    let removed = match request {
-        KeyRequest::List => return Ok(false),
-        KeyRequest::Install(key) => return ring.install(key.clone()).map(|_| true),
-        KeyRequest::Activate(key, revision) => {
-            let key = Fingerprint::from_bytes(*key);
-            let activated = match revision {
-                None => ring.activate(&key),
-                Some(revision) => ring.activate_if(&key, *revision),
-            };
-            return activated.map(|()| true);
-        }
-        // The file does not store which keys are retired.
-        KeyRequest::Retire(key) => ring.retire(&Fingerprint::from_bytes(*key)).map(|()| false),
-        KeyRequest::Remove(key, revision) => {
-            let key = Fingerprint::from_bytes(*key);
-            let removed = match revision {
-                None => ring.remove(&key),
-                Some(revision) => ring.remove_if(&key, *revision),
-            };
-            removed.map(|()| true)
-        }
-    };
-    match removed {
-        // The key is already missing, as requested.
-        Err(KeyringError::NotInstalled(_)) => Ok(false),
-        removed => removed,
-    }
-}
-
-/// Waits until the keyring file has all changes.
-async fn save(keys: &LocalKeys) -> Result<(), KeyFailure> {
-    let Some(path) = keys.file.clone() else { return Ok(()) };
-    if !keys.status().is_unsaved {
-        return Ok(());
-    }
-    // The last writer writes the latest keys. The lock is held until the file is written, even if the caller
-    // stops waiting.
-    let turn = Arc::clone(&keys.saving).lock_owned().await;
-    let (ring, changes) = (keys.keyring.clone(), Arc::clone(&keys.changes));
-    let saving = move || {
-        let _turn = turn;
-        write_files(&path, &ring, &changes)
-    };
-    let saved: Result<Result<(), KeyringFileError>, _> = crate::blocking::file_call(saving).await;
-    let error = match saved {
-        Ok(Ok(())) => return Ok(()),
-        Ok(Err(error)) => error.to_string(),
-        Err(panicked) => panicked.to_string(),
-    };
-    if let Some(more) = keys.log_limits.unsaved.allow() {
-        warn!(
-            error,
-            more,
-            "the keyring was changed, but its file could not be written; a restart undoes the change"
-        );
-    }
-    Err(KeyFailure::NotSaved(error))
-}
-
-fn write_files(
-    path: &Path,
-    ring: &Keyring,
-    changes: &Mutex<Changes>,
-) -> Result<(), KeyringFileError> {
-    let state = lock(changes);
-    if state.made == state.saved {
-        return Ok(());
-    }
-    let made = state.made;
-    let held = ring.keys();
-    let successors = state.successors.clone();
-    drop(state);
-    let content = fingerprints(&held);
-    match KeyringFile::save(path, &held) {
-        Ok(()) => successors.save(path),
-        // A read-only file may already have these keys.
-        Err(_) if KeyringFile::load(path).is_ok_and(|file| fingerprints(&file.keys) == content) => {
-        }
-        Err(error) => return Err(error),
-    }
-    let mut state = lock(changes);
-    state.saved = made;
-    state.in_file = Some(content);
-    Ok(())
-}
-
 /// Returns the sender of a push/pull, if it has used another key than this node's primary key.
 pub(crate) fn newcomer(
     keys: &LocalKeys,
@@ -330,8 +175,10 @@ pub(crate) async fn send_primary_key<T: Transport>(
     keys: &LocalKeys,
     newcomer: Newcomer,
 ) -> bool {
-    let Some(primary) = newer_primary(keys, newcomer.key) else { return false };
-    let given = install_primary_key(transport, context, keys, &newcomer, primary).await;
+    if newer_primary(keys, newcomer.key).is_none() {
+        return false;
+    }
+    let given = install_primary_key(transport, context, keys, &newcomer).await;
     if matches!(given, Err(KeyFailure::Exchange(ExchangeError::Cancelled))) {
         return false;
     }
@@ -351,8 +198,11 @@ async fn install_primary_key<T: Transport>(
     context: &StreamContext,
     keys: &LocalKeys,
     newcomer: &Newcomer,
-    primary: SecretKey,
 ) -> Result<(), KeyFailure> {
+    // An installation would undo a removal of the key that this node has missed.
+    let under = Some((newcomer.key, &newcomer.keys_at_start));
+    spread::ask(transport, context, keys, &newcomer.peer, under, spread::summary(keys)).await?;
+    let primary = newer_primary(keys, newcomer.key).ok_or(ExchangeError::Cancelled)?;
     let (peer, name) = (&newcomer.peer, primary.fingerprint());
     let (with, keys_at_start) = (Some(newcomer.key), Some(&newcomer.keys_at_start));
     let request = KeyRequest::Install(primary);
@@ -375,7 +225,9 @@ pub(crate) fn newer_primary(keys: &LocalKeys, than: Fingerprint) -> Option<Secre
     let primary = held.first().filter(|primary| primary.fingerprint != than)?;
     let other = held.iter().find(|held| held.fingerprint == than);
     let name = primary.fingerprint;
-    let succeeds = lock(&keys.changes).successors.older_than(&name)?.contains(&than);
+    let changes = lock(&keys.changes);
+    let older = changes.successors.older_than(&name).filter(|_| !changes.history.is_removed(&name));
+    let succeeds = older?.contains(&than);
     let newer = succeeds || other.is_none_or(|other| other.retired);
     let mut all = keys.keyring.keys().into_iter();
     all.find(|key| key.fingerprint() == name).filter(|_| newer)
@@ -391,14 +243,15 @@ pub(crate) fn was_never_activated(keys: &LocalKeys, key: Fingerprint) -> bool {
 
 /// Returns whether a key has arrived over the network after the primary key.
 pub(crate) fn succeeds_primary(keys: &LocalKeys, key: Fingerprint) -> bool {
-    let primary = keys.keyring.primary();
-    lock(&keys.changes).successors.older_than(&key).is_some_and(|older| older.contains(&primary))
+    lock(&keys.changes).successors.succeeds(&key, &keys.keyring.primary())
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
     use std::sync::atomic::{AtomicU64, Ordering};
 
+    use memberlist_security::Keyring;
     use tracing::span;
 
     use super::*;

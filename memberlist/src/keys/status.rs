@@ -1,23 +1,18 @@
 //! Requests and serves the key status of a member.
 
-use std::collections::BTreeSet;
-use std::io::ErrorKind::{PermissionDenied, ReadOnlyFilesystem};
-use std::sync::Arc;
-use std::time::SystemTime;
-
+use memberlist_protocol::Peer;
 use memberlist_protocol::keys::status::{Question, Status, TOPIC};
 use memberlist_protocol::wire::Dialect;
 use memberlist_protocol::wire::stream::StreamError;
-use memberlist_protocol::{NodeId, Peer};
 use memberlist_security::Fingerprint;
 use memberlist_transport::{ReadWrite, Transport};
 
+use super::expected::absent_members;
 use super::local::LocalKeys;
 use super::mismatches::Mismatch;
 use super::serve::{exchange, succeeds_primary};
 use super::{HeldKey, KeyFailure};
 use crate::command::{Command, Newcomer};
-use crate::log::macros::{debug, warn};
 use crate::stream::channel::Channel;
 use crate::stream::context::StreamContext;
 use crate::stream::error::ChannelError;
@@ -52,38 +47,8 @@ pub(crate) async fn own(keys: &LocalKeys) -> Status {
         name: keys.roster.own.clone(),
         is_saved: keys.file.is_some() && !keys.status().is_unsaved,
         keys: keys.keyring.list().into_iter().map(|key| HeldKey::from(key).to_reported()).collect(),
-        failed: failed_members(keys).await.into_iter().collect(),
+        failed: absent_members(keys, &[]).await.failed.into_iter().collect(),
     }
-}
-
-/// Returns the members that may return, and stores all members for the next run of this node.
-pub(crate) async fn failed_members(keys: &LocalKeys) -> BTreeSet<NodeId> {
-    let mut expected = Arc::clone(&keys.expected).lock_owned().await;
-    let before = expected.clone();
-    let mut known = keys.roster.all().await;
-    known.retain(|member| member.name != keys.roster.own);
-    // After a shutdown, the roster is empty and has no settings.
-    if let Some(timeout) = keys.roster.reconnect_timeout().await {
-        expected.update(&known, SystemTime::now(), timeout);
-    }
-    let failed = expected.absent();
-    if let Some(path) = keys.file.clone().filter(|_| *expected != before) {
-        let saved = crate::blocking::file_call(move || expected.save(&path)).await;
-        match saved.unwrap_or_else(|error| Err(error.into())) {
-            Ok(()) => {}
-            // The keys come from a secret store, so no rotation depends on the file.
-            Err(error) if matches!(error.kind(), ReadOnlyFilesystem | PermissionDenied) => {
-                debug!(%error, "could not store the members beside the keyring file");
-            }
-            Err(error) => {
-                if let Some(more) = keys.log_limits.unsaved.allow() {
-                    warn!(%error, more, "could not store the members beside the keyring file; after a restart, \
-                        a rotation may lock out absent members");
-                }
-            }
-        }
-    }
-    failed
 }
 
 /// Answers a request, and starts a key transfer if the peer wants one.

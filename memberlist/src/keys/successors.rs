@@ -7,12 +7,8 @@
 //! those of the older keys. Without the file, this node sends no key.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
-use std::{fs, io};
 
 use memberlist_security::{Fingerprint, KeyInfo};
-
-use crate::log::macros::warn;
 
 /// The state of unfinished rotations.
 #[derive(Clone, Default)]
@@ -39,43 +35,26 @@ impl Successors {
         self.older.get(key)
     }
 
-    pub(crate) fn load(keyring_file: &Path) -> Self {
-        let text =
-            warn_of_error(keyring_file, fs::read_to_string(path(keyring_file))).unwrap_or_default();
+    /// Returns whether a key has arrived over the network after the other one.
+    pub(crate) fn succeeds(&self, key: &Fingerprint, other: &Fingerprint) -> bool {
+        self.older_than(key).is_some_and(|older| older.contains(other))
+    }
+
+    pub(crate) fn parse(text: &str) -> Self {
         let entry = |line: &str| {
             let mut keys = line.split_whitespace().map(|word| word.parse().ok());
             Some((keys.next()??, keys.collect::<Option<_>>()?))
         };
-        Self { older: text.trim_start_matches('\u{feff}').lines().filter_map(entry).collect() }
+        Self { older: text.lines().filter_map(entry).collect() }
     }
 
-    /// Writes the file. After a complete rotation, no key has an older one, and the file is removed.
-    pub(crate) fn save(&self, keyring_file: &Path) {
+    /// Returns the text of the file. After a complete rotation, no key has an older one, and the text is empty.
+    pub(crate) fn render(&self) -> String {
         let mut text = String::new();
         for (key, older) in self.older.iter().filter(|(_, older)| !older.is_empty()) {
             let words: Vec<_> = [key].into_iter().chain(older).map(ToString::to_string).collect();
             text += &(words.join(" ") + "\n");
         }
-        let path = path(keyring_file);
-        warn_of_error(
-            keyring_file,
-            if text.is_empty() { fs::remove_file(path) } else { fs::write(path, text) },
-        );
+        text
     }
-}
-
-fn path(keyring_file: &Path) -> PathBuf {
-    let mut path = keyring_file.as_os_str().to_owned();
-    path.push(".rotation");
-    path.into()
-}
-
-fn warn_of_error<T>(keyring_file: &Path, result: io::Result<T>) -> Option<T> {
-    if let Some(error) =
-        result.as_ref().err().filter(|error| error.kind() != io::ErrorKind::NotFound)
-    {
-        warn!(path = %path(keyring_file).display(), %error, "could not use the rotation file; after a restart, \
-            this node cannot send the new key to returning members");
-    }
-    result.ok()
 }

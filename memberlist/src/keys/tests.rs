@@ -10,7 +10,7 @@ use memberlist_protocol::{NodeId, Peer};
 use memberlist_security::{Fingerprint, Keyring, KeyringFile, Version};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 
-use super::serve::apply;
+use super::change::{apply, apply_by_hand};
 use super::*;
 use crate::config::Encryption;
 use crate::layers::Sealing;
@@ -217,7 +217,7 @@ async fn only_a_newer_key_is_handed_over() {
 async fn a_key_installed_on_one_node_is_not_sent_under_an_older_key() {
     let member = side("member", &[1]);
     let keys = &member.keys;
-    serve::install_by_hand(keys, key(2)).await.unwrap();
+    apply_by_hand(keys, &KeyRequest::Install(key(2))).await.unwrap();
     apply(keys, &KeyRequest::Activate(name(2).to_bytes(), None)).await.unwrap();
     assert!(serve::newer_primary(keys, name(1)).is_none());
 }
@@ -234,6 +234,7 @@ fn futures_about_keys_can_be_spawned() {
             let _ = keys.activate(name).await;
             let _ = keys.remove(name).await;
             let _ = keys.rotate().await;
+            let _ = keys.give_up(&["a"]).await;
             let _ = keys.rotate_to(key).await;
         });
     }

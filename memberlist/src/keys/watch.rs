@@ -5,6 +5,8 @@
 //! - The node activates the file's first key when the members have it.
 //! - The node removes a key when no member encrypts with it.
 //!
+//! A file with a key that the cluster has removed is *stale*, such as a restored backup. It only adds its other keys.
+//!
 //! Only members that answer can delay a step. An unreachable member gets its keys from the same source.
 
 use std::path::Path;
@@ -17,9 +19,12 @@ use memberlist_security::{Fingerprint, KeyringFile, MAX_KEYS, SecretKey};
 use memberlist_transport::{Backoff, Transport, lock};
 use tokio::time::{Instant, sleep};
 
+use super::change::{Origin, change_keyring};
+use super::expected::absent_members;
 use super::local::{LocalKeys, fingerprints};
-use super::serve::{Origin, ask, change_keyring};
-use super::{CONCURRENCY, HeldKey, KeyRequest, status};
+use super::roster::KnownMember;
+use super::serve::ask;
+use super::{HeldKey, KeyRequest, status};
 use crate::log::macros::{info, warn};
 use crate::stream::context::StreamContext;
 
@@ -27,6 +32,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(16);
 /// The number of members that a node asks before a step. All nodes ask, so larger clusters are sampled.
 const MAX_ASKED: usize = 64;
+const CONCURRENCY: usize = 16;
 
 pub(super) struct Watcher<'a, T> {
     pub(super) transport: &'a T,
@@ -46,7 +52,7 @@ impl<T: Transport> Watcher<'_, T> {
             // Each change of the members makes a new list.
             let members = Arc::downgrade(&self.keys.roster.hub.members());
             if !stored.replace(members.clone()).is_some_and(|stored| stored.ptr_eq(&members)) {
-                Box::pin(status::failed_members(self.keys)).await;
+                Box::pin(absent_members(self.keys, &[])).await;
             }
             let error = match self.read_change(path, waiting.is_some()).await {
                 Ok(None) => None,
@@ -80,7 +86,7 @@ impl<T: Transport> Watcher<'_, T> {
         let _no_writer = self.keys.saving.lock().await;
         let copy = path.to_owned();
         let loaded = crate::blocking::file_call(|| KeyringFile::load(copy)).await;
-        let changes = lock(&self.keys.changes);
+        let mut changes = lock(&self.keys.changes);
         let keys = match loaded.map_err(|error| error.to_string())? {
             Ok(file) if file.keys.len() > MAX_KEYS => {
                 return Err(format!("{} has more than {MAX_KEYS} keys", path.display()));
@@ -90,7 +96,12 @@ impl<T: Transport> Watcher<'_, T> {
             Err(_) if changes.in_file.is_none() => return Ok(None),
             Err(error) => return Err(error.to_string()),
         };
-        let has_changed = is_pending || changes.in_file != Some(fingerprints(&keys));
+        let names = fingerprints(&keys);
+        let is_edited = changes.in_file.as_ref() != Some(&names);
+        // After a removal, the file is outdated until this node has saved it.
+        let is_behind = !is_edited && changes.made != changes.saved;
+        changes.is_stale = !is_behind && names.iter().any(|key| changes.history.is_removed(key));
+        let has_changed = is_pending || is_edited || changes.is_stale;
         Ok(has_changed.then_some((keys, changes.saved)))
     }
 
@@ -100,9 +111,7 @@ impl<T: Transport> Watcher<'_, T> {
         let primary = names[0];
         let old: Vec<_> =
             fingerprints(&ring.keys()).into_iter().filter(|key| !names.contains(key)).collect();
-        for key in wanted {
-            self.change(&KeyRequest::Install(key.clone()), saved)?;
-        }
+        self.install(wanted, saved)?;
         if ring.primary() != primary {
             let lacks_it = |held: &[HeldKey]| held.iter().all(|key| key.fingerprint != primary);
             self.check_members("activate", primary, lacks_it).await?;
@@ -121,17 +130,39 @@ impl<T: Transport> Watcher<'_, T> {
             sleep(CHECK_INTERVAL).await;
             self.change(&KeyRequest::Remove(key.to_bytes(), None), saved)?;
         }
+        self.note_applied(names, saved);
+        info!(%primary, keys = wanted.len(), "reloaded the keyring file");
+        Ok(())
+    }
+
+    /// Installs the keys of the file. Fails if the cluster has removed one of them.
+    fn install(&self, wanted: &[SecretKey], saved: u64) -> Result<(), String> {
+        let mut removed = None;
+        for key in wanted {
+            let name = key.fingerprint();
+            if lock(&self.keys.changes).history.is_removed(&name) {
+                removed = Some(name);
+            } else {
+                self.change(&KeyRequest::Install(key.clone()), saved)?;
+            }
+        }
+        removed.map_or(Ok(()), |key| Err(format!(
+            "it is stale: the cluster has removed its key {key}. Copy the file of a current member, or use the key again \
+             with `keys install`"
+        )))
+    }
+
+    fn note_applied(&self, names: Vec<Fingerprint>, saved: u64) {
+        let ring = &self.keys.keyring;
         let mut changes = lock(&self.keys.changes);
         if changes.saved == saved {
-            if ring.primary() == primary
+            if ring.primary() == names[0]
                 && ring.list().iter().all(|key| names.contains(&key.fingerprint))
             {
                 changes.saved = changes.made;
             }
             changes.in_file = Some(names);
         }
-        info!(%primary, keys = wanted.len(), "reloaded the keyring file");
-        Ok(())
     }
 
     /// Takes a step, unless a key request has rewritten the file in the meantime.
@@ -154,9 +185,9 @@ impl<T: Transport> Watcher<'_, T> {
         others.retain(|known| known.state.is_live() && known.name != *own);
         others.sort_by_key(|known| (known.name < *own, known.name.clone()));
         let stride = others.len().div_ceil(MAX_ASKED).max(1);
-        let list = |known: super::expected::KnownMember| async move {
+        let list = |known: KnownMember| async move {
             let peer = Peer::named(known.addr, known.name.clone());
-            self.keys.roster.is_native(&peer).await.then_some(())?;
+            self.keys.roster.may_be_native(&peer).await.then_some(())?;
             let primary = self.keys.keyring.primary();
             let held = match status::ask(self.transport, self.context, &peer, primary, false)
                 .await

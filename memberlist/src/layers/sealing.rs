@@ -15,7 +15,6 @@ use memberlist_security::{
 
 use super::{LayerError, is_sealed};
 use crate::config::Encryption;
-use crate::log::macros::warn;
 use crate::metrics::sample::KeyCounts;
 
 pub(crate) type KeyName = Fingerprint;
@@ -225,14 +224,8 @@ impl SealingKeys {
     }
 }
 
-/// Warns once when a key has encrypted so many messages that it should be replaced.
 fn check_sealed(sealed: Result<Sealed, SealError>) -> Result<(), LayerError> {
-    let sealed = sealed.map_err(|error| LayerError::Unsealed(error.to_string()))?;
-    if let Some(key) = sealed.nonce_warning {
-        warn!(%key, "this node has encrypted 2^31 messages with one key; rotate the keys (`keys rotate`) \
-            before the number reaches 2^32");
-    }
-    Ok(())
+    sealed.map(drop).map_err(|error| LayerError::Unsealed(error.to_string()))
 }
 
 /// Converts an error. Wrong padding is reported as a wrong key, because the difference would reveal something about the

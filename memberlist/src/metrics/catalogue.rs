@@ -223,6 +223,10 @@ pub(super) const ROWS: &[Row] = &[
     gauge("memberlist.keyring.primary_age", |s| s.keyring.primary_age.as_secs_f64())
         .unit(Seconds)
         .help("time since the primary key was activated"),
+    gauge("memberlist.keyring.primary_messages", |s| s.keyring.primary_messages as f64)
+        .help("estimated messages of all members under the primary key; the limit is 2^32"),
+    gauge("memberlist.keyring.overdue", |s| f64::from(s.keyring.overdue.is_some()))
+        .help("1 if members block a scheduled step of a key rotation that this node tries"),
     gauge("memberlist.keyring.unsaved", |s| f64::from(s.keyring.is_unsaved))
         .help("1 if a restart would undo a change of the keys"),
     gauges(

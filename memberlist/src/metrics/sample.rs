@@ -67,13 +67,20 @@ pub(crate) struct KeyCounts {
     allow(unreachable_pub, reason = "only this feature exports it")
 )]
 pub struct KeyringStatus {
-    /// How long the primary key has been primary. For the key of the start, the time counts from the last change of the
-    /// keyring file, or else from the start.
+    /// How long the cluster has encrypted with the primary key. If neither this node nor a member has recorded its
+    /// activation, the time counts from the last change of the keyring file, or else from the start.
     pub primary_age: Duration,
+    /// An estimate of the messages that all members have encrypted with the primary key, which is safe for 2^32.
+    ///
+    /// It assumes that all members send as much as this one. The mean of all members' estimates needs no such assumption.
+    pub primary_messages: u64,
     /// Whether a restart would undo a change, because the node has no keyring file or cannot write it.
     pub is_unsaved: bool,
     /// Why the last outside change of the keyring file is not in effect.
     pub reload_error: Option<String>,
+    /// Why this node could not take a [scheduled step](crate::guide::rotation#rotate-on-a-schedule). The text names the
+    /// members that block it. Only the member that takes the step reports this.
+    pub overdue: Option<String>,
 }
 
 /// The side of a stream that this node is on.

@@ -52,7 +52,8 @@ type Place = (NodeId, KeyId);
 
 /// Replaces all keys of a cluster by a new one.
 ///
-/// List the keys of all members, pass them to [`next`](Self::next), take the step, and begin again.
+/// List the keys of all members, pass them to [`next`](Self::next), take the step, and begin again. The answers to a
+/// step count as a list if all other members were listed at the same time.
 #[derive(Debug)]
 pub struct Rotation<K> {
     key: K,
@@ -84,6 +85,14 @@ impl<K: Clone> Rotation<K> {
             retired: BTreeSet::new(),
             paused: false,
         }
+    }
+
+    /// Treats a member as a new one. Call this if it has restarted, since a restart can undo steps.
+    pub fn note_restart(&mut self, member: &NodeId) {
+        self.seen.retain(|(holder, _), _| holder != member);
+        self.installed.remove(member);
+        self.activated.remove(member);
+        self.retired.retain(|(holder, _)| holder != member);
     }
 
     /// Returns the next step. All members must have answered.
@@ -180,7 +189,8 @@ impl<K: Clone> Rotation<K> {
         let same = |id: &NodeId| {
             let place = (id.clone(), *key);
             // If the previous list does not have this member, the member may have the key.
-            let known = before.keys().any(|(member, _)| member == id);
+            let known =
+                before.range((id.clone(), [0; 8])..=(id.clone(), [u8::MAX; 8])).next().is_some();
             known && before.get(&place) == self.seen.get(&place)
         };
         table.keys().all(same)

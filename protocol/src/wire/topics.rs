@@ -24,3 +24,5 @@ pub const REQUEST: u16 = 8;
 pub const IDLE: u16 = 9;
 /// A pull of member state. See [`Membership::serve_member_state`](crate::Membership::serve_member_state).
 pub const MEMBER_STATE: u16 = 10;
+/// The exchange of key histories: removed keys, grace periods, and the age of the primary key.
+pub const KEY_HISTORY: u16 = 11;

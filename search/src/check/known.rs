@@ -9,11 +9,10 @@ use memberlist::WireFormat;
 
 use super::Promise::*;
 use super::calls::{CONCURRENT_CALLS, Call};
-use super::health::FAULT_EFFECT_TIME;
 use super::limits::MINUTE;
 use super::{Parties, Promise};
 use crate::run::{Process, World};
-use crate::scenario::{Action, CallKind, Handler, Period, Reach, Step};
+use crate::scenario::{CallKind, Handler, Period, Reach, Step};
 
 pub(crate) struct KnownBug {
     pub(crate) name: &'static str,
@@ -23,33 +22,6 @@ pub(crate) struct KnownBug {
 }
 
 pub(crate) const KNOWN_BUGS: &[KnownBug] = &[
-    // ---- keys ----
-    KnownBug {
-        name: "removed-key-returns",
-        description: "A member that was absent during a removal brings the key back.",
-        breaks: &[RemovedKeyStaysAway],
-        when: |case| case.parties.is_some_and(|(_, holder)| case.was_absent(holder)),
-    },
-    KnownBug {
-        name: "mixed-format-rotation",
-        description: "In the mixed format, key requests to unprobed members fail.",
-        breaks: &[RotationSucceeds],
-        when: |case| case.is_mixed() && case.says("HashiCorp's format has no key requests"),
-    },
-    KnownBug {
-        name: "rotation-with-churn",
-        description: "A member that leaves or joins during a rotation makes it fail.",
-        breaks: &[RotationSucceeds],
-        when: |case| case.world.changes(&case.period(Duration::from_secs(1))) > 0,
-    },
-    KnownBug {
-        name: "mixed-format-lockout",
-        description: "In the mixed format, a member that missed a rotation never gets the key.",
-        breaks: &[NoLockout, IdleTraffic, WrongViewIsUnhealthy],
-        when: |case| {
-            case.is_mixed() && case.world.checks.history.borrow().have_keys_differed(case.since)
-        },
-    },
     // ---- requests and member state under load ----
     KnownBug {
         name: "fan-in",
@@ -145,17 +117,6 @@ impl Case<'_> {
             |it: &Process| scenario.reach(observer.slot, it.slot, &period) < Reach::Full;
         self.world.running().iter().any(|other| is_blocked(other))
             || !self.world.stopped_since(*period.start()).is_empty()
-    }
-
-    /// Returns whether the process has started, or has been out of reach, since the first key step.
-    ///
-    /// No process is absent during the last rotation, which follows the recovery.
-    fn was_absent(&self, process: &Process) -> bool {
-        let scenario = &self.world.scenario;
-        let first = scenario.steps.iter().find(|step| matches!(step.action, Action::Keys { .. }));
-        let Some(period) = first.map(|step| step.at..=self.world.now()) else { return false };
-        self.since < scenario.end() + FAULT_EFFECT_TIME
-            && (period.contains(&process.started) || self.is_out_of_reach(&period))
     }
 
     /// Returns whether the link of the two processes has had a fault that suspends promises.

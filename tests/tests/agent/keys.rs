@@ -1,11 +1,17 @@
 //! Keys and labels from the command line: which agents can join, and how keys are replaced.
 
-use std::fs;
+use std::io::BufRead;
+use std::process::{Command, Stdio};
+use std::sync::mpsc;
+use std::time::Duration;
+use std::{fs, thread};
 
 use memberlist::security::{KeySize, KeyringFile, SecretKey};
 use memberlist_tests::process::names;
-use memberlist_tests::program::{Agent, TempDir, cluster, run_to_end};
+use memberlist_tests::program::{Agent, TempDir, cluster, program, run_to_end};
 use serde_json::Value;
+
+use crate::output::log_of;
 
 pub(crate) fn keygen(flags: &[&str]) -> String {
     let output = run_to_end(&[&["keygen"], flags].concat());
@@ -216,4 +222,65 @@ fn an_incomplete_key_step_has_a_failing_exit_status() {
     assert_eq!(list.status.code(), Some(0));
     assert!(String::from_utf8_lossy(&list.stdout).contains("a: cannot store its keys"), "{list:?}");
     assert_eq!(agent.ask("info", "info")["keyring"]["unsaved"], true);
+}
+
+#[test]
+fn a_key_is_read_from_a_file_and_a_grace_period_keeps_the_old_one() {
+    let dir = TempDir::new("key-file");
+    let (old, new, file) = (keygen(&[]), keygen(&[]), dir.file("new key"));
+    fs::write(&file, format!("\u{feff}{new}\r\n")).unwrap();
+    let [mut a, _b] = cluster(["a", "b"], &["--preset", "local", "--key", &old]);
+    let line =
+        serde_json::to_string(&["keys", "rotate", "--file", &file, "--grace", "1d"]).unwrap();
+    let answer = a.ask(&line, "keys");
+    assert_eq!(answer["key"], fingerprint(&new));
+    let graces: Vec<_> = answer["keys"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .filter_map(|key| key["removed_in_s"].as_u64())
+        .collect();
+    assert!(matches!(graces[..], [86_000..=86_400]), "{answer}");
+    assert!(
+        a.ask("keys give-up b", "error")["error"].as_str().unwrap().contains("not a failed member")
+    );
+}
+
+#[cfg(unix)]
+#[test]
+fn a_named_pipe_is_no_keyring() {
+    let dir = TempDir::new("key-pipe");
+    let pipe = dir.file("pipe");
+    assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
+    let output = run_to_end(&["--name", "a", "--bind", "127.0.0.1:0", "--keyring", &pipe]);
+    assert!(!output.status.success());
+    assert!(String::from_utf8_lossy(&output.stderr).contains("not a regular file"), "{output:?}");
+}
+
+#[test]
+fn a_key_with_half_of_its_messages_causes_a_warning() {
+    let dir = TempDir::new("key-count");
+    let (key, file) = (keygen(&[]), dir.file("ring"));
+    fs::write(
+        format!("{file}.history"),
+        format!("primary {} 0 {}\r\n", fingerprint(&key), 1_u64 << 31),
+    )
+    .unwrap();
+    let mut agent = Command::new(program())
+        .args(["--name", "a", "--bind", "127.0.0.1:0", "--key", &key, "--keyring", &file])
+        .env_remove("RUST_LOG")
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let log = log_of(&mut agent);
+    let (found, warning) = mpsc::channel();
+    thread::spawn(move || {
+        found.send(log.lines().map(Result::unwrap).find(|line| line.contains("half of the 2^32")))
+    });
+    let warning = warning.recv_timeout(Duration::from_secs(60));
+    agent.kill().unwrap();
+    agent.wait().unwrap();
+    assert!(warning.unwrap().unwrap().contains(&fingerprint(&key)));
 }

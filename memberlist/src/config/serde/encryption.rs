@@ -1,15 +1,25 @@
 //! Reads and writes the settings below `encryption`.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
+use memberlist_protocol::config_serde::DurationString;
 use memberlist_security::{Keyring, SecretKey};
+use serde::de::value::{self, StrDeserializer};
 use serde::de::{IgnoredAny, SeqAccess};
 
 use super::*;
 use crate::config::Encryption;
 
-const FIELDS: &[&str] =
-    &["keys", "keyring_file", "encrypt_outgoing", "verify_incoming", "accept_v0"];
+const FIELDS: &[&str] = &[
+    "keys",
+    "keyring_file",
+    "encrypt_outgoing",
+    "verify_incoming",
+    "accept_v0",
+    "rotate_every",
+    "grace_period",
+];
 
 #[derive(Default)]
 struct Written {
@@ -18,6 +28,8 @@ struct Written {
     encrypt_outgoing: Option<bool>,
     verify_incoming: Option<bool>,
     accept_v0: Option<bool>,
+    rotate_every: Option<Duration>,
+    grace_period: Option<Duration>,
 }
 
 impl Written {
@@ -36,6 +48,8 @@ impl Written {
         encryption.encrypt_outgoing = self.encrypt_outgoing.unwrap_or(true);
         encryption.verify_incoming = self.verify_incoming.unwrap_or(true);
         encryption.accept_v0 = self.accept_v0.unwrap_or(false);
+        encryption.rotate_every = self.rotate_every;
+        encryption.grace_period = self.grace_period;
         Ok(encryption)
     }
 }
@@ -67,6 +81,8 @@ impl<'de> Visitor<'de> for ReadEncryption {
                 "encrypt_outgoing" => entry(map)?.switch().map(|on| written.encrypt_outgoing = on),
                 "verify_incoming" => entry(map)?.switch().map(|on| written.verify_incoming = on),
                 "accept_v0" => entry(map)?.switch().map(|on| written.accept_v0 = on),
+                "rotate_every" => entry(map)?.duration().map(|time| written.rotate_every = time),
+                "grace_period" => entry(map)?.duration().map(|time| written.grace_period = time),
                 _ => return Ok(false),
             };
             if let Err(rule) = taken {
@@ -118,6 +134,19 @@ impl Entry {
             }
             Self::Text(text) => Ok(Some(text.into())),
             _ => Err("must be the path of a file"),
+        }
+    }
+
+    fn duration(self) -> Result<Option<Duration>, &'static str> {
+        let rule = "must be a duration with its unit, such as \"12h\" or \"30d\"";
+        match self {
+            Self::Nothing => Ok(None),
+            Self::Text(text) => {
+                DurationString::deserialize(StrDeserializer::<value::Error>::new(&text))
+                    .map(|duration| Some(duration.0))
+                    .map_err(|_| rule)
+            }
+            _ => Err(rule),
         }
     }
 
@@ -215,6 +244,11 @@ impl Serialize for Encryption {
         map.serialize_entry("encrypt_outgoing", &self.encrypt_outgoing)?;
         map.serialize_entry("verify_incoming", &self.verify_incoming)?;
         map.serialize_entry("accept_v0", &self.accept_v0)?;
+        for (name, time) in
+            [("rotate_every", self.rotate_every), ("grace_period", self.grace_period)]
+        {
+            time.map_or(Ok(()), |time| map.serialize_entry(name, &DurationString(time)))?;
+        }
         map.end()
     }
 }
@@ -246,6 +280,18 @@ mod tests {
             (r#"{"keys": "KEYx"}"#, "`encryption.keys` must be keys"),
             (r#"{"keyring_file": "KEY"}"#, "`encryption.keyring_file` must be the path"),
             (r#"{"keys": ["KEY"], "accept_v0": "KEY"}"#, "`encryption.accept_v0` must be true"),
+            (
+                r#"{"keys": ["KEY"], "rotate_every": "KEY"}"#,
+                "`encryption.rotate_every` must be a duration",
+            ),
+            (
+                r#"{"keys": ["KEY"], "rotate_every": "1d"}"#,
+                "`encryption.rotate_every` needs a `keyring_file`",
+            ),
+            (
+                r#"{"keys": ["KEY"], "grace_period": "1d"}"#,
+                "`encryption.grace_period` needs `rotate_every`",
+            ),
             (r#"{"keys": ["KEY"], "KEY": true}"#, "(a key)"),
         ] {
             let error = read(encryption).unwrap_err();

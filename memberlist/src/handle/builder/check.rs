@@ -29,6 +29,8 @@ pub(crate) fn check<T: Transport>(config: &Config, transport: &T) -> Result<Chec
     let layers = Arc::new(layers(config)?);
     config.validate().map_err(memberlist_protocol::StartError::from)?;
     check_name(&id, transport)?;
+    #[cfg(feature = "encryption")]
+    check_schedule(config)?;
     let assured_packet_bytes = assured(transport)?;
     // Messages for all members must fit into the smallest packets.
     let mut smallest = config.protocol.clone();
@@ -39,6 +41,16 @@ pub(crate) fn check<T: Transport>(config: &Config, transport: &T) -> Result<Chec
         warn!(node = %id, "{warning}");
     }
     Ok(Checked { id, assured_packet_bytes, layers })
+}
+
+/// Checks that a node with a schedule can store new keys.
+#[cfg(feature = "encryption")]
+fn check_schedule(config: &Config) -> Result<(), StartError> {
+    let scheduled = config.encryption.as_ref().filter(|it| it.rotate_every.is_some());
+    let Some(path) = scheduled.and_then(|it| it.keyring_file.clone()) else { return Ok(()) };
+    crate::keys::side_file::HISTORY
+        .check_writable(&path)
+        .map_err(|error| StartError::ReadOnlyKeyring { path, error })
 }
 
 /// The smallest packet size that the protocol supports, in bytes.

@@ -163,24 +163,17 @@ impl Builder {
             rng.random(),
         );
         let shared = Arc::new(Shared { handler, ..shared });
-        let inbox = messages.unwrap_or_else(|| {
-            let (sender, receiver) = mpsc::channel(queue_capacity(&config));
-            let notifying =
-                notify_messages(Messages(receiver), observed.then(|| Arc::clone(&delegate)));
-            tokio::spawn(notifying.instrument(span.clone()));
-            sender
-        });
-        if observed {
-            let notices = shared.hub.subscribe(notice_capacity(&config));
-            tokio::spawn(
-                notify_rest(notices, delegate, Arc::clone(&shared)).instrument(span.clone()),
-            );
-        }
+        let inbox =
+            span.in_scope(|| start_notifying(messages, delegate, observed, &shared, &config));
 
         let server = Server::new(Arc::clone(&shared), inbox.clone(), config.max_inbound_streams);
         let accept = accept_streams(Arc::clone(&transport), server, config.max_inbound_streams);
         let follow = follow_address(Arc::clone(&transport), commands);
+        #[cfg(feature = "encryption")]
+        let (started, schedule) = super::keys::schedule::prepare(&transport, &shared, &config);
         let accepting = async move {
+            #[cfg(feature = "encryption")]
+            let follow = async { tokio::join!(follow, schedule) };
             tokio::join!(accept, follow);
         };
         let accepting = tokio::spawn(accepting.instrument(span.clone()));
@@ -208,9 +201,34 @@ impl Builder {
             seed_tasks: crate::handle::join::tasks::SeedTasks::new(rng.random()).into(),
             config,
         });
+        // The task has ended if the node has.
+        #[cfg(feature = "encryption")]
+        let _ = started.send(Arc::downgrade(&inner));
         inner.use_seeds(inner.config.seeds.clone());
         Ok(Memberlist::of(inner))
     }
+}
+
+/// Starts the tasks that notify the delegate. Returns the queue for received messages.
+fn start_notifying(
+    messages: Option<Inbox>,
+    delegate: Arc<dyn Delegate>,
+    is_observed: bool,
+    shared: &Arc<Shared>,
+    config: &Config,
+) -> Inbox {
+    let inbox = messages.unwrap_or_else(|| {
+        let (sender, receiver) = mpsc::channel(queue_capacity(config));
+        let notifying =
+            notify_messages(Messages(receiver), is_observed.then(|| Arc::clone(&delegate)));
+        tokio::spawn(notifying.in_current_span());
+        sender
+    });
+    if is_observed {
+        let notices = shared.hub.subscribe(notice_capacity(config));
+        tokio::spawn(notify_rest(notices, delegate, Arc::clone(shared)).in_current_span());
+    }
+    inbox
 }
 
 #[cfg(feature = "net")]

@@ -1,42 +1,31 @@
 //! The methods of [`Keys`], which list, install, activate and remove keys on every live member.
 
+mod ask;
+mod rotate;
+pub(super) mod schedule;
 mod survey;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures_util::stream::{self, StreamExt};
-use memberlist_protocol::keys::{self, Rotation, Step};
-use memberlist_protocol::wire::Dialect;
-use memberlist_protocol::{ExchangeError, Member, NodeId, NodeState, Peer, Shown};
+use memberlist_protocol::{NodeState, keys};
 use memberlist_security::{Fingerprint, KeyInfo, SecretKey};
-use memberlist_transport::{Transport, lock};
+use memberlist_transport::Transport;
 
 use super::{Inner, Memberlist};
-use crate::keys::local::{LocalKeys, Rotating};
-use crate::keys::serve::{self, apply, install_by_hand};
-use crate::keys::{
-    CONCURRENCY, HeldKey, KeyAnswer, KeyFailure, KeyReport, KeyRequest, KeysError, report,
-};
+use crate::exchange::shared::Shared;
+use crate::keys::change::apply_by_hand;
+use crate::keys::local::LocalKeys;
+use crate::keys::{HeldKey, KeyAnswer, KeyFailure, KeyReport, KeyRequest, KeysError};
 use crate::layers::SealingKeys;
-use crate::log::macros::warn;
 use crate::metrics::sample::KeyringStatus;
 
-/// The requests of one step, by member.
-type Requests = keys::Requests<SecretKey>;
-
-/// The maximum number of rounds for one request. Later rounds are for members that joined in the meantime.
-const ROUNDS: usize = 3;
-/// The limit of steps in one rotation.
-///
-/// Each step brings the rotation closer to its end, or reports the member that blocks it. A full keyring needs three
-/// steps for each key: retire the key, list it as retired, and remove it.
-const ROTATION_STEPS: usize = 32 + 3 * memberlist_security::MAX_KEYS;
 /// The maximum number of times that the keys are listed until two lists in a row agree.
 const MAX_LISTS: usize = 4;
-/// The delay before a removal if the node does not probe, and so has no probe interval.
-const DEFAULT_STEP_DELAY: Duration = Duration::from_secs(1);
+/// The pause of a rotation if the node does not probe, and so has no probe interval.
+const DEFAULT_PAUSE: Duration = Duration::from_secs(1);
 
 /// The keys of a cluster, managed from one member: see [`Memberlist::keys`](crate::Memberlist::keys).
 ///
@@ -52,10 +41,16 @@ const DEFAULT_STEP_DELAY: Duration = Duration::from_secs(1);
 /// A new key is sent encrypted with the current key. If somebody else may know the current key, replace the keyring
 /// files by hand instead.
 pub struct Keys<'m, T: Transport> {
-    inner: &'m Inner<T>,
+    /// A rotation on a schedule must not keep its node alive.
+    node: Weak<Inner<T>>,
+    transport: &'m T,
+    shared: &'m Shared,
     local: &'m LocalKeys,
     sealing: &'m SealingKeys,
+    /// The time in which messages arrive: the probe interval.
+    pause: Duration,
     forced: bool,
+    grace: Duration,
 }
 
 /// # Keys
@@ -72,13 +67,32 @@ impl<T: Transport> Memberlist<T> {
     /// # Ok(()) }
     /// ```
     pub fn keys(&self) -> Option<Keys<'_, T>> {
-        let Inner { shared, .. } = &*self.inner;
-        let (local, sealing) = shared.keys.as_ref().zip(shared.context.layers.sealing.keys())?;
-        Some(Keys { inner: &self.inner, local, sealing, forced: false })
+        let Inner { transport, shared, config, .. } = &*self.inner;
+        Keys::new(Arc::downgrade(&self.inner), transport, shared, config.protocol.probe_interval)
     }
 }
 
-impl<T: Transport> Keys<'_, T> {
+impl<'m, T: Transport> Keys<'m, T> {
+    fn new(
+        node: Weak<Inner<T>>,
+        transport: &'m T,
+        shared: &'m Shared,
+        probe_interval: Duration,
+    ) -> Option<Self> {
+        let (local, sealing) = shared.keys.as_ref().zip(shared.context.layers.sealing.keys())?;
+        let pause = if probe_interval.is_zero() { DEFAULT_PAUSE } else { probe_interval };
+        Some(Self {
+            node,
+            transport,
+            shared,
+            local,
+            sealing,
+            pause,
+            forced: false,
+            grace: Duration::ZERO,
+        })
+    }
+
     /// Disables the checks of [`activate`](Self::activate) and [`remove`](Self::remove) that keep members
     /// from being cut off.
     ///
@@ -88,12 +102,21 @@ impl<T: Transport> Keys<'_, T> {
         Self { forced: true, ..self }
     }
 
+    /// Makes [`rotate`](Self::rotate) and [`rotate_to`](Self::rotate_to) keep the old keys for this time. Default: zero.
+    ///
+    /// A member that has left, and returns within the grace period, gets the new key. The rotation returns after the
+    /// activation, and one of the members removes the old keys later. That removal is never forced.
+    #[must_use]
+    pub fn with_grace(self, grace: Duration) -> Self {
+        Self { grace, ..self }
+    }
+
     /// Returns the keys of this node, the primary first.
     pub fn local(&self) -> Vec<KeyInfo> {
         self.local.keyring.list()
     }
 
-    /// Returns the age of this node's primary key, and the state of its keyring file.
+    /// Returns the age and the use of this node's primary key, and the state of its keyring file.
     pub fn status(&self) -> KeyringStatus {
         self.local.status()
     }
@@ -127,7 +150,7 @@ impl<T: Transport> Keys<'_, T> {
     /// Returns [`KeyFailure::Refused`] if the keyring is full, and [`KeyFailure::NotSaved`] if its file could not be
     /// written.
     pub async fn install_here(&self, key: SecretKey) -> Result<Vec<HeldKey>, KeyFailure> {
-        install_by_hand(self.local, key).await
+        apply_by_hand(self.local, &KeyRequest::Install(key)).await
     }
 
     /// Makes an installed key the primary key of this node only: see [`install_here`](Self::install_here).
@@ -138,18 +161,18 @@ impl<T: Transport> Keys<'_, T> {
     /// Returns [`KeyFailure::Refused`] if the key is not installed on this node, and [`KeyFailure::NotSaved`] if the
     /// keyring file could not be written.
     pub async fn activate_here(&self, key: Fingerprint) -> Result<Vec<HeldKey>, KeyFailure> {
-        apply(self.local, &KeyRequest::Activate(key.to_bytes(), None)).await
+        apply_by_hand(self.local, &KeyRequest::Activate(key.to_bytes(), None)).await
     }
 
     /// Removes a key from the keyring of this node only: see [`install_here`](Self::install_here).
     ///
-    /// Activate another key on every node first.
+    /// Activate another key on every node first. Unlike [`remove`](Self::remove), this leaves no record of the removal.
     ///
     /// # Errors
     /// Returns [`KeyFailure::Refused`] if the key is the primary key, and [`KeyFailure::NotSaved`] if the keyring file
     /// could not be written.
     pub async fn remove_here(&self, key: Fingerprint) -> Result<Vec<HeldKey>, KeyFailure> {
-        apply(self.local, &KeyRequest::Remove(key.to_bytes(), None)).await
+        apply_by_hand(self.local, &KeyRequest::Remove(key.to_bytes(), None)).await
     }
 
     /// Returns the keys of every live member. A member that cannot save a change counts as a failure.
@@ -186,6 +209,9 @@ impl<T: Transport> Keys<'_, T> {
     /// The key is retired everywhere first, so that no member can activate it in the meantime. Messages that
     /// use the key are dropped after the removal. So wait a moment between the activation of the new key and
     /// this call. Open streams continue.
+    ///
+    /// The members record the removal. A member that returns with the key drops it, and only a new
+    /// [`install`](Self::install) brings it back.
     ///
     /// A [`forced`](Self::forced) removal takes place at once. A member never removes its primary key.
     ///
@@ -227,209 +253,25 @@ impl<T: Transport> Keys<'_, T> {
         key: &Fingerprint,
         fits: impl Fn(&KeyAnswer) -> bool,
     ) -> Result<KeyReport, KeysError> {
-        let mut seen = None;
+        let mut seen = BTreeMap::new();
         for _ in 0..MAX_LISTS {
             let report = self.list_saved().await.check(step, *key, &fits)?;
             let revisions = report.revisions(key);
-            if seen.as_ref() == Some(&revisions) {
+            // A member that has left since the first list does not matter.
+            if revisions.iter().all(|(name, revision)| seen.get(name) == Some(revision)) {
                 return Ok(report);
             }
-            seen = Some(revisions);
-        }
-        Err(KeysError::Unsettled)
-    }
-
-    /// Replaces all keys by a new one of the same size as the primary key.
-    ///
-    /// Returns the fingerprint of the new key and the last answer of each member. After this call, every live
-    /// member has the new key only.
-    ///
-    /// A member without a [`keyring_file`](crate::Encryption::keyring_file) has the new key in memory only.
-    /// If it is restarted with its old key, the others reject it. The log and [`KeyReport::unsaved`] name such members.
-    ///
-    /// # Errors
-    /// The same as for [`rotate_to`](Self::rotate_to). Call this method again to continue with the same key.
-    pub async fn rotate(&self) -> Result<(Fingerprint, KeyReport), KeysError> {
-        let key = self.rotating()?;
-        let name = key.fingerprint();
-        let report = self.rotate_to(key).await?;
-        lock(&self.local.rotating).take_if(|rotating| rotating.key.fingerprint() == name);
-        Ok((name, report))
-    }
-
-    /// Returns the key of an unfinished rotation, or a new one. Two calls at the same time share one key.
-    ///
-    /// An unfinished rotation is not continued if the keys of the cluster were replaced in the meantime, or if the new
-    /// key is being removed.
-    fn rotating(&self) -> Result<SecretKey, KeysError> {
-        let held = self.local();
-        let primary = self.local.keyring.primary();
-        let mut rotating = lock(&self.local.rotating);
-        let wanted = |rotating: &&Rotating| {
-            let name = rotating.key.fingerprint();
-            let retired = held.iter().any(|held| held.fingerprint == name && held.retired);
-            !retired && [rotating.primary, name].contains(&primary)
-        };
-        if let Some(rotating) = rotating.as_ref().filter(wanted) {
-            return Ok(rotating.key.clone());
-        }
-        let size = held.first().map_or(memberlist_security::KeySize::Bits256, |k| k.size);
-        let key = SecretKey::generate(size)?;
-        *rotating = Some(Rotating { key: key.clone(), primary });
-        Ok(key)
-    }
-
-    /// Replaces all keys by the given one.
-    ///
-    /// The rotation has these steps:
-    ///
-    /// 1. Install the key on every live member.
-    /// 2. Activate the key when all members have it.
-    /// 3. Retire the other keys when all members encrypt with the new one.
-    /// 4. Wait for one [`probe_interval`](memberlist_protocol::Config::probe_interval), or 1 s if that is
-    ///    zero. Messages that use the old keys arrive in this time.
-    /// 5. Remove the other keys.
-    ///
-    /// Members that join during the rotation receive the key as well. A rotation that is stopped cuts off no
-    /// member. To continue it, call this method with the same key. If another rotation has retired keys, this
-    /// one waits for it first, for two probe intervals.
-    ///
-    /// # Errors
-    /// - [`KeysError::Incomplete`] if a live member did not carry out a step. The report names the member and
-    ///   the reason. No step is taken that would cut the member off.
-    /// - [`KeysError::WouldLockOut`] if a failed member may lack the new key. The live members then encrypt with the
-    ///   new key, and keep the old ones. A [`forced`](Self::forced) rotation removes them.
-    /// - [`KeysError::Unsettled`] if another rotation reverts steps of this one, or installs another key.
-    ///   This is returned after at most one more interval.
-    /// - [`KeysError::Left`] if this node has left the cluster.
-    pub async fn rotate_to(&self, key: SecretKey) -> Result<KeyReport, KeysError> {
-        let probe_interval = self.inner.config.protocol.probe_interval;
-        let delay = if probe_interval.is_zero() { DEFAULT_STEP_DELAY } else { probe_interval };
-        let name = key.fingerprint();
-        let ended = self.rotate_with(Rotation::new(key, name.to_bytes()), delay).await;
-        if ended == Err(KeysError::Unsettled) {
-            // If both callers repeat their rotations at once, these must not block each other again. So each caller
-            // waits for a different part of the delay, which depends on its key.
-            let [high, low, ..] = name.to_bytes();
-            let share = u32::from(u16::from_be_bytes([high, low]));
-            tokio::time::sleep(delay / (1 << 16) * share).await;
-        }
-        ended
-    }
-
-    async fn rotate_with(
-        &self,
-        mut rotation: Rotation<SecretKey>,
-        delay: Duration,
-    ) -> Result<KeyReport, KeysError> {
-        for _ in 0..ROTATION_STEPS {
-            self.check_present()?;
-            let report = self.list_saved().await.complete("list")?;
-            match rotation.next(&report.table()).map_err(|_| KeysError::Unsettled)? {
-                Step::Done => return Ok(warn_of_lockouts(self.surveyed(report).await)),
-                Step::Look => {}
-                Step::Pause(times) => tokio::time::sleep(delay.saturating_mul(times)).await,
-                Step::Ask(requests) => {
-                    if let Some(KeyRequest::Remove(key, _)) = requests.values().next() {
-                        if !self.may_remove(Fingerprint::from_bytes(*key), &report).await? {
-                            continue;
-                        }
-                    }
-                    let step = requests.values().next().map_or("list", KeyRequest::name);
-                    self.ask(requests).await.complete(step)?;
-                }
-            }
+            seen = revisions;
         }
         Err(KeysError::Unsettled)
     }
 
     /// Fails if this node has left the cluster. Such a node receives no updates, so its list of members is outdated.
     fn check_present(&self) -> Result<(), KeysError> {
-        let own = self.inner.shared.hub.member(self.inner.shared.context.own.as_str());
+        let own = self.shared.hub.member(self.shared.context.own.as_str());
         match own.is_some_and(|own| own.state == NodeState::Left) {
             true => Err(KeysError::Left),
             false => Ok(()),
         }
     }
-
-    /// Sends a request to all live members, and to those that join in the meantime.
-    async fn ask_all(&self, request: &KeyRequest) -> KeyReport {
-        let mut report = KeyReport::default();
-        for _ in 0..ROUNDS {
-            let live = self.live().into_keys();
-            let new = live.filter(|id| !report.answers.contains_key(id));
-            let requests: Requests = new.map(|id| (id, request.clone())).collect();
-            if requests.is_empty() {
-                break;
-            }
-            report.answers.append(&mut self.ask(requests).await.answers);
-        }
-        report.absent = self.absent().await;
-        report
-    }
-
-    /// Sends each request to its member. This node carries out its own request last, so that it can decrypt the
-    /// messages of all others until then.
-    async fn ask(&self, mut requests: Requests) -> KeyReport {
-        let own = &self.inner.shared.context.own;
-        let own_request = requests.remove(own);
-        let mut live = self.live();
-        let asked =
-            requests.into_iter().filter_map(|(id, request)| Some((live.remove(&id)?, request)));
-        let asked: Vec<(Member, KeyRequest)> = asked.collect();
-        let asking = asked.into_iter().map(|(member, request)| async move {
-            let peer = Peer::of(&member.node);
-            let result = self.ask_one(&request, &peer).await;
-            (member.id().clone(), KeyAnswer { addr: member.addr(), result })
-        });
-        let mut answers: BTreeMap<NodeId, KeyAnswer> =
-            stream::iter(asking).buffer_unordered(CONCURRENCY).collect().await;
-        if let Some(request) = own_request {
-            let addr = self.inner.transport.advertise_addr();
-            let result = apply(self.local, &request).await;
-            answers.insert(own.clone(), KeyAnswer { addr, result });
-        }
-        KeyReport { answers, absent: self.absent().await, ..KeyReport::default() }
-    }
-
-    async fn ask_one(&self, request: &KeyRequest, peer: &Peer) -> Result<Vec<HeldKey>, KeyFailure> {
-        let (transport, context) = (&*self.inner.transport, &self.inner.shared.context);
-        match self.inner.shared.dialect_for(peer).await {
-            Ok(Dialect::Native) => {}
-            Ok(Dialect::Hashicorp) => return Err(KeyFailure::NotNative),
-            Err(_closed) => return Err(ExchangeError::Cancelled.into()),
-        }
-        let asked = serve::ask(transport, context, peer, None, None, request).await;
-        if let Err(KeyFailure::Exchange(error)) = &asked {
-            self.inner.shared.count_layer_error(error).await;
-        }
-        asked
-    }
-
-    fn live(&self) -> BTreeMap<NodeId, Member> {
-        let members = self.inner.shared.hub.members();
-        let live = members.iter().filter(|member| member.state.is_live());
-        live.map(|member| (member.id().clone(), member.clone())).collect()
-    }
-
-    /// Returns the members that failed or left, including forgotten ones.
-    ///
-    /// These members miss every change until they return. A member that left may still run, and return with its old
-    /// keys.
-    async fn absent(&self) -> Vec<NodeId> {
-        let gone = self.local.roster.all().await.into_iter().filter(|known| !known.state.is_live());
-        gone.map(|known| known.name).collect::<BTreeSet<_>>().into_iter().collect()
-    }
-}
-
-fn warn_of_lockouts(report: KeyReport) -> KeyReport {
-    if !report.unsaved.is_empty() {
-        let members = report::names(&report.unsaved);
-        warn!(members = %Shown(members), "these members cannot store the new key; a restart locks them out");
-    }
-    if !report.failed.is_empty() {
-        let members = report::names(&report.failed);
-        warn!(members = %Shown(members), "these failed members may lack the new key; they need a copy of the keyring");
-    }
-    report
 }

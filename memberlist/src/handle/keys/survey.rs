@@ -9,37 +9,44 @@ use futures_util::stream::{self, StreamExt};
 use memberlist_protocol::keys::status::Status;
 use memberlist_protocol::{NodeId, NodeState, Peer};
 use memberlist_security::Fingerprint;
-use memberlist_transport::Transport;
+use memberlist_transport::{Transport, lock};
 
 use super::Keys;
+use crate::keys::expected::absent_members;
 use crate::keys::serve::was_never_activated;
-use crate::keys::{CONCURRENCY, HeldKey, KeyFailure, KeyReport, KeysError, status};
+use crate::keys::summary::MAX_NAMES;
+use crate::keys::{CONCURRENCY, HeldKey, KeyAnswer, KeyFailure, KeyReport, KeysError, status};
 
 type Statuses = BTreeMap<NodeId, Result<Option<Status>, KeyFailure>>;
 
 impl<T: Transport> Keys<'_, T> {
     /// Adds the failed members and the unsaved keyrings to a report. Returns the status of each member that has answered.
     pub(super) async fn survey(&self, report: &mut KeyReport) -> Statuses {
-        let mut asked = Vec::new();
-        for (name, answer) in &report.answers {
-            if matches!(answer.result, Ok(_) | Err(KeyFailure::NotSaved(_))) {
-                asked.push((name.clone(), Peer::named(answer.addr, name.clone())));
-            }
-        }
-        let asking = stream::iter(asked)
-            .map(|(name, peer)| async move { (name, self.status_of(&peer).await) });
-        let statuses: Statuses = asking.buffer_unordered(CONCURRENCY).collect().await;
+        let context = &self.shared.context;
+        let asked = report.members_where(has_answered);
+        let answers = self
+            .ask_others(asked.iter(), |_, peer| async move { self.status_of(&peer).await })
+            .await;
+        let mut statuses: Statuses =
+            answers.into_iter().map(|(name, (_, status))| (name, status)).collect();
+        statuses.insert(context.own.clone(), Ok(Some(status::own(self.local).await)));
         let known = || statuses.values().flatten().flatten();
         report.unsaved =
             known().filter(|status| !status.is_saved).map(|status| status.name.clone()).collect();
-        let mut failed: BTreeSet<_> = known().flat_map(|status| status.failed.clone()).collect();
-        for member in self.local.roster.all().await {
-            if member.state == NodeState::Left {
-                failed.remove(&member.name);
-            }
-        }
-        report.failed =
-            failed.into_iter().filter(|name| !report.answers.contains_key(name)).collect();
+        let failed: BTreeSet<_> = known().flat_map(|status| status.failed.clone()).collect();
+        let gone = absent_members(self.local, &[]).await.gone;
+        let may_return = |name: &&NodeId| !report.answers.contains_key(*name);
+        report.failed = failed.difference(&gone).filter(may_return).cloned().collect();
+        let left = self
+            .local
+            .roster
+            .all()
+            .await
+            .into_iter()
+            .filter(|it| it.state == NodeState::Left && it.is_recent);
+        report.left = left.map(|member| member.name).collect::<BTreeSet<_>>().into_iter().collect();
+        let grace = |key| Some((key, lock(&self.local.changes).history.grace_left(&key)?));
+        report.expiring = report.keys().into_keys().filter_map(grace).collect();
         statuses
     }
 
@@ -51,6 +58,11 @@ impl<T: Transport> Keys<'_, T> {
     /// Returns the keys of every live member, also of those that [cannot save](KeyReport::unsaved) them.
     pub async fn list(&self) -> KeyReport {
         let mut report = self.list_saved().await;
+        let answered = report.members_where(has_answered);
+        for (name, summary) in self.exchange_histories(answered.iter(), &[]).await {
+            report.stale.extend(summary.is_stale.then_some(name));
+            report.overdue = report.overdue.or(summary.overdue);
+        }
         for (name, status) in self.survey(&mut report).await {
             let unsaved = report.answers.get_mut(&name).filter(|answer| answer.result.is_err());
             if let (Some(answer), Ok(Some(status))) = (unsaved, status) {
@@ -58,6 +70,28 @@ impl<T: Transport> Keys<'_, T> {
             }
         }
         report
+    }
+
+    /// Lets key changes on all members ignore these failed members, and returns the keys of every live member.
+    ///
+    /// The next rotation locks these members out. Other failed members still keep old keys from being removed. A member
+    /// that returns before the rotation counts again.
+    ///
+    /// # Errors
+    /// - [`KeysError::NotFailed`] if a name is not among the [failed](KeyReport::failed) members. Nothing changes then.
+    /// - [`KeysError::Left`] if this node has left the cluster.
+    pub async fn give_up(&self, names: &[impl AsRef<str>]) -> Result<KeyReport, KeysError> {
+        self.check_present()?;
+        let report = self.surveyed(self.list_saved().await).await;
+        let find = |name: &str| {
+            let found = report.failed.iter().find(|failed| failed.as_str() == name);
+            found.cloned().ok_or_else(|| KeysError::NotFailed(name.to_owned()))
+        };
+        let names = names.iter().map(|name| find(name.as_ref())).collect::<Result<Vec<_>, _>>()?;
+        for names in names.chunks(MAX_NAMES) {
+            self.exchange_histories(report.members_where(has_answered).iter(), names).await;
+        }
+        Ok(self.surveyed(report).await)
     }
 
     /// Checks that the removal of a key locks out no absent member. Returns `false` if a member has joined or returned
@@ -90,7 +124,10 @@ impl<T: Transport> Keys<'_, T> {
 
     /// Returns the seeds at which no member of the report answers. Known addresses need no request.
     async fn silent_seeds(&self, report: &KeyReport) -> Vec<String> {
-        let (mut seeds, mut silent) = self.inner.resolve_seeds().await;
+        let (mut seeds, mut silent) = match self.node.upgrade() {
+            Some(node) => node.resolve_seeds().await,
+            None => Default::default(),
+        };
         let known = self.local.roster.all().await;
         // A name such as `localhost` also has addresses of an IP version that the cluster does not use.
         seeds
@@ -109,16 +146,14 @@ impl<T: Transport> Keys<'_, T> {
     }
 
     async fn status_of(&self, peer: &Peer) -> Result<Option<Status>, KeyFailure> {
-        if peer.name.as_ref() == Some(&self.inner.shared.context.own) {
+        if peer.name.as_ref() == Some(&self.shared.context.own) {
             return Ok(Some(status::own(self.local).await));
         }
-        status::ask(
-            &*self.inner.transport,
-            &self.inner.shared.context,
-            peer,
-            self.local.keyring.primary(),
-            false,
-        )
-        .await
+        status::ask(self.transport, &self.shared.context, peer, self.local.keyring.primary(), false)
+            .await
     }
+}
+
+fn has_answered(answer: &KeyAnswer) -> bool {
+    matches!(answer.result, Ok(_) | Err(KeyFailure::NotSaved(_)))
 }

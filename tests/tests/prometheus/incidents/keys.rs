@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use memberlist::{Builder, Config, Encryption};
-use memberlist_tests::keys::{key, keyring, keys};
+use memberlist_tests::keys::{fingerprint, key, keyring, keys};
 use memberlist_tests::{Cluster, Setup};
 
 use crate::scraper::{Clock, Scraper};
@@ -85,4 +85,32 @@ pub(super) async fn a_key_of_100_days_is_old() -> Scraper {
 
 pub(super) async fn a_key_is_old_while_two_processes_have_one_name() -> Scraper {
     with_old_key(2).await
+}
+
+pub(super) async fn a_key_with_half_of_its_messages_is_worn_out() -> Scraper {
+    let mut scraper = Scraper::new(Clock::Virtual);
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("keys.json");
+    let history = format!("primary {} 60 {}\n", fingerprint(1), (1_u64 << 31) + 1);
+    fs::write(directory.path().join("keys.json.history"), history).unwrap();
+    scraper
+        .joined_with(&Cluster::new(Setup::Memory), 1, |config| config.encryption = in_file(&path))
+        .await;
+    scraper.run(2).await;
+    scraper
+}
+
+/// The second member has no keyring file.
+pub(super) async fn a_rotation_that_a_member_blocks_is_overdue() -> Scraper {
+    let mut scraper = Scraper::new(Clock::Virtual);
+    let directory = tempfile::tempdir().unwrap();
+    let mut scheduled = in_file(&directory.path().join("keys.json"));
+    scheduled.as_mut().unwrap().rotate_every = Some(Duration::from_secs(60));
+    let change = |config: &mut Config| {
+        config.encryption =
+            if config.name.ends_with('0') { scheduled.clone() } else { in_memory(1) };
+    };
+    scraper.joined_with(&Cluster::new(Setup::Memory), 2, change).await;
+    scraper.run(18).await;
+    scraper
 }

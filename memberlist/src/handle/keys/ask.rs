@@ -1,0 +1,169 @@
+//! Sends requests about keys to many members, while members join and leave.
+//!
+//! A member that leaves or fails during its request counts as absent, as if it had done so before the step. The update
+//! about that may arrive after the error of the request, so a request is retried for a while.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::stream::{self, StreamExt};
+use memberlist_protocol::{ExchangeError, Member, NodeId, Peer, keys};
+use memberlist_security::SecretKey;
+use memberlist_transport::Transport;
+use tokio::time::{Instant, sleep};
+
+use super::Keys;
+use crate::keys::change::apply;
+use crate::keys::expected::absent_members;
+use crate::keys::mismatches::Mismatch;
+use crate::keys::summary::Summary;
+use crate::keys::{CONCURRENCY, KeyAnswer, KeyFailure, KeyReport, KeyRequest, serve, spread};
+use crate::stream::refused::Refused;
+
+/// The requests of one step, by member.
+pub(super) type Requests = keys::Requests<SecretKey>;
+
+/// The maximum number of rounds for one request. Later rounds are for members that joined in the meantime.
+const ROUNDS: usize = 3;
+/// The number of probe intervals for which a request to a live member is retried.
+const RETRY_INTERVALS: u32 = 5;
+const RETRIES_PER_INTERVAL: u32 = 4;
+
+impl<T: Transport> Keys<'_, T> {
+    /// Sends a request to all live members, and to those that join in the meantime.
+    pub(super) async fn ask_all(&self, request: &KeyRequest) -> KeyReport {
+        self.ask_each(Requests::new(), request).await
+    }
+
+    /// Sends each request to its member, and the `default` request to all other live members.
+    pub(super) async fn ask_each(&self, mut requests: Requests, default: &KeyRequest) -> KeyReport {
+        let mut report = KeyReport::default();
+        for _ in 0..ROUNDS {
+            let new = self.live().into_keys().filter(|name| !report.answers.contains_key(name));
+            let with_request = |name| {
+                let request = requests.remove(&name).unwrap_or_else(|| default.clone());
+                (name, request)
+            };
+            let round: Requests = new.map(with_request).collect();
+            if round.is_empty() {
+                break;
+            }
+            let mut answered = self.ask(round).await;
+            answered.answers.append(&mut report.answers);
+            report = answered;
+        }
+        report
+    }
+
+    /// Sends each request to its member. This node carries out its own request last, so that it can decrypt the
+    /// messages of all others until then.
+    pub(super) async fn ask(&self, requests: Requests) -> KeyReport {
+        let (context, requests) = (&self.shared.context, &requests);
+        let ask_one = |name: NodeId, peer: Peer| async move {
+            serve::ask(self.transport, context, &peer, None, None, &requests[&name]).await
+        };
+        let answers = self.ask_others(requests.keys(), ask_one).await.into_iter();
+        let mut answers: BTreeMap<_, _> = answers
+            .map(|(name, (peer, result))| (name, KeyAnswer { addr: peer.addr, result }))
+            .collect();
+        if let Some(request) = requests.get(&context.own) {
+            let result = apply(self.local, request).await;
+            answers.insert(
+                context.own.clone(),
+                KeyAnswer { addr: self.transport.advertise_addr(), result },
+            );
+        }
+        KeyReport { answers, absent: self.absent().await, ..KeyReport::default() }
+    }
+
+    /// Exchanges histories with these members, and returns the summaries of those that have answered, and this node's.
+    pub(super) async fn exchange_histories(
+        &self,
+        members: impl Iterator<Item = &NodeId>,
+        give_up: &[NodeId],
+    ) -> BTreeMap<NodeId, Summary> {
+        let context = &self.shared.context;
+        let exchange = |_, peer: Peer| async move {
+            let own = Summary { gone: give_up.to_vec(), ..spread::summary(self.local) };
+            spread::ask(self.transport, context, self.local, &peer, None, own).await
+        };
+        let answers = self.ask_others(members, exchange).await.into_iter();
+        if !give_up.is_empty() {
+            absent_members(self.local, give_up).await;
+        }
+        let others = answers.filter_map(|(name, (_, answer))| Some((name, answer.ok()??)));
+        others.chain([(context.own.clone(), spread::summary(self.local))]).collect()
+    }
+
+    /// Runs a request with each of these members but this node. Omits the members that are no longer live.
+    pub(super) async fn ask_others<R, F: Future<Output = Result<R, KeyFailure>>>(
+        &self,
+        members: impl Iterator<Item = &NodeId>,
+        request: impl Fn(NodeId, Peer) -> F,
+    ) -> BTreeMap<NodeId, (Peer, Result<R, KeyFailure>)> {
+        let members: Vec<_> =
+            members.filter(|name| **name != self.shared.context.own).cloned().collect();
+        let request = &request;
+        let asking = stream::iter(members).map(|name| async move {
+            let answer = tokio::select! {
+                biased;
+                answer = self.ask_with_retries(&name, request) => answer,
+                () = self.until_gone(&name) => None,
+            };
+            Some((name, answer?))
+        });
+        asking.buffer_unordered(CONCURRENCY).filter_map(std::future::ready).collect().await
+    }
+
+    async fn ask_with_retries<R, F: Future<Output = Result<R, KeyFailure>>>(
+        &self,
+        name: &NodeId,
+        request: &impl Fn(NodeId, Peer) -> F,
+    ) -> Option<(Peer, Result<R, KeyFailure>)> {
+        let began = Instant::now();
+        loop {
+            let peer = self.live_peer(name)?;
+            let result = match self.local.roster.may_be_native(&peer).await {
+                true => request(name.clone(), peer.clone()).await,
+                false => Err(KeyFailure::NotNative),
+            };
+            let Err(KeyFailure::Exchange(error)) = &result else { return Some((peer, result)) };
+            self.shared.count_layer_error(error).await;
+            // A member that has just joined with the old key gets the new one this way.
+            if matches!(error, ExchangeError::Refused { message, .. } if Refused::parse(message) == Refused::WrongKey)
+            {
+                self.local.mismatches.push(Mismatch::Rejected(peer.clone()));
+            }
+            if *error == ExchangeError::Cancelled || began.elapsed() >= self.pause * RETRY_INTERVALS
+            {
+                return self.live_peer(name).map(|_| (peer, result));
+            }
+            sleep(self.pause / RETRIES_PER_INTERVAL).await;
+        }
+    }
+
+    async fn until_gone(&self, name: &NodeId) {
+        while self.live_peer(name).is_some() {
+            sleep(self.pause / RETRIES_PER_INTERVAL).await;
+        }
+    }
+
+    fn live_peer(&self, name: &NodeId) -> Option<Peer> {
+        let member =
+            self.shared.hub.member(name.as_str()).filter(|member| member.state.is_live())?;
+        Some(Peer::of(&member.node))
+    }
+
+    pub(super) fn live(&self) -> BTreeMap<NodeId, Member> {
+        let live = self.shared.hub.live_members().into_iter();
+        live.map(|member| (member.id().clone(), member)).collect()
+    }
+
+    /// Returns the members that failed or left, including forgotten ones.
+    ///
+    /// These members miss every change until they return. A member that left may still run, and return with its old
+    /// keys.
+    async fn absent(&self) -> Vec<NodeId> {
+        let gone = self.local.roster.all().await.into_iter().filter(|known| !known.state.is_live());
+        gone.map(|known| known.name).collect::<BTreeSet<_>>().into_iter().collect()
+    }
+}

@@ -1,0 +1,197 @@
+//! Rotations: the choice of the new key, and the rounds that carry out the steps of a [`Rotation`].
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use memberlist_protocol::Shown;
+use memberlist_protocol::keys::{Rotation, Step};
+use memberlist_security::{Fingerprint, SecretKey};
+use memberlist_transport::{Transport, lock};
+
+use super::Keys;
+use super::ask::Requests;
+use crate::keys::local::Rotating;
+use crate::keys::summary::Fate;
+use crate::keys::{KeyReport, KeyRequest, KeysError, change, report};
+use crate::log::macros::warn;
+
+/// The limit of steps in one rotation.
+///
+/// Each step brings the rotation closer to its end, or reports the member that blocks it. A full keyring needs three
+/// steps for each key: retire the key, list it as retired, and remove it.
+const ROTATION_STEPS: usize = 32 + 3 * memberlist_security::MAX_KEYS;
+
+impl<T: Transport> Keys<'_, T> {
+    /// Replaces all keys by a new one of the same size as the primary key.
+    ///
+    /// Returns the fingerprint of the new key and the last answer of each member. After this call, every live
+    /// member has the new key only.
+    ///
+    /// A member without a [`keyring_file`](crate::Encryption::keyring_file) has the new key in memory only.
+    /// If it is restarted with its old key, the others reject it. The log and [`KeyReport::unsaved`] name such members.
+    ///
+    /// # Errors
+    /// The same as for [`rotate_to`](Self::rotate_to). Call this method again to continue with the same key. If
+    /// failed members have blocked the rotation, a call on any member continues it.
+    pub async fn rotate(&self) -> Result<(Fingerprint, KeyReport), KeysError> {
+        let key = self.rotating()?;
+        let name = key.fingerprint();
+        let report = self.rotate_to(key).await?;
+        self.finish_rotating(name);
+        Ok((name, report))
+    }
+
+    pub(super) fn finish_rotating(&self, key: Fingerprint) {
+        lock(&self.local.rotating).take_if(|rotating| rotating.key.fingerprint() == key);
+    }
+
+    /// Returns the key of an unfinished rotation, or a new one. Two calls at the same time share one key.
+    ///
+    /// An unfinished rotation is not continued if the keys of the cluster were replaced in the meantime, or if the new
+    /// key is being removed.
+    pub(super) fn rotating(&self) -> Result<SecretKey, KeysError> {
+        let held = self.local();
+        let primary = self.local.keyring.primary();
+        let is_replaced = |key| lock(&self.local.changes).successors.succeeds(&primary, key);
+        // An operator who forces a rotation may mean to replace the key of the other member's rotation too.
+        if !self.forced && held.iter().any(|held| held.retired && is_replaced(&held.fingerprint)) {
+            return Ok(self.local.keyring.keys().swap_remove(0));
+        }
+        let mut rotating = lock(&self.local.rotating);
+        let wanted = |rotating: &&Rotating| {
+            let name = rotating.key.fingerprint();
+            let retired = held.iter().any(|held| held.fingerprint == name && held.retired);
+            !retired && [rotating.primary, name].contains(&primary)
+        };
+        if let Some(rotating) = rotating.as_ref().filter(wanted) {
+            return Ok(rotating.key.clone());
+        }
+        let size = held.first().map_or(memberlist_security::KeySize::Bits256, |k| k.size);
+        let key = SecretKey::generate(size)?;
+        *rotating = Some(Rotating { key: key.clone(), primary });
+        Ok(key)
+    }
+
+    /// Replaces all keys by the given one.
+    ///
+    /// The rotation has these steps:
+    ///
+    /// 1. Install the key on every live member.
+    /// 2. Activate the key when all members have it.
+    /// 3. Retire the other keys when all members encrypt with the new one.
+    /// 4. Wait for one [`probe_interval`](memberlist_protocol::Config::probe_interval), or 1 s if that is
+    ///    zero. Messages that use the old keys arrive in this time.
+    /// 5. Remove the other keys.
+    ///
+    /// With a [grace period](Self::with_grace), the call returns after step 2.
+    ///
+    /// Members may join and leave during the rotation. A rotation that is stopped cuts off no
+    /// member. To continue it, call this method with the same key. If another rotation has retired keys, this
+    /// one waits for it first, for two probe intervals.
+    ///
+    /// # Errors
+    /// - [`KeysError::Incomplete`] if a live member did not carry out a step. The report names the member and
+    ///   the reason. No step is taken that would cut the member off.
+    /// - [`KeysError::WouldLockOut`] if a failed member may lack the new key. The live members then encrypt with the
+    ///   new key, and keep the old ones. A [`forced`](Self::forced) rotation removes them.
+    /// - [`KeysError::Unsettled`] if another rotation reverts steps of this one, or installs another key.
+    ///   This is returned after at most one more interval.
+    /// - [`KeysError::Left`] if this node has left the cluster.
+    pub async fn rotate_to(&self, key: SecretKey) -> Result<KeyReport, KeysError> {
+        let name = key.fingerprint();
+        let ended = self.take_steps(key, |_| self.grace.is_zero()).await;
+        if ended == Err(KeysError::Unsettled) {
+            // If both callers repeat their rotations at once, these must not block each other again. So each caller
+            // waits for a different part of the delay, which depends on its key.
+            let [high, low, ..] = name.to_bytes();
+            let share = u32::from(u16::from_be_bytes([high, low]));
+            tokio::time::sleep(self.pause / (1 << 16) * share).await;
+        }
+        let mut report = ended?;
+        if !self.grace.is_zero() {
+            self.begin_grace(&report, name, self.grace).await;
+        }
+        self.survey(&mut report).await;
+        if self.grace.is_zero() {
+            warn_of_lockouts(&report);
+        }
+        warn_of_unsaved(&report);
+        Ok(report)
+    }
+
+    /// Makes all members encrypt with the key, and removes the other keys that `removes` accepts.
+    ///
+    /// Each round asks every member once. A member without a step lists its keys, so the answers are the next list.
+    pub(super) async fn take_steps(
+        &self,
+        key: SecretKey,
+        removes: impl Fn(&Fingerprint) -> bool,
+    ) -> Result<KeyReport, KeysError> {
+        let name = key.fingerprint().to_bytes();
+        let mut rotation = Rotation::new(key, name);
+        let mut runs = BTreeMap::new();
+        let mut requests = Requests::new();
+        for _ in 0..ROTATION_STEPS {
+            self.check_present()?;
+            let step = requests.values().next().map_or("list", KeyRequest::name);
+            let report = self
+                .ask_each(std::mem::take(&mut requests), &KeyRequest::List)
+                .await
+                .complete(step)?;
+            for (member, record) in self.live() {
+                let run = record.node.run_id();
+                if runs.insert(member.clone(), run).is_some_and(|before| before != run) {
+                    rotation.note_restart(&member);
+                }
+            }
+            let mut table = report.table();
+            for keys in table.values_mut() {
+                keys.retain(|held| held.id == name || removes(&Fingerprint::from_bytes(held.id)));
+            }
+            match rotation.next(&table).map_err(|_| KeysError::Unsettled)? {
+                Step::Done => return Ok(report),
+                Step::Look => {}
+                Step::Pause(times) => tokio::time::sleep(self.pause.saturating_mul(times)).await,
+                Step::Ask(step) => requests = step,
+            }
+            if let Some(KeyRequest::Remove(key, _)) = requests.values().next() {
+                if !self.may_remove(Fingerprint::from_bytes(*key), &report).await? {
+                    requests.clear();
+                }
+            }
+        }
+        Err(KeysError::Unsettled)
+    }
+
+    /// Begins the grace period of all keys in the report but the new one, and sends that to the members.
+    ///
+    /// A member that misses this exchange has several keys, so it starts one itself.
+    pub(super) async fn begin_grace(&self, report: &KeyReport, new: Fingerprint, grace: Duration) {
+        let mut has_begun = false;
+        for old in report.keys().into_keys().filter(|key| *key != new) {
+            let mut changes = lock(&self.local.changes);
+            has_begun |= changes.history.fate(&old) < Some(Fate::Expiring);
+            changes.history.advance(old, Fate::Expiring, grace);
+            changes.has_unsaved_history = true;
+        }
+        // `save` logs its error, and the status reports it.
+        let _ = change::save(self.local).await;
+        if has_begun {
+            self.exchange_histories(report.answers.keys(), &[]).await;
+        }
+    }
+}
+
+fn warn_of_unsaved(report: &KeyReport) {
+    if !report.unsaved.is_empty() {
+        let members = report::names(&report.unsaved);
+        warn!(members = %Shown(members), "these members cannot store the new key; a restart locks them out");
+    }
+}
+
+fn warn_of_lockouts(report: &KeyReport) {
+    if !report.failed.is_empty() {
+        let members = report::names(&report.failed);
+        warn!(members = %Shown(members), "these failed members may lack the new key; they need a copy of the keyring");
+    }
+}

@@ -1,0 +1,114 @@
+//! The text files beside the keyring file, such as `KEYRING.members`.
+//!
+//! They stand beside the target of a symbolic link, since the link may be lost with a container. Earlier releases wrote
+//! them beside the link, so that place is read too.
+
+use std::fmt::Write;
+use std::io::ErrorKind::{NotFound, PermissionDenied, ReadOnlyFilesystem};
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use memberlist_protocol::NodeId;
+use memberlist_security::KeyringFile;
+use memberlist_transport::RateLimit;
+
+use crate::log::macros::{debug, warn};
+
+/// One kind of file.
+pub(crate) struct SideFile {
+    suffix: &'static str,
+    /// What happens after a restart without the file.
+    loss: &'static str,
+}
+
+pub(super) const MEMBERS: SideFile =
+    SideFile { suffix: ".members", loss: "a rotation may lock out absent members" };
+pub(super) const ROTATION: SideFile = SideFile {
+    suffix: ".rotation",
+    loss: "this node cannot send the new key to returning members",
+};
+pub(crate) const HISTORY: SideFile =
+    SideFile { suffix: ".history", loss: "only other members can report removed keys" };
+
+impl SideFile {
+    fn beside(&self, file: &Path, ending: &str) -> PathBuf {
+        let mut path = file.as_os_str().to_owned();
+        path.push(self.suffix);
+        path.push(ending);
+        path.into()
+    }
+
+    /// Returns the text without a byte-order mark. A missing or unreadable file has none.
+    pub(super) fn read(&self, keyring_file: &Path) -> String {
+        for file in [&KeyringFile::target(keyring_file), keyring_file] {
+            let path = self.beside(file, "");
+            match fs::read(&path) {
+                Ok(bytes) => {
+                    return String::from_utf8_lossy(&bytes).trim_start_matches('\u{feff}').into();
+                }
+                Err(error) if error.kind() == NotFound => {}
+                Err(error) => {
+                    warn!(path = %path.display(), %error, "could not read a file, so {}", self.loss);
+                }
+            }
+        }
+        String::new()
+    }
+
+    /// Replaces the file, or removes it if the text is empty. Logs an error, since the keys work without the file.
+    pub(super) fn write(&self, keyring_file: &Path, text: &str, log_limit: &RateLimit) {
+        let Err(error) = self.replace(keyring_file, text) else { return };
+        let path = self.beside(&KeyringFile::target(keyring_file), "");
+        // The keys come from a secret store, so no rotation depends on the file.
+        if matches!(error.kind(), ReadOnlyFilesystem | PermissionDenied) {
+            debug!(path = %path.display(), %error, "could not write a file");
+        } else if let Some(more) = log_limit.allow() {
+            warn!(path = %path.display(), %error, more, "could not write a file; after a restart, {}", self.loss);
+        }
+    }
+
+    fn replace(&self, keyring_file: &Path, text: &str) -> io::Result<()> {
+        let target = KeyringFile::target(keyring_file);
+        if text.is_empty() {
+            remove(&self.beside(&target, ""))?;
+        } else {
+            let temporary = self.beside(&target, ".new");
+            fs::write(&temporary, text)?;
+            fs::rename(temporary, self.beside(&target, ""))?;
+        }
+        if target == keyring_file { Ok(()) } else { remove(&self.beside(keyring_file, "")) }
+    }
+
+    /// Checks that this process may change the keyring file, and create files beside it.
+    pub(crate) fn check_writable(&self, keyring_file: &Path) -> io::Result<()> {
+        if keyring_file.exists() {
+            // The mode does not stop root, but shows what the operator wants.
+            if fs::metadata(keyring_file)?.permissions().readonly() {
+                return Err(PermissionDenied.into());
+            }
+            fs::OpenOptions::new().write(true).open(keyring_file)?;
+        }
+        let temporary = self.beside(&KeyringFile::target(keyring_file), ".new");
+        fs::write(&temporary, "")?;
+        remove(&temporary)
+    }
+}
+
+fn remove(path: &Path) -> io::Result<()> {
+    fs::remove_file(path)
+        .or_else(|error| if error.kind() == NotFound { Ok(()) } else { Err(error) })
+}
+
+/// Returns the bytes of a name in hexadecimal, since a name may contain spaces and line ends.
+pub(super) fn name_to_hex(name: &NodeId) -> String {
+    let mut text = String::new();
+    // Writing to a string cannot fail.
+    let _ = name.as_str().bytes().try_for_each(|byte| write!(text, "{byte:02x}"));
+    text
+}
+
+pub(super) fn name_from_hex(hex: &str) -> Option<NodeId> {
+    let byte = |at: usize| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok();
+    let bytes = (0..hex.len()).step_by(2).map(byte).collect::<Option<_>>()?;
+    NodeId::new(String::from_utf8(bytes).ok()?.as_str()).ok()
+}

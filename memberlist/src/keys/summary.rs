@@ -1,0 +1,177 @@
+//! The text in which a node stores its [history](super::history), and sends it to members. `docs/WIRE.md` has the format.
+
+use std::fmt;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use memberlist_protocol::NodeId;
+use memberlist_security::Fingerprint;
+
+use super::history::MAX_RECORDS;
+use super::side_file::{name_from_hex, name_to_hex};
+
+/// The maximum number of names of each kind.
+pub(crate) const MAX_NAMES: usize = 256;
+const MAX_LINES: usize = MAX_RECORDS + 2 * MAX_NAMES + 16;
+const MAX_REASON_CHARS: usize = 1000;
+
+/// What the cluster has decided about a key, in the order of a key's life.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Fate {
+    Kept,
+    /// The key is removed after a grace period.
+    Expiring,
+    Removed,
+}
+
+const FATES: [(Fate, &str); 3] =
+    [(Fate::Kept, "kept"), (Fate::Expiring, "expiring"), (Fate::Removed, "removed")];
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Record {
+    pub(super) generation: u32,
+    /// Orders the records of all keys by their time.
+    pub(super) serial: u32,
+    pub(super) fate: Fate,
+    /// The rest of the grace period.
+    pub(super) grace: Duration,
+}
+
+impl Record {
+    pub(super) fn after(self, time: Duration) -> Self {
+        Self { grace: self.grace.saturating_sub(time), ..self }
+    }
+}
+
+/// The use of a primary key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Usage {
+    pub(crate) key: Fingerprint,
+    pub(crate) age: Duration,
+    /// The estimated number of messages that all members have encrypted with the key.
+    pub(crate) messages: u64,
+}
+
+#[derive(Clone, Default, PartialEq, Eq, Debug)]
+pub(crate) struct Summary {
+    pub(crate) records: Vec<(Fingerprint, Record)>,
+    pub(crate) usage: Option<Usage>,
+    /// In the file: the Unix time at which it was written.
+    pub(crate) saved_at: Option<u64>,
+    /// Members that the sender expects only because its last run has listed them.
+    pub(crate) unknown: Vec<NodeId>,
+    /// Members that have left, or that the operator has given up.
+    pub(crate) gone: Vec<NodeId>,
+    /// Whether the sender is about to rotate or remove a key.
+    pub(crate) is_due: bool,
+    /// Whether the sender's keyring file has a removed key.
+    pub(crate) is_stale: bool,
+    /// Why the sender's last attempt has failed.
+    pub(crate) overdue: Option<String>,
+}
+
+impl Summary {
+    /// Reads a text, and skips invalid and unknown lines.
+    pub(crate) fn parse(text: &str) -> Self {
+        let mut summary = Self::default();
+        for line in text.lines().take(MAX_LINES) {
+            summary.read_line(line);
+        }
+        summary
+    }
+
+    fn read_line(&mut self, line: &str) -> Option<()> {
+        let seconds =
+            |word: &str| word.parse::<u32>().ok().map(|it| Duration::from_secs(it.into()));
+        match line.split_whitespace().take(7).collect::<Vec<_>>()[..] {
+            ["key", key, generation, serial, fate, grace] => {
+                let record = Record {
+                    generation: generation.parse().ok()?,
+                    serial: serial.parse().ok()?,
+                    fate: FATES.iter().find(|(_, word)| *word == fate)?.0,
+                    grace: seconds(grace)?,
+                };
+                self.records.push((key.parse().ok()?, record));
+            }
+            ["primary", key, age, messages] => {
+                let key = key.parse().ok()?;
+                self.usage =
+                    Some(Usage { key, age: seconds(age)?, messages: messages.parse().ok()? });
+            }
+            ["saved", time] => self.saved_at = time.parse().ok(),
+            ["unknown", name] => self.unknown.push(name_from_hex(name)?),
+            ["gone", name] => self.gone.push(name_from_hex(name)?),
+            ["due"] => self.is_due = true,
+            ["stale"] => self.is_stale = true,
+            _ => self.overdue = Some(printable(line.strip_prefix("overdue ")?)),
+        }
+        Some(())
+    }
+
+    pub(super) fn time_since_save(&self) -> Duration {
+        let saved_at = self.saved_at.and_then(|at| UNIX_EPOCH.checked_add(Duration::from_secs(at)));
+        saved_at.map_or(Duration::ZERO, whole_minutes_since)
+    }
+}
+
+/// Omits the seconds, which would differ between two runs of a test in virtual time.
+pub(super) fn whole_minutes_since(time: SystemTime) -> Duration {
+    Duration::from_secs(time.elapsed().unwrap_or_default().as_secs() / 60 * 60)
+}
+
+/// Limits a text, and replaces its control characters, since it appears in logs and terminals.
+fn printable(text: &str) -> String {
+    text.chars().take(MAX_REASON_CHARS).map(|it| if it.is_control() { ' ' } else { it }).collect()
+}
+
+impl fmt::Display for Summary {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let seconds = |time: Duration| u32::try_from(time.as_secs()).unwrap_or(u32::MAX);
+        self.saved_at.iter().try_for_each(|time| writeln!(f, "saved {time}"))?;
+        if let Some(Usage { key, age, messages }) = self.usage {
+            writeln!(f, "primary {key} {} {messages}", seconds(age))?;
+        }
+        for (key, Record { generation, serial, fate, grace }) in &self.records {
+            // A grace period is rounded up, so that it is no shorter at other members.
+            let grace = seconds(*grace).saturating_add(u32::from(grace.subsec_nanos() > 0));
+            writeln!(f, "key {key} {generation} {serial} {} {grace}", FATES[*fate as usize].1)?;
+        }
+        for (word, names) in [("unknown", &self.unknown), ("gone", &self.gone)] {
+            names
+                .iter()
+                .take(MAX_NAMES)
+                .try_for_each(|name| writeln!(f, "{word} {}", name_to_hex(name)))?;
+        }
+        for (word, is_set) in [("due", self.is_due), ("stale", self.is_stale)] {
+            if is_set {
+                writeln!(f, "{word}")?;
+            }
+        }
+        self.overdue.iter().try_for_each(|reason| writeln!(f, "overdue {}", printable(reason)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TEXT: &str = "saved 7\nprimary 0000000000000001 60 1000\nkey 0000000000000002 1 9 expiring 30\n\
+        unknown 6120\ngone 62\ndue\nstale\noverdue b has failed\n";
+
+    #[test]
+    fn a_text_is_read_back_also_after_an_editor_has_saved_it() {
+        assert_eq!(Summary::parse(TEXT).to_string(), TEXT);
+        assert_eq!(Summary::parse(&TEXT.replace('\n', "\r\n")).to_string(), TEXT);
+    }
+
+    #[test]
+    fn invalid_lines_are_skipped_and_texts_are_limited() {
+        let invalid = "key 0000000000000002 1 9 lost 30\nprimary 0000000000000001 99999999999 1\ngone 6\nnew 1\n\n";
+        assert_eq!(Summary::parse(invalid), Summary::default());
+        assert_eq!(Summary::parse(&"gone 62\n".repeat(10_000)).gone.len(), MAX_LINES);
+        assert_eq!(Summary::parse("overdue a\x1b[2Jb").overdue.unwrap(), "a [2Jb");
+        assert_eq!(
+            Summary::parse(&format!("saved {}", u64::MAX)).time_since_save(),
+            Duration::ZERO
+        );
+    }
+}

@@ -1,0 +1,276 @@
+//! Rotations on a schedule, and rotations while members come and go. All run in virtual time.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use memberlist::memory::{LinkConfig, MemoryNetwork};
+use memberlist::security::Fingerprint;
+use memberlist::{Bytes, Config, Encryption, Memberlist, StartError};
+use memberlist_tests::key_cluster::KeyCluster;
+use memberlist_tests::keys::{fingerprint, key};
+use rand::rngs::StdRng;
+use rand::seq::{IndexedRandom, IteratorRandom};
+use rand::{RngExt, SeedableRng};
+use tokio::time::{Instant, sleep, sleep_until};
+
+const SECOND: Duration = Duration::from_secs(1);
+const MINUTE: Duration = Duration::from_secs(60);
+const INTERVAL: Duration = Duration::from_secs(600);
+
+fn scheduled(config: &mut Config) {
+    config.encryption.as_mut().unwrap().rotate_every = Some(INTERVAL);
+}
+
+async fn until_replaced(cluster: &KeyCluster, old: Fingerprint, seconds: u64) -> Fingerprint {
+    let first = *cluster.nodes.keys().next().unwrap();
+    let is_replaced = || cluster.all_hold(&[cluster.held(first)[0], old]);
+    cluster.until("the key is replaced", seconds, is_replaced).await;
+    cluster.held(first)[0]
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_that_returns_within_the_grace_period_gets_the_new_key() {
+    let mut cluster = KeyCluster::new(1, scheduled).with_members(4).await;
+    sleep(INTERVAL - MINUTE).await;
+    assert!(cluster.all_hold(&[fingerprint(1)]));
+    cluster.stop(3).await;
+    let new = until_replaced(&cluster, fingerprint(1), 90).await;
+    sleep(INTERVAL / 2 - MINUTE / 2).await;
+    cluster.start(3).await;
+    cluster.until_whole().await;
+    cluster.until("the old key is removed", 60, || cluster.all_hold(&[new])).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn another_member_continues_with_the_same_key_and_reports_who_blocks_it() {
+    let mut cluster = KeyCluster::new(1, scheduled).with_members(5).await;
+    cluster.network.set_default_link(LinkConfig { delay: SECOND / 20, ..LinkConfig::default() });
+    cluster.until("the key is installed", 700, || cluster.held(1).len() == 2).await;
+    let new = cluster.held(1)[1];
+    cluster.crash(0).await;
+    assert_eq!(until_replaced(&cluster, fingerprint(1), 120).await, new);
+    sleep(INTERVAL * 5).await;
+    assert!(cluster.all_hold(&[new, fingerprint(1)]));
+    let reporting: Vec<_> =
+        (1..5).filter(|i| cluster.keys(*i).status().overdue.is_some()).collect();
+    assert_eq!(reporting, [1]);
+    let overdue = cluster.keys(4).list().await.overdue.unwrap();
+    assert!(overdue.contains("failed members n000"), "{overdue}");
+    cluster.keys(4).give_up(&["n000"]).await.unwrap();
+    until_replaced(&cluster, new, 120).await;
+    cluster.until("the report ends", 10, || cluster.keys(1).status().overdue.is_none()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_count_of_the_whole_cluster_starts_a_rotation_and_that_of_one_busy_member_does_not() {
+    for (counts, is_replaced) in [([1_u64 << 30; 3], true), ([0, 0, 1 << 31], false)] {
+        let mut cluster = KeyCluster::new(1, scheduled).with_members(3).await;
+        for (i, count) in counts.into_iter().enumerate() {
+            cluster.crash(i).await;
+            fs::write(
+                cluster.file(i).with_extension("history"),
+                format!("primary {} 0 {count}", fingerprint(1)),
+            )
+            .unwrap();
+            cluster.start(i).await;
+            cluster.until_whole().await;
+        }
+        sleep(MINUTE).await;
+        assert_eq!(cluster.held(0)[0] != fingerprint(1), is_replaced, "{counts:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_schedule_is_refused_with_a_read_only_keyring_file() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("ring");
+    let mut config = Config::lan("a");
+    config.encryption = Some(Encryption::from_file(&path, vec![key(1)]).unwrap());
+    scheduled(&mut config);
+    let mut permissions = fs::metadata(&path).unwrap().permissions();
+    permissions.set_readonly(true);
+    fs::set_permissions(&path, permissions).unwrap();
+    let transport = MemoryNetwork::new(1).bind(KeyCluster::addr(0)).unwrap();
+    let error = Memberlist::start(transport, config).await.unwrap_err();
+    assert!(matches!(error, StartError::ReadOnlyKeyring { .. }), "{error}");
+}
+
+/// Rotates a WAN cluster three times, while a member leaves and another joins every 4 s.
+async fn rotate_with_churn(members: usize) {
+    let wan = |config: &mut Config| config.protocol = Config::wan("").protocol;
+    let mut cluster = KeyCluster::new(1, wan).with_members(members).await;
+    cluster
+        .network
+        .set_default_link(LinkConfig { delay: Duration::from_millis(75), ..LinkConfig::default() });
+    let mut next = members;
+    for round in 0..3 {
+        let first = cluster.nodes[&0].clone();
+        let began = Instant::now();
+        let rotation =
+            tokio::spawn(async move { (first.keys().unwrap().rotate().await, began.elapsed()) });
+        while !rotation.is_finished() {
+            fs::copy(cluster.file(0), cluster.file(next)).unwrap();
+            cluster.start(next).await;
+            let leaving = cluster.nodes.remove(&(next + 2 - members)).unwrap();
+            tokio::spawn(async move { leaving.leave(MINUTE).await.unwrap() });
+            next += 1;
+            sleep(SECOND * 4).await;
+        }
+        let (ended, took) = rotation.await.unwrap();
+        let (new, _) = ended.unwrap_or_else(|error| panic!("round {round}: {error}"));
+        assert!(took < SECOND * 30, "round {round} took {took:?}");
+        cluster.until_whole().await;
+        cluster.until("all have only the new key", 60, || cluster.all_hold(&[new])).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_rotation_finishes_while_members_join_and_leave() {
+    rotate_with_churn(30).await;
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "takes minutes: .ci/full keys"]
+async fn a_rotation_of_500_members_finishes_while_members_join_and_leave() {
+    rotate_with_churn(500).await;
+}
+
+/// A cluster with a schedule, its faults, and the messages between its members.
+struct Unattended {
+    cluster: KeyCluster,
+    rng: StdRng,
+    next_member: usize,
+    acknowledged: BTreeSet<Bytes>,
+    received: Arc<Mutex<BTreeSet<Bytes>>>,
+    sending: tokio::task::JoinSet<Option<Bytes>>,
+    primaries: BTreeSet<Fingerprint>,
+}
+
+impl Unattended {
+    async fn start(&mut self, i: usize) {
+        let mut messages = self.cluster.start(i).await;
+        let received = Arc::clone(&self.received);
+        tokio::spawn(async move {
+            while let Some(message) = messages.next().await {
+                received.lock().unwrap().insert(message.payload);
+            }
+        });
+    }
+
+    /// Lets time pass, while members send reliable messages.
+    async fn run_for(&mut self, time: Duration) {
+        let end = Instant::now() + time;
+        while Instant::now() < end {
+            let pair = self.cluster.nodes.values().sample(&mut self.rng, 2);
+            let (from, to) = (pair[0].clone(), pair[1].name().to_owned());
+            let payload = Bytes::from(self.rng.random::<u64>().to_string());
+            self.sending.spawn(async move {
+                from.send_reliable(&to, payload.clone()).await.ok().map(|()| payload)
+            });
+            while let Some(sent) = self.sending.try_join_next() {
+                self.acknowledged.extend(sent.unwrap());
+            }
+            // The old key, and a new one from each side of a partition.
+            let longest = self.cluster.nodes.keys().map(|i| self.cluster.held(*i).len()).max();
+            assert!(longest <= Some(4), "a keyring has {longest:?} keys");
+            sleep_until(end.min(Instant::now() + SECOND * 2)).await;
+        }
+    }
+
+    /// Causes one fault and repairs it. A member that has left returns within the grace period.
+    async fn disturb(&mut self) {
+        let victim = *self.cluster.nodes.keys().choose(&mut self.rng).unwrap();
+        let time = SECOND * *[1, 20, 100, 240].choose(&mut self.rng).unwrap();
+        match self.rng.random_range(0..4) {
+            0 => {
+                let addrs = self.cluster.nodes.keys().map(|i| KeyCluster::addr(*i));
+                let (one, other): (Vec<_>, Vec<_>) = addrs.partition(|_| self.rng.random());
+                self.cluster.network.partition(&one, &other);
+                self.run_for(time).await;
+                self.cluster.network.heal();
+            }
+            // A new member with a copy of a current keyring replaces one that is no seed.
+            1 if victim > 1 => {
+                fs::copy(self.cluster.file(victim), self.cluster.file(self.next_member)).unwrap();
+                self.start(self.next_member).await;
+                self.next_member += 1;
+                self.cluster.stop(victim).await;
+            }
+            kind => {
+                match kind {
+                    2 => self.cluster.stop(victim).await,
+                    _ => self.cluster.crash(victim).await,
+                }
+                self.run_for(time).await;
+                self.start(victim).await;
+            }
+        }
+        self.cluster.until_whole().await;
+        let pause = SECOND * self.rng.random_range(1..120);
+        self.run_for(pause).await;
+    }
+}
+
+async fn run_unattended(seed: u64, members: usize, rotations: usize) {
+    let mut run = Unattended {
+        cluster: KeyCluster::new(seed, scheduled),
+        rng: StdRng::seed_from_u64(seed),
+        next_member: members,
+        acknowledged: BTreeSet::new(),
+        received: Arc::default(),
+        sending: Default::default(),
+        primaries: BTreeSet::new(),
+    };
+    run.cluster
+        .network
+        .set_default_link(LinkConfig { delay: SECOND / 25, ..LinkConfig::default() });
+    for i in 0..members {
+        run.start(i).await;
+    }
+    run.cluster.until_whole().await;
+    let began = Instant::now();
+    while run.primaries.len() <= rotations {
+        run.primaries.insert(run.cluster.held(0)[0]);
+        run.disturb().await;
+        let allowed = INTERVAL.mul_f64(1.1 * run.primaries.len() as f64 + 1.0);
+        assert!(
+            began.elapsed() < allowed,
+            "seed {seed}: only {} keys in {:?}",
+            run.primaries.len(),
+            began.elapsed()
+        );
+    }
+    assert!(
+        began.elapsed() > INTERVAL.mul_f64(0.9 * rotations as f64),
+        "seed {seed}: too many rotations"
+    );
+    run.run_for(MINUTE).await;
+    let received = run.received.lock().unwrap();
+    assert!(
+        run.acknowledged.len() > 100 * rotations,
+        "seed {seed}: {} messages",
+        run.acknowledged.len()
+    );
+    assert!(run.acknowledged.is_subset(&received), "seed {seed}: an acknowledged message was lost");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_schedule_locks_out_no_member_under_churn_partitions_and_restarts() {
+    run_unattended(0, 5, 4).await;
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "takes minutes: .ci/full keys"]
+async fn thirty_members_rotate_sixty_times() {
+    run_unattended(1, 30, 60).await;
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "takes minutes: .ci/full keys"]
+async fn many_seeds_of_a_schedule() {
+    for seed in 2..std::env::var("SCHEDULES").map_or(20, |seeds| seeds.parse().unwrap()) {
+        run_unattended(seed, 3 + seed as usize % 5, 10).await;
+    }
+}
