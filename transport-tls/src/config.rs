@@ -16,8 +16,10 @@ use rustls::{CipherSuite, ClientConfig, RootCertStore, ServerConfig};
 
 use crate::formats::{self, Input};
 use crate::own::{Own, put_own_certificate_first, unsupported_form};
+use crate::revocation::Revocations;
 use crate::roots::Roots;
 use crate::verify::{ClusterVerifier, name_of};
+use crate::x509::Certificate;
 use crate::{TlsError, TlsFiles};
 
 /// The application protocol that both ends must support (RFC 7301). Its number increases with each incompatible
@@ -90,12 +92,19 @@ impl TlsConfig {
         let chain = formats::certificates(cert)?;
         let private_key = formats::private_key(key)?;
         let unusable = |source| TlsError::Ca { what: ca.0.to_owned(), source };
-        let roots = Roots::from_certificates(formats::certificates(ca)?).map_err(unusable)?;
-        let mut verifier = ClusterVerifier::new(roots, &Arc::new(provider()))?;
-        verifier.add_revocation_lists(ca.0, formats::bundled_revocation_lists(ca)?)?;
+        let cas = formats::certificates(ca)?;
+        let roots = Roots::from_certificates(&cas).map_err(unusable)?;
+        // `roots` has parsed all CAs, so they keep their positions.
+        let known: Vec<_> =
+            cas.iter().chain(&chain).filter_map(|it| Certificate::parse(it)).collect();
+        let provider = Arc::new(provider());
+        let mut revocations = Revocations::new(provider.signature_verification_algorithms.all);
+        revocations.add(ca.0, formats::bundled_revocation_lists(ca)?, &known)?;
         if let Some(crl) = crl {
-            verifier.add_revocation_lists(crl.0, formats::revocation_lists(crl)?)?;
+            revocations.add(crl.0, formats::revocation_lists(crl)?, &known)?;
         }
+        let roots = roots.with_revoked(revocations.find_revoked(&known));
+        let verifier = ClusterVerifier::new(roots, revocations, &provider)?;
         Self::from_parts([cert.0, key.0, ca.0], chain, private_key, verifier)
     }
 
@@ -120,7 +129,9 @@ impl TlsConfig {
         roots: RootCertStore,
     ) -> Result<Self, TlsError> {
         let names = ["the certificate", "the key", "the CA"];
-        let verifier = ClusterVerifier::new(Roots::without_dates(roots), &Arc::new(provider()))?;
+        let provider = Arc::new(provider());
+        let revocations = Revocations::new(provider.signature_verification_algorithms.all);
+        let verifier = ClusterVerifier::new(Roots::without_dates(roots), revocations, &provider)?;
         Self::from_parts(names, chain, key, verifier)?.check_form()
     }
 
@@ -153,8 +164,7 @@ impl TlsConfig {
             .with_client_auth_cert(chain.clone(), key)
             .map_err(unusable)?;
         let tls = Self::from_rustls(server, client)?;
-        let (what, ca) = (cert_name.to_owned(), ca_name.to_owned());
-        let own = Some(Arc::new(Own { what, chain, ca, verifier }));
+        let own = Some(Arc::new(Own::new(cert_name, chain, ca_name, verifier)));
         Ok(Self { own_name, checks_server_name: false, secret: Some(secret), own, ..tls })
     }
 

@@ -4,7 +4,7 @@ use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 
 use crate::TlsError;
-use crate::roots::take;
+use crate::x509::take;
 
 /// The name of an input for errors, and its bytes.
 pub(crate) type Input<'a> = (&'a str, &'a [u8]);

@@ -16,8 +16,10 @@ mod own;
 #[cfg(feature = "quic")]
 mod quic;
 mod reload;
+mod revocation;
 mod roots;
 mod verify;
+mod x509;
 
 pub use config::{ALPN, TlsConfig};
 #[cfg(feature = "dev-certs")]

@@ -19,14 +19,22 @@ pub(crate) struct Own {
     /// The source of the CAs, as in [`TlsError::Expired`].
     pub(crate) ca: String,
     pub(crate) verifier: ClusterVerifier,
+    /// The dates of the certificate, and the period in which all its issuers are valid.
+    pub(crate) dates: [Validity; 2],
 }
 
 impl Own {
-    /// Returns the dates of the certificate, and the period in which all its issuers are valid.
-    pub(crate) fn dates(&self) -> [Validity; 2] {
-        let mut dates = self.chain.iter().filter_map(Validity::of);
+    pub(crate) fn new(
+        what: &str,
+        chain: Vec<CertificateDer<'static>>,
+        ca: &str,
+        verifier: ClusterVerifier,
+    ) -> Self {
+        let mut dates = chain.iter().filter_map(Validity::of);
         let own = dates.next().unwrap_or(Validity::ALWAYS);
-        [own, dates.fold(self.verifier.roots().dates_for(&self.chain), Validity::overlap)]
+        let of_ca = verifier.roots().dates_for(&chain, verifier.algorithms());
+        let dates = [own, dates.fold(of_ca, Validity::overlap)];
+        Self { what: what.to_owned(), chain, ca: ca.to_owned(), verifier, dates }
     }
 
     pub(crate) fn check(&self, now: UnixTime) -> Result<(), TlsError> {
@@ -47,7 +55,7 @@ impl Own {
     fn explain(&self, error: Error, now: UnixTime) -> TlsError {
         use CertificateError::{Expired, ExpiredContext, NotValidYet, NotValidYetContext};
         let what = self.what.clone();
-        let [own, issuers] = self.dates();
+        let [own, issuers] = self.dates;
         if let Some(why) = unsupported_form(&error) {
             return TlsError::Unsupported { what, why };
         }
@@ -66,10 +74,6 @@ impl Own {
                 let why = alerts::reason(AlertDescription::from(error).into());
                 TlsError::Rejected { what, why: why.unwrap_or("it is invalid") }
             }
-            Error::InvalidCertRevocationList(_) => TlsError::Unsupported {
-                what: format!("the revocation list for {what}"),
-                why: "it has no valid signature of the CA; create it again with the CA's key",
-            },
             source => TlsError::Certificate { what: format!("{what} and {}", self.ca), source },
         }
     }

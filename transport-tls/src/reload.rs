@@ -70,6 +70,7 @@ struct State {
     /// The result of the last check of the own certificate, and whether its dates were valid then.
     checked: Option<(Option<String>, bool)>,
     warned_at: Option<Instant>,
+    has_checked_lists: bool,
     rejections: VecDeque<(IpAddr, String, Instant)>,
 }
 
@@ -236,7 +237,7 @@ impl Reloader {
         let mut state = lock(&self.0.state);
         let tls = self.current()?;
         let mut status = CertificateStatus::default();
-        if let Some([own, issuers]) = tls.own.as_ref().map(|own| own.dates()) {
+        if let Some([own, issuers]) = tls.own.as_ref().map(|own| own.dates) {
             status.expires_at = own.end();
             status.ca_expires_at = issuers.end();
             let is_valid = own.overlap(issuers).contains(UnixTime::now());
@@ -252,9 +253,21 @@ impl Reloader {
     }
 
     /// Warns, at most once an hour, if the certificate is invalid or expires soon. Transports call this periodically.
+    ///
+    /// The first call after a load also warns of revocation lists of unknown CAs.
     pub fn log_warnings(&self) {
         let Some(own) = self.current().and_then(|tls| tls.own) else { return };
-        let mut dates = own.dates().into_iter().zip(["the certificate", "the CA"]);
+        if !std::mem::replace(&mut lock(&self.0.state).has_checked_lists, true) {
+            for list in &own.verifier.revocations().of_unknown_cas {
+                warn!(
+                    target: "memberlist",
+                    "{list} is not signed by a CA in {}, so it has no effect unless peers present its CA as an \
+                     intermediate; remove the list, or add its CA",
+                    own.ca
+                );
+            }
+        }
+        let mut dates = own.dates.into_iter().zip(["the certificate", "the CA"]);
         let expiry = dates.find_map(|(dates, what)| {
             let end = dates.end().filter(|_| dates.ends_soon(UnixTime::now()))?;
             Some(format!(

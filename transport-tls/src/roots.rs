@@ -5,11 +5,12 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::pki_types::{CertificateDer, TrustAnchor, UnixTime};
 use rustls::{CertificateError, Error, RootCertStore};
 
-/// The tags of the DER elements (X.680 section 8.4) before and in a certificate's dates.
-const VERSION: u8 = 0xa0;
+use crate::x509::{Algorithms, Certificate, take};
+
+/// The tags of the DER elements (X.680 section 8.4) in a certificate's dates.
 const UTC_TIME: u8 = 0x17;
 const GENERALIZED_TIME: u8 = 0x18;
 
@@ -24,28 +25,31 @@ pub(crate) struct Roots {
     all: Arc<RootCertStore>,
     /// The dates of the CAs, in the same order as `all`.
     dates: Vec<Validity>,
+    /// Whether the CAs are revoked, in the same order.
+    revoked: Vec<bool>,
 }
 
 impl Roots {
     /// Reads the dates of the certificates.
     ///
-    /// If a certificate cannot be read.
+    /// # Errors
+    /// Fails if a certificate cannot be read.
     pub(crate) fn from_certificates(
-        certificates: Vec<CertificateDer<'static>>,
+        certificates: &[CertificateDer<'static>],
     ) -> Result<Self, Error> {
         let mut all = RootCertStore::empty();
         let mut dates = Vec::new();
         for certificate in certificates {
-            dates.push(Validity::of(&certificate).ok_or(CertificateError::BadEncoding)?);
-            all.add(certificate)?;
+            dates.push(Validity::of(certificate).ok_or(CertificateError::BadEncoding)?);
+            all.add(certificate.clone())?;
         }
-        Ok(Self { all: Arc::new(all), dates })
+        Ok(Self { all: Arc::new(all), revoked: vec![false; dates.len()], dates })
     }
 
     /// Uses trust anchors, which have no dates. They are trusted forever.
     pub(crate) fn without_dates(anchors: RootCertStore) -> Self {
         let dates = vec![Validity::ALWAYS; anchors.len()];
-        Self { all: Arc::new(anchors), dates }
+        Self { all: Arc::new(anchors), revoked: vec![false; dates.len()], dates }
     }
 
     pub(crate) fn all(&self) -> &Arc<RootCertStore> {
@@ -56,13 +60,33 @@ impl Roots {
         self.dates.iter().all(|dates| dates.has_expired(now))
     }
 
-    /// Returns the dates of the CA of this chain. Of several such CAs, the one that expires last counts.
-    pub(crate) fn dates_for(&self, chain: &[CertificateDer<'_>]) -> Validity {
-        let issuers: Vec<_> =
-            chain.iter().filter_map(issuer_and_dates).map(|(name, _)| name).collect();
+    /// Marks the CAs that are revoked. `revoked` begins with one value for each CA.
+    pub(crate) fn with_revoked(self, revoked: Vec<bool>) -> Self {
+        Self { revoked, ..self }
+    }
+
+    /// Returns the CAs that are currently valid and not revoked.
+    pub(crate) fn unrevoked(&self, now: UnixTime) -> Vec<TrustAnchor<'static>> {
+        let cas = self.all.roots.iter().zip(&self.dates).zip(&self.revoked);
+        let cas = cas.filter(|((_, dates), is_revoked)| dates.contains(now) && !**is_revoked);
+        cas.map(|((anchor, _), _)| anchor.clone()).collect()
+    }
+
+    /// Returns the dates of the CA whose key has signed this chain. Of several such CAs, the one that expires last counts.
+    pub(crate) fn dates_for(
+        &self,
+        chain: &[CertificateDer<'_>],
+        algorithms: Algorithms,
+    ) -> Validity {
+        let chain: Vec<_> = chain.iter().filter_map(|der| Certificate::parse(der)).collect();
+        let has_signed = |ca: &TrustAnchor<'_>| {
+            chain
+                .iter()
+                .any(|it| it.is_issued_by(&ca.subject, &ca.subject_public_key_info, algorithms))
+        };
         let anchors = self.all.roots.iter().zip(&self.dates);
-        let matching = anchors.filter(|(anchor, _)| issuers.contains(&anchor.subject.as_ref()));
-        matching
+        anchors
+            .filter(|(anchor, _)| has_signed(anchor))
             .map(|(_, dates)| *dates)
             .max_by_key(|dates| dates.not_after)
             .unwrap_or(Validity::ALWAYS)
@@ -115,7 +139,7 @@ impl Validity {
 
     /// Reads the dates of a certificate (RFC 5280 section 4.1).
     pub(crate) fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
-        let (_, mut validity) = issuer_and_dates(certificate)?;
+        let mut validity = Certificate::parse(certificate)?.validity;
         let not_before = seconds(take(&mut validity)?)?;
         let not_after = seconds(take(&mut validity)?)?;
         Some(Self { not_before, not_after })
@@ -156,44 +180,12 @@ impl Validity {
     }
 }
 
-/// Returns the encoded issuer and validity of a certificate.
-fn issuer_and_dates<'a>(certificate: &'a CertificateDer<'_>) -> Option<(&'a [u8], &'a [u8])> {
-    let (_, mut certificate) = take(&mut certificate.as_ref())?;
-    let (_, mut fields) = take(&mut certificate)?;
-    let (first, _) = take(&mut fields)?;
-    // The version is optional. Without it, the first field is the serial number.
-    if first == VERSION {
-        take(&mut fields)?;
-    }
-    let _signature = take(&mut fields)?;
-    let (_, issuer) = take(&mut fields)?;
-    let (_, validity) = take(&mut fields)?;
-    Some((issuer, validity))
-}
-
 fn system_time(seconds: i64) -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_secs(seconds.clamp(0, LAST_DATE).unsigned_abs())
 }
 
 fn in_seconds(time: UnixTime) -> i64 {
     i64::try_from(time.as_secs()).unwrap_or(i64::MAX)
-}
-
-/// Reads the next DER element, and returns its tag and contents (X.690 section 8.1).
-pub(crate) fn take<'a>(der: &mut &'a [u8]) -> Option<(u8, &'a [u8])> {
-    let (&[tag, length], rest) = der.split_first_chunk()?;
-    let (length, rest) = if length < 0x80 {
-        (usize::from(length), rest)
-    } else {
-        let (bytes, rest) = rest.split_at_checked(usize::from(length & 0x7f))?;
-        let length = bytes.iter().try_fold(0_usize, |length, byte| {
-            length.checked_mul(256)?.checked_add(usize::from(*byte))
-        })?;
-        (length, rest)
-    };
-    let (contents, rest) = rest.split_at_checked(length)?;
-    *der = rest;
-    Some((tag, contents))
 }
 
 /// Parses `YYMMDDhhmmssZ` or `YYYYMMDDhhmmssZ` (RFC 5280 section 4.1.2.5) to seconds since 1970.

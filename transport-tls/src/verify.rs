@@ -1,24 +1,24 @@
 //! The verification of peers by the cluster's CAs, and the name in a certificate.
 
-use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use memberlist_transport::EcoString;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{WebPkiServerVerifier, verify_server_cert_signed_by_trust_anchor};
+use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{ParsedCertificate, VerifierBuilderError, WebPkiClientVerifier};
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore,
     SignatureScheme,
 };
-use webpki::EndEntityCert;
+use webpki::{EndEntityCert, KeyUsage, VerifiedPath};
 
-use crate::TlsError;
+use crate::revocation::Revocations;
 use crate::roots::Roots;
+use crate::x509::Algorithms;
 
 /// Checks the chain, the dates and the signature of a peer. It does not check the name, since the dialled address
 /// does not determine it. Names are checked after the handshake.
@@ -28,14 +28,7 @@ pub(crate) struct ClusterVerifier {
     provider: Arc<CryptoProvider>,
     /// A verifier that trusts all CAs regardless of their dates. It is used for the other methods of the rustls traits.
     undated: Arc<dyn ClientCertVerifier>,
-    revocations: Vec<RevocationList>,
-}
-
-/// The verifiers for one revocation list. One verifier for all lists would use only one list of each CA.
-#[derive(Clone, Debug)]
-struct RevocationList {
-    clients: Arc<dyn ClientCertVerifier>,
-    servers: Arc<WebPkiServerVerifier>,
+    revocations: Arc<Revocations>,
 }
 
 impl ClusterVerifier {
@@ -45,6 +38,7 @@ impl ClusterVerifier {
     /// Fails if there are no CAs.
     pub(crate) fn new(
         roots: Roots,
+        revocations: Revocations,
         provider: &Arc<CryptoProvider>,
     ) -> Result<Self, VerifierBuilderError> {
         let undated = for_clients(Arc::clone(roots.all()), provider)?;
@@ -52,38 +46,16 @@ impl ClusterVerifier {
             roots: Arc::new(roots),
             provider: Arc::clone(provider),
             undated,
-            revocations: Vec::new(),
+            revocations: Arc::new(revocations),
         })
     }
 
-    /// Rejects the certificates on these lists from now on. `what` is the source of the lists.
-    pub(crate) fn add_revocation_lists(
-        &mut self,
-        what: &str,
-        lists: Vec<CertificateRevocationListDer<'static>>,
-    ) -> Result<(), TlsError> {
-        let roots = self.roots.all();
-        let unsupported = |_| TlsError::Unsupported {
-            what: format!("a revocation list in {what}"),
-            why: "it must be a complete X.509 v2 CRL; with `openssl ca`, set `crlnumber`",
-        };
-        for list in lists {
-            let clients = WebPkiClientVerifier::builder_with_provider(
-                Arc::clone(roots),
-                Arc::clone(&self.provider),
-            );
-            let servers = WebPkiServerVerifier::builder_with_provider(
-                Arc::clone(roots),
-                Arc::clone(&self.provider),
-            );
-            let clients = clients.with_crls([list.clone()]).allow_unknown_revocation_status();
-            let servers = servers.with_crls([list]).allow_unknown_revocation_status();
-            self.revocations.push(RevocationList {
-                clients: clients.build().map_err(unsupported)?,
-                servers: servers.build().map_err(unsupported)?,
-            });
-        }
-        Ok(())
+    pub(crate) fn revocations(&self) -> &Revocations {
+        &self.revocations
+    }
+
+    pub(crate) fn algorithms(&self) -> Algorithms {
+        self.provider.signature_verification_algorithms.all
     }
 
     pub(crate) fn roots(&self) -> &Roots {
@@ -113,7 +85,7 @@ impl ClusterVerifier {
         now: UnixTime,
     ) -> Result<(), Error> {
         let parsed = ParsedCertificate::try_from(leaf)?;
-        let algorithms = self.provider.signature_verification_algorithms.all;
+        let algorithms = self.algorithms();
         self.roots.verify(now, |roots| {
             verify_server_cert_signed_by_trust_anchor(
                 &parsed,
@@ -123,17 +95,7 @@ impl ClusterVerifier {
                 algorithms,
             )
         })?;
-        let any_name = ServerName::from(Ipv4Addr::UNSPECIFIED);
-        self.revocations.iter().try_for_each(|list| {
-            match list.servers.verify_server_cert(leaf, intermediates, &any_name, &[], now) {
-                // rustls checks the name after the revocation.
-                Err(Error::InvalidCertificate(
-                    CertificateError::NotValidForName
-                    | CertificateError::NotValidForNameContext { .. },
-                )) => Ok(()),
-                verified => verified.map(drop),
-            }
-        })
+        self.check_revocations(leaf, intermediates, KeyUsage::server_auth(), now)
     }
 
     fn verify_client(
@@ -148,10 +110,34 @@ impl ClusterVerifier {
             let clients = clients.map_err(|_| CertificateError::UnknownIssuer)?;
             clients.verify_client_cert(leaf, intermediates, now).map(drop)
         })?;
-        let mut lists = self.revocations.iter();
-        lists.try_for_each(|list| {
-            list.clients.verify_client_cert(leaf, intermediates, now).map(drop)
-        })
+        self.check_revocations(leaf, intermediates, KeyUsage::client_auth(), now)
+    }
+
+    /// Fails if each path of an otherwise valid chain contains a revoked certificate.
+    fn check_revocations(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        usage: KeyUsage,
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        if self.revocations.is_empty() {
+            return Ok(());
+        }
+        let leaf = EndEntityCert::try_from(leaf).map_err(|_| CertificateError::BadEncoding)?;
+        let cas = self.roots.unrevoked(now);
+        let check = |path: &VerifiedPath<'_>| self.revocations.check_path(path);
+        leaf.verify_for_usage(
+            self.algorithms(),
+            &cas,
+            intermediates,
+            now,
+            usage,
+            None,
+            Some(&check),
+        )
+        .map(drop)
+        .map_err(|_| CertificateError::Revoked.into())
     }
 }
 
@@ -257,9 +243,10 @@ mod tests {
         let read = |pem: &str| certificates(("a certificate", pem.as_bytes())).unwrap();
         let ca = TlsConfig::cluster_ca().unwrap();
         let chain = read(&ca.issue_for("node", 20 * YEAR).unwrap().cert_pem);
-        let roots = Roots::from_certificates(read(ca.cert_pem())).unwrap();
+        let roots = Roots::from_certificates(&read(ca.cert_pem())).unwrap();
         let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let verifier = ClusterVerifier::new(roots, &provider).unwrap();
+        let revocations = Revocations::new(provider.signature_verification_algorithms.all);
+        let verifier = ClusterVerifier::new(roots, revocations, &provider).unwrap();
         let now = UnixTime::now();
         let later = UnixTime::since_unix_epoch(Duration::from_secs(now.as_secs()) + 10 * YEAR);
         for dialled in [true, false] {

@@ -1,0 +1,118 @@
+//! Revocation lists. A list applies to the certificates of the key that has signed it.
+//!
+//! webpki selects one list by the name of its issuer, which fails if two CAs share a name. It also checks no trust anchor.
+
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
+use webpki::{CertRevocationList, OwnedCertRevocationList, VerifiedPath};
+
+use crate::TlsError;
+use crate::x509::{Algorithms, Certificate, Signed};
+
+#[derive(Debug)]
+struct List {
+    der: CertificateRevocationListDer<'static>,
+    parsed: CertRevocationList<'static>,
+}
+
+/// The revocation lists of a node.
+#[derive(Debug)]
+pub(crate) struct Revocations {
+    lists: Vec<List>,
+    algorithms: Algorithms,
+    /// The lists that no known CA has signed, by their position and source.
+    pub(crate) of_unknown_cas: Vec<String>,
+}
+
+impl Revocations {
+    pub(crate) fn new(algorithms: Algorithms) -> Self {
+        Self { lists: Vec::new(), algorithms, of_unknown_cas: Vec::new() }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.lists.is_empty()
+    }
+
+    /// Adds the lists from the source `what`. `known` has the CAs and this node's chain.
+    ///
+    /// A list of an unknown CA is kept, since a peer may present that CA as an intermediate.
+    pub(crate) fn add(
+        &mut self,
+        what: &str,
+        lists: Vec<CertificateRevocationListDer<'static>>,
+        known: &[Certificate<'_>],
+    ) -> Result<(), TlsError> {
+        for (index, der) in lists.into_iter().enumerate() {
+            let what = format!("revocation list {} in {what}", index + 1);
+            let unsupported = |why| TlsError::Unsupported { what: what.clone(), why };
+            let parsed = OwnedCertRevocationList::from_der(&der).map(CertRevocationList::from);
+            let (parsed, signed) = parsed.ok().zip(Signed::parse(&der)).ok_or_else(|| {
+                unsupported(
+                    "it must be a complete X.509 v2 CRL; with `openssl ca`, set `crlnumber`",
+                )
+            })?;
+            let mut is_known = false;
+            let mut is_damaged = false;
+            for ca in known.iter().filter(|ca| ca.subject == parsed.issuer()) {
+                let verified = signed.is_signed_by(ca.key, self.algorithms);
+                let names_key = ca.key_id().is_some_and(|id| signed.signer_id() == Some(id));
+                is_known |= verified == Some(true);
+                is_damaged |= verified.is_none() || names_key;
+            }
+            if !is_known && is_damaged {
+                return Err(unsupported(
+                    "it has no valid signature of the CA; create it again with the CA's key and SHA-256",
+                ));
+            }
+            self.of_unknown_cas.extend((!is_known).then_some(what));
+            self.lists.push(List { der, parsed });
+        }
+        Ok(())
+    }
+
+    /// Returns whether a list of this key, which has signed the certificate, contains the certificate.
+    fn revokes(&self, certificate: &Certificate<'_>, key: &[u8]) -> bool {
+        let lists = self.lists.iter().filter(|list| list.parsed.issuer() == certificate.issuer);
+        lists
+            .filter(|list| !matches!(list.parsed.find_serial(certificate.serial), Ok(None)))
+            .filter_map(|list| Signed::parse(&list.der))
+            .any(|list| list.is_signed_by(key, self.algorithms) != Some(false))
+    }
+
+    /// Fails if the peer's certificate or one of its intermediate CAs is revoked.
+    pub(crate) fn check_path(&self, path: &VerifiedPath<'_>) -> Result<(), webpki::Error> {
+        let intermediates = path.intermediate_certificates().rev().map(|ca| ca.der());
+        let chain: Vec<CertificateDer<'_>> =
+            intermediates.chain([path.end_entity().der()]).collect();
+        let mut key = path.anchor().subject_public_key_info.as_ref();
+        for der in &chain {
+            let certificate = Certificate::parse(der).ok_or(webpki::Error::BadDer)?;
+            if self.revokes(&certificate, key) {
+                return Err(webpki::Error::CertRevoked);
+            }
+            key = certificate.key;
+        }
+        Ok(())
+    }
+
+    /// Returns for each certificate whether it is revoked, or all its issuers among these certificates are.
+    pub(crate) fn find_revoked(&self, known: &[Certificate<'_>]) -> Vec<bool> {
+        let issuers_of = |certificate: &Certificate<'_>| -> Vec<usize> {
+            let is_issuer = |ca: &Certificate<'_>| {
+                ca.key != certificate.key
+                    && certificate.is_issued_by(ca.subject, ca.key, self.algorithms)
+            };
+            (0..known.len()).filter(|at| is_issuer(&known[*at])).collect()
+        };
+        let issuers: Vec<_> = known.iter().map(issuers_of).collect();
+        let is_listed =
+            |at: usize| issuers[at].iter().any(|ca| self.revokes(&known[at], known[*ca].key));
+        let mut revoked: Vec<_> = (0..known.len()).map(is_listed).collect();
+        while let Some(below) = (0..known.len()).find(|at| {
+            let mut issuers = issuers[*at].iter();
+            !revoked[*at] && issuers.len() > 0 && issuers.all(|ca| revoked[*ca])
+        }) {
+            revoked[below] = true;
+        }
+        revoked
+    }
+}

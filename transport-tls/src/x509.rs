@@ -1,0 +1,127 @@
+//! Reads the fields of certificates and revocation lists (RFC 5280) that webpki does not expose.
+
+use rustls::pki_types::SignatureVerificationAlgorithm;
+
+pub(crate) type Algorithms = &'static [&'static dyn SignatureVerificationAlgorithm];
+
+/// The tags of optional fields.
+const VERSION: u8 = 0xa0;
+const LIST_EXTENSIONS: u8 = 0xa0;
+const CERTIFICATE_EXTENSIONS: u8 = 0xa3;
+const KEY_IDENTIFIER: u8 = 0x80;
+
+/// The object identifiers of extensions.
+const SUBJECT_KEY_IDENTIFIER: &[u8] = &[0x55, 0x1d, 14];
+const AUTHORITY_KEY_IDENTIFIER: &[u8] = &[0x55, 0x1d, 35];
+
+/// A certificate or a revocation list.
+pub(crate) struct Signed<'a> {
+    /// The signed sequence, with its header.
+    data: &'a [u8],
+    fields: &'a [u8],
+    algorithm: &'a [u8],
+    signature: &'a [u8],
+}
+
+impl<'a> Signed<'a> {
+    pub(crate) fn parse(mut der: &'a [u8]) -> Option<Self> {
+        let whole = contents(&mut der)?;
+        let mut rest = whole;
+        let fields = contents(&mut rest)?;
+        let data = &whole[..whole.len() - rest.len()];
+        Some(Self { data, fields, algorithm: contents(&mut rest)?, signature: bits(&mut rest)? })
+    }
+
+    /// Returns whether this key has signed. `None` if the signature's algorithm is not supported.
+    pub(crate) fn is_signed_by(&self, mut key: &[u8], algorithms: Algorithms) -> Option<bool> {
+        let Some((kind, key)) = contents(&mut key).zip(bits(&mut key)) else { return Some(false) };
+        let matching = algorithms.iter().filter(|it| *it.signature_alg_id() == *self.algorithm);
+        let verified = matching.map(|it| {
+            *it.public_key_alg_id() == *kind
+                && it.verify_signature(key, self.data, self.signature).is_ok()
+        });
+        verified.max()
+    }
+
+    /// Returns the contents of an extension's value. `tag` is that of the field with all extensions.
+    fn extension(&self, tag: u8, id: &[u8]) -> Option<&'a [u8]> {
+        let (_, mut field) = elements(self.fields).find(|(found, _)| *found == tag)?;
+        elements(contents(&mut field)?).find_map(|(_, mut extension)| {
+            contents(&mut extension).filter(|found| *found == id)?;
+            contents(&mut elements(extension).last()?.1)
+        })
+    }
+
+    /// Returns the identifier of the key that a revocation list names as its signer.
+    pub(crate) fn signer_id(&self) -> Option<&'a [u8]> {
+        let (tag, id) = take(&mut self.extension(LIST_EXTENSIONS, AUTHORITY_KEY_IDENTIFIER)?)?;
+        (tag == KEY_IDENTIFIER).then_some(id)
+    }
+}
+
+/// The contents of a certificate's fields (section 4.1).
+pub(crate) struct Certificate<'a> {
+    signed: Signed<'a>,
+    pub(crate) serial: &'a [u8],
+    pub(crate) issuer: &'a [u8],
+    pub(crate) validity: &'a [u8],
+    pub(crate) subject: &'a [u8],
+    pub(crate) key: &'a [u8],
+}
+
+impl<'a> Certificate<'a> {
+    pub(crate) fn parse(der: &'a [u8]) -> Option<Self> {
+        let signed = Signed::parse(der)?;
+        let mut fields = elements(signed.fields).skip_while(|(tag, _)| *tag == VERSION);
+        let mut next = || Some(fields.next()?.1);
+        let serial = next()?;
+        let _algorithm = next()?;
+        Some(Self {
+            signed,
+            serial,
+            issuer: next()?,
+            validity: next()?,
+            subject: next()?,
+            key: next()?,
+        })
+    }
+
+    /// Returns whether this CA has issued the certificate. If the signature cannot be checked, the name decides.
+    pub(crate) fn is_issued_by(&self, subject: &[u8], key: &[u8], algorithms: Algorithms) -> bool {
+        self.issuer == subject && self.signed.is_signed_by(key, algorithms) != Some(false)
+    }
+
+    pub(crate) fn key_id(&self) -> Option<&'a [u8]> {
+        self.signed.extension(CERTIFICATE_EXTENSIONS, SUBJECT_KEY_IDENTIFIER)
+    }
+}
+
+fn elements(mut der: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
+    std::iter::from_fn(move || take(&mut der))
+}
+
+fn contents<'a>(der: &mut &'a [u8]) -> Option<&'a [u8]> {
+    Some(take(der)?.1)
+}
+
+/// Reads a bit string of whole bytes.
+fn bits<'a>(der: &mut &'a [u8]) -> Option<&'a [u8]> {
+    contents(der)?.strip_prefix(&[0])
+}
+
+/// Reads the next DER element, and returns its tag and contents (X.690 section 8.1).
+pub(crate) fn take<'a>(der: &mut &'a [u8]) -> Option<(u8, &'a [u8])> {
+    let (&[tag, length], rest) = der.split_first_chunk()?;
+    let (length, rest) = if length < 0x80 {
+        (usize::from(length), rest)
+    } else {
+        let (bytes, rest) = rest.split_at_checked(usize::from(length & 0x7f))?;
+        let length = bytes.iter().try_fold(0_usize, |length, byte| {
+            length.checked_mul(256)?.checked_add(usize::from(*byte))
+        })?;
+        (length, rest)
+    };
+    let (contents, rest) = rest.split_at_checked(length)?;
+    *der = rest;
+    Some((tag, contents))
+}

@@ -1,0 +1,4 @@
+//! Certificates and their files, without a transport.
+
+mod common;
+mod revocation;

@@ -1,0 +1,107 @@
+//! Revocation lists and dates, with intermediate CAs and with CAs of the same name.
+
+use std::fs;
+use std::time::SystemTime;
+
+use memberlist_transport_tls::{Reload, TlsFiles};
+
+use crate::common::{Cert, DAY, Node, accepts, logged};
+
+fn root() -> Cert {
+    Cert::root("cluster CA", DAY * 1000)
+}
+
+#[test]
+fn a_revoked_intermediate_in_the_ca_file_admits_no_node() {
+    let root = root();
+    let good = root.intermediate("good", 2);
+    let bad = root.intermediate("bad", 3);
+    let below = bad.intermediate("below", 4);
+    let list = root.list(&[3]);
+    let ca_file = [&*below.pem, &bad.pem, &good.pem, &root.pem, &list];
+    let tls = good.node(5).trusting(&ca_file);
+    tls.check().unwrap();
+    assert!(accepts(&tls, &[&good.node(3).pem]));
+    assert!(!accepts(&tls, &[&bad.node(6).pem, &bad.pem]));
+    assert!(!accepts(&tls, &[&bad.node(6).pem]));
+    assert!(!accepts(&tls, &[&below.node(6).pem]));
+    let error = bad.node(6).trusting(&ca_file).check().unwrap_err().to_string();
+    assert!(error.contains("it has been revoked"), "{error}");
+}
+
+#[test]
+fn lists_apply_to_intermediates_that_only_the_peer_presents() {
+    let root = root();
+    let good = root.intermediate("issuing", 2);
+    let bad = root.intermediate("issuing", 3);
+    let other = root.intermediate("issuing", 4);
+    let tls = root.node(5).trusting(&[&root.pem, &root.list(&[3]), &good.list(&[7])]);
+    assert!(accepts(&tls, &[&good.node(6).pem, &good.pem]));
+    assert!(accepts(&tls, &[&other.node(7).pem, &other.pem]));
+    assert!(!accepts(&tls, &[&good.node(7).pem, &good.pem]));
+    assert!(!accepts(&tls, &[&bad.node(6).pem, &bad.pem]));
+}
+
+#[test]
+fn a_list_belongs_to_the_key_that_signed_it() {
+    let (old, new) = (root(), root());
+    let lists = [old.list(&[2]), new.list(&[3])];
+    for (lists, has_old, has_new) in
+        [(&lists[..], true, true), (&lists[..1], true, false), (&lists[1..], false, true)]
+    {
+        for own in [&old, &new] {
+            let tls = own.node(9).trusting(&[&old.pem, &new.pem, &lists.concat()]);
+            tls.check().unwrap();
+            assert_eq!(accepts(&tls, &[&old.node(2).pem]), !has_old);
+            assert_eq!(accepts(&tls, &[&new.node(3).pem]), !has_new);
+            assert!(accepts(&tls, &[&old.node(3).pem]) && accepts(&tls, &[&new.node(2).pem]));
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_expiry_is_that_of_the_key_that_signed() {
+    let (old, new) = (Cert::root("cluster CA", DAY), root());
+    for (own, is_soon) in [(&old, true), (&new, false)] {
+        let (_node, reloader) = Node::start(own.node(2).trusting(&[&old.pem, &new.pem]));
+        let expiry = reloader.status().unwrap().ca_expires_at.unwrap();
+        assert_eq!(expiry <= SystemTime::now() + DAY, is_soon);
+        assert_eq!(logged().iter().any(|line| line.contains("the CA of this node")), is_soon);
+    }
+}
+
+#[tokio::test]
+async fn a_list_of_an_unknown_ca_gets_one_warning_for_each_load() {
+    let ca = root();
+    let own = ca.node(2);
+    let (_node, reloader) = Node::start(own.trusting(&[&ca.pem, &ca.list(&[])]));
+    assert_eq!(logged(), [""; 0]);
+    for unknown in [Cert::root("another CA", DAY), root()] {
+        let tls = own.trusting(&[&ca.pem, &ca.list(&[]), &unknown.list(&[2])]);
+        assert_eq!(reloader.reload(tls).unwrap(), Reload::Now);
+        reloader.log_warnings();
+        let lines = logged();
+        assert!(matches!(&lines[..], [line] if line.contains("revocation list 2 in")), "{lines:?}");
+    }
+}
+
+/// To ignore such a list would end its revocations.
+#[test]
+fn a_damaged_list_of_a_trusted_ca_is_an_error() {
+    let ca = root();
+    let own = ca.node(2);
+    let mut list = ca.signed_list(&[3]).der().to_vec();
+    *list.last_mut().unwrap() ^= 1;
+    let dir = tempfile::tempdir().unwrap();
+    let [pem, ca_file, crl] = ["node", "ca", "crl"].map(|name| dir.path().join(name));
+    fs::write(&pem, own.pem + &own.key.serialize_pem()).unwrap();
+    fs::write(&ca_file, &ca.pem).unwrap();
+    let files = TlsFiles::new(&pem, &pem, ca_file).with_crl(&crl);
+    fs::write(&crl, &list).unwrap();
+    let error = files.load().unwrap_err().to_string();
+    assert!(error.contains("no valid signature"), "{error}");
+    for len in 0..list.len() {
+        fs::write(&crl, &list[..len]).unwrap();
+        files.load().unwrap_err();
+    }
+}
