@@ -110,7 +110,8 @@ impl Reloader {
     /// Reloads the files whenever they change, until the transport is dropped. Call this once.
     ///
     /// A change counts when the files have been stable for a second. Errors go to the log and the metrics. Files that
-    /// would [cut off all peers](TlsError::WouldCutOff) wait until no peer is connected.
+    /// cannot be read are retried every second. Files that would [cut off all peers](TlsError::WouldCutOff) wait until
+    /// no peer is connected.
     pub fn watch(&self, files: TlsFiles) {
         self.watch_with(files, drop);
     }
@@ -132,9 +133,12 @@ impl Reloader {
                 let has_changed =
                     now != *reloader.0.loaded.lock().await.as_ref().unwrap_or(&files.at_start);
                 if (has_changed || is_due) && now == before {
+                    let last_error = lock(&reloader.0.state).reload_error.clone();
                     let result = reloader.load(&files, true).await;
                     waits_for_peers = matches!(result, Err(TlsError::WouldCutOff { .. }));
-                    report(result);
+                    if !repeats_read_error(&result, last_error) {
+                        report(result);
+                    }
                 }
                 before = now;
                 sleep(CHECK_INTERVAL).await;
@@ -159,7 +163,9 @@ impl Reloader {
     async fn load(&self, files: &TlsFiles, keeps_peers: bool) -> Result<Reload, TlsError> {
         let mut loaded = self.0.loaded.lock().await;
         let (versions, tls) = self.read(files, |files| (files.versions(), files.load())).await?;
-        *loaded = Some(versions);
+        // A new owner or mode does not change a version. So unread files get versions that differ from all others.
+        let is_unread = matches!(tls, Err(TlsError::Read { .. }));
+        *loaded = Some(if is_unread { Versions::new() } else { versions });
         match tls.and_then(|tls| if keeps_peers { self.check_overlap(tls) } else { Ok(tls) }) {
             Ok(tls) => self.reload(tls),
             Err(error) => self.record(Err(error)),
@@ -213,8 +219,9 @@ impl Reloader {
     }
 
     fn record(&self, result: Result<Reload, TlsError>) -> Result<Reload, TlsError> {
-        lock(&self.0.state).reload_error = result.as_ref().err().map(ToString::to_string);
-        if let Err(error) = &result {
+        let error = result.as_ref().err().map(ToString::to_string);
+        let last_error = std::mem::replace(&mut lock(&self.0.state).reload_error, error.clone());
+        if let Some(error) = error.filter(|_| !repeats_read_error(&result, last_error)) {
             warn!(target: "memberlist", "certificates not reloaded, the current ones stay in use: {error}");
         }
         result
@@ -282,6 +289,11 @@ impl Reloader {
             warn!(target: "memberlist", "{text}");
         }
     }
+}
+
+/// Returns whether a retry has failed like the attempt before it. Such a result is not reported again.
+fn repeats_read_error(result: &Result<Reload, TlsError>, last_error: Option<String>) -> bool {
+    matches!(result, Err(error @ TlsError::Read { .. }) if last_error == Some(error.to_string()))
 }
 
 /// Decides whether and when the new certificates can replace the old ones.

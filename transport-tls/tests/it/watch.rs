@@ -1,0 +1,76 @@
+//! Watched files. The clock is paused, so the watcher's intervals take no time.
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use memberlist_transport_tls::{Reload, Reloader, TlsError, TlsFiles};
+use tokio::sync::mpsc;
+
+use crate::common::{Cert, DAY, Node};
+
+struct Reports(mpsc::UnboundedReceiver<Result<Reload, TlsError>>);
+
+impl Reports {
+    fn watch(reloader: &Reloader, files: &TlsFiles) -> Self {
+        let (sender, reports) = mpsc::unbounded_channel();
+        reloader.watch_with(files.clone(), move |result| drop(sender.send(result)));
+        Self(reports)
+    }
+
+    /// Returns `None` if the watcher reports nothing within a minute.
+    async fn next(&mut self) -> Option<Result<Reload, TlsError>> {
+        tokio::time::timeout(Duration::from_secs(60), self.0.recv()).await.ok()?
+    }
+}
+
+fn write_node(dir: &Path, ca: &Cert, serial: u64) {
+    let node = ca.node(serial);
+    fs::create_dir_all(dir).unwrap();
+    fs::write(dir.join("tls.crt"), &node.pem).unwrap();
+    fs::write(dir.join("tls.key"), node.key.serialize_pem()).unwrap();
+    fs::write(dir.join("ca.crt"), &ca.pem).unwrap();
+}
+
+/// A new mode changes neither the length nor the modification time of a file.
+#[cfg(target_os = "linux")]
+#[test]
+fn read_errors_are_retried_and_reported_once() {
+    use std::os::unix::fs::PermissionsExt;
+
+    // Root can read any file, so the threads that read give up its rights. The call fails for other users.
+    let unprivileged = || _ = rustix::thread::set_thread_uid(rustix::thread::Uid::from_raw(65_534));
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    runtime.enable_time().start_paused(true).on_thread_start(unprivileged);
+    runtime.build().unwrap().block_on(async {
+        let dir = tempfile::tempdir().unwrap();
+        let set_mode = |name: &str, mode| {
+            fs::set_permissions(dir.path().join(name), fs::Permissions::from_mode(mode)).unwrap();
+        };
+        let ca = Cert::root("CA", DAY * 1000);
+        write_node(dir.path(), &ca, 2);
+        for name in [".", "tls.crt", "ca.crt"] {
+            set_mode(name, 0o755);
+        }
+        let [cert, key, ca_file] = ["tls.crt", "tls.key", "ca.crt"].map(|it| dir.path().join(it));
+        let files = TlsFiles::new(cert, key, ca_file);
+        let (_node, reloader) = Node::start(files.load().unwrap());
+        let mut reports = Reports::watch(&reloader, &files);
+        for is_explicit in [false, true] {
+            // The length differs, in case the file system's clock has not advanced.
+            write_node(dir.path(), &ca, if is_explicit { 3 } else { u64::MAX });
+            set_mode("tls.key", 0);
+            let result = match is_explicit {
+                true => reloader.reload_files(&files).await,
+                false => reports.next().await.unwrap(),
+            };
+            assert!(matches!(result, Err(TlsError::Read { .. })), "{result:?}");
+            assert!(reports.next().await.is_none());
+            assert_eq!(crate::common::logged().len(), 1);
+            set_mode("tls.key", 0o644);
+            assert_eq!(reports.next().await.expect("no retry").unwrap(), Reload::Now);
+            assert_eq!(reloader.status().unwrap().reload_error, None);
+            assert!(reports.next().await.is_none());
+        }
+    });
+}
