@@ -39,11 +39,12 @@
 //!   [`memory`] is for tests. [`AnyTransport`] is chosen at run time.
 //!
 //! The [cargo features](guide::first_cluster#cargo-features) `net`, `encryption`, `compression`, `metrics` and
-//! `metrics-0-25` are on by default. `quic`, `tcp`, `dev-certs`, `dns`, `serde` and `typed` are optional.
+//! `metrics-0-25` are on by default. `quic`, `tcp`, `quic-aws-lc-rs`, `tcp-aws-lc-rs`, `dev-certs`, `dns`, `serde` and
+//! `typed` are optional.
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
-#[cfg(any(feature = "net", feature = "tcp", feature = "quic"))]
+#[cfg(any(feature = "net", feature = "_tcp", feature = "_quic"))]
 pub mod any_transport;
 mod blocking;
 mod command;
@@ -75,7 +76,7 @@ pub mod typed;
 pub use self::metrics::sample::Drops;
 #[cfg(feature = "encryption")]
 pub use self::metrics::sample::KeyringStatus;
-#[cfg(any(feature = "net", feature = "tcp", feature = "quic"))]
+#[cfg(any(feature = "net", feature = "_tcp", feature = "_quic"))]
 pub use any_transport::{AnyTransport, TransportConfig, TransportKind};
 pub use bytes::Bytes;
 #[cfg(feature = "encryption")]
@@ -126,12 +127,12 @@ pub use memberlist_transport_net as net;
 
 /// QUIC datagrams and streams on one port, with mutual TLS.
 ///
-#[cfg(feature = "quic")]
+#[cfg(any(feature = "quic", feature = "quic-aws-lc-rs"))]
 #[doc(inline)]
 pub use memberlist_transport_quic as quic;
 
 /// Packets and streams on one TCP port, plain or with mutual TLS.
 ///
-#[cfg(feature = "tcp")]
+#[cfg(any(feature = "tcp", feature = "tcp-aws-lc-rs"))]
 #[doc(inline)]
 pub use memberlist_transport_tcp as tcp;

@@ -7,13 +7,15 @@ use std::time::Duration;
 
 use memberlist_transport::canonical_addr;
 use memberlist_transport::ip::{self, AdvertisedAddr, Local};
+use memberlist_transport_tls::hmac_sha256;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
+use quinn::crypto::{CryptoError, HmacKey};
 use quinn::{
     AsyncUdpSocket, ClientConfig, Endpoint, EndpointConfig, IdleTimeout, MtuDiscoveryConfig,
     ServerConfig, TokioRuntime, TransportConfig, VarInt,
 };
-use ring::hmac;
-use ring::rand::SystemRandom;
+use rand::TryRng;
+use rand::rngs::SysRng;
 use tokio::net::TcpListener;
 
 use crate::socket::{CountingIds, Socket};
@@ -178,21 +180,40 @@ fn endpoint_config(
     addr: SocketAddr,
     counters: &Arc<Counters>,
 ) -> io::Result<EndpointConfig> {
-    let persistent_key = config.tls.persistent_key(addr);
-    let ids = persistent_key.as_ref().map(|key| {
-        let tag = hmac::sign(key, b"connection ids");
-        tag.as_ref().iter().take(8).fold(0, |key, byte| (key << 8) | u64::from(*byte))
+    let secret = config.tls.persistent_secret(addr);
+    let ids = secret.map(|secret| {
+        let tag = hmac_sha256(&secret, b"connection ids");
+        tag.iter().take(8).fold(0, |key, byte| (key << 8) | u64::from(*byte))
     });
-    let reset_key = match persistent_key {
-        Some(key) => key,
-        None => hmac::Key::generate(hmac::HMAC_SHA256, &SystemRandom::new())
-            .map_err(|_| io::Error::other("the operating system returned no random numbers"))?,
-    };
-    let mut endpoint = EndpointConfig::new(Arc::new(reset_key));
+    let mut reset_key = secret.unwrap_or_default();
+    if secret.is_none() {
+        let filled = SysRng.try_fill_bytes(&mut reset_key);
+        filled.map_err(|_| io::Error::other("the operating system returned no random numbers"))?;
+    }
+    let mut endpoint = EndpointConfig::new(Arc::new(ResetKey(reset_key)));
     let counters = Arc::clone(counters);
     endpoint
         .grease_quic_bit(false)
         .min_reset_interval(Duration::from_millis(5))
         .cid_generator(move || Box::new(CountingIds::new(ids, Arc::clone(&counters))));
     Ok(endpoint)
+}
+
+/// The key for stateless resets. quinn accepts the keys of only one library, which other crates' features choose.
+struct ResetKey([u8; 32]);
+
+impl HmacKey for ResetKey {
+    fn sign(&self, data: &[u8], signature: &mut [u8]) {
+        signature.copy_from_slice(&hmac_sha256(&self.0, data));
+    }
+
+    fn signature_len(&self) -> usize {
+        32
+    }
+
+    fn verify(&self, data: &[u8], signature: &[u8]) -> Result<(), CryptoError> {
+        // Signs both sides again, so that the time of the comparison reveals nothing.
+        let sign = |data: &[u8]| hmac_sha256(&self.0, data);
+        (sign(&sign(data)) == sign(signature)).then_some(()).ok_or(CryptoError)
+    }
 }

@@ -17,7 +17,8 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use memberlist_transport::{OpenError, lock};
-use ring::rand::{SecureRandom, SystemRandom};
+use rand::TryRng;
+use rand::rngs::SysRng;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, oneshot};
@@ -111,7 +112,7 @@ impl IdleListener {
         let accepting = async {
             stream.read_u8().await?;
             let mut token = Token::default();
-            let filled = SystemRandom::new().fill(&mut token);
+            let filled = SysRng.try_fill_bytes(&mut token);
             filled.map_err(|_| io::Error::other("the system returned no random numbers"))?;
             let (sender, connected) = oneshot::channel();
             {

@@ -5,7 +5,8 @@ use std::io;
 use std::sync::Mutex;
 
 use memberlist_transport::lock;
-use ring::rand::{SecureRandom, SystemRandom};
+use rand::TryRng;
+use rand::rngs::SysRng;
 use tokio::sync::oneshot;
 
 use crate::error::DialError;
@@ -19,7 +20,7 @@ pub(crate) struct Requests(Mutex<HashMap<Token, oneshot::Sender<Link>>>);
 impl Requests {
     pub(crate) fn add(&self) -> Result<(Token, oneshot::Receiver<Link>), DialError> {
         let mut token = Token::default();
-        let filled = SystemRandom::new().fill(&mut token);
+        let filled = SysRng.try_fill_bytes(&mut token);
         filled.map_err(|_| io::Error::other("the system returned no random numbers"))?;
         let (sender, opened) = oneshot::channel();
         let mut requests = lock(&self.0);

@@ -1,19 +1,18 @@
 //! This node's certificate, and the verification of peers.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
 
 use memberlist_transport::EcoString;
 
-use ring::hmac;
 use rustls::client::Resumption;
-use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::quic::{ClientConnection, ServerConnection, Version};
 use rustls::server::NoServerSessionStorage;
-use rustls::{CipherSuite, ClientConfig, RootCertStore, ServerConfig};
+use rustls::{ClientConfig, RootCertStore, ServerConfig};
 
+use crate::crypto::{hmac_sha256, provider};
 use crate::formats::{self, Input};
 use crate::own::{Own, put_own_certificate_first, unsupported_form};
 use crate::revocation::Revocations;
@@ -41,6 +40,8 @@ const NO_SERVER_NAME: &str = "memberlist.invalid";
 /// - **Extended key usage**: if the node's certificate has one, it must list both `serverAuth` and `clientAuth`.
 /// - **Resumption and 0-RTT** are off. So every connection verifies the current certificates, and no data can be
 ///   replayed.
+/// - **Cryptography**: the provider of rustls that the process has installed when the certificates are loaded. Without
+///   one, the cargo features choose it.
 #[derive(Clone)]
 pub struct TlsConfig {
     server: Arc<ServerConfig>,
@@ -97,7 +98,7 @@ impl TlsConfig {
         // `roots` has parsed all CAs, so they keep their positions.
         let known: Vec<_> =
             cas.iter().chain(&chain).filter_map(|it| Certificate::parse(it)).collect();
-        let provider = Arc::new(provider());
+        let provider = provider();
         let mut revocations = Revocations::new(provider.signature_verification_algorithms.all);
         revocations.add(ca.0, formats::bundled_revocation_lists(ca)?, &known)?;
         if let Some(crl) = crl {
@@ -129,7 +130,7 @@ impl TlsConfig {
         roots: RootCertStore,
     ) -> Result<Self, TlsError> {
         let names = ["the certificate", "the key", "the CA"];
-        let provider = Arc::new(provider());
+        let provider = provider();
         let revocations = Revocations::new(provider.signature_verification_algorithms.all);
         let verifier = ClusterVerifier::new(Roots::without_dates(roots), revocations, &provider)?;
         Self::from_parts(names, chain, key, verifier)?.check_form()
@@ -146,10 +147,10 @@ impl TlsConfig {
             Some(why) => TlsError::Unsupported { what: cert_name.to_owned(), why },
             None => TlsError::Certificate { what: what(), source },
         };
-        let provider = Arc::new(provider());
+        let provider = Arc::clone(verifier.provider());
         put_own_certificate_first(&mut chain, &key, key_name, &provider)?;
         let own_name = chain.first().and_then(name_of);
-        let secret = secret_of(&key);
+        let secret = hmac_sha256(b"memberlist stateless reset", key.secret_der());
         let server = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(unusable)?
@@ -296,12 +297,16 @@ impl TlsConfig {
         &self.client
     }
 
-    /// Derives a key from this node's private key and its address. The node has the same key after a restart. Nodes
+    /// Derives a secret from this node's private key and its address. The node has the same secret after a restart. Nodes
     /// that share a private key have different ones.
-    pub fn persistent_key(&self, addr: std::net::SocketAddr) -> Option<hmac::Key> {
-        let secret = hmac::Key::new(hmac::HMAC_SHA256, &self.secret?);
-        let tag = hmac::sign(&secret, addr.to_string().as_bytes());
-        Some(hmac::Key::new(hmac::HMAC_SHA256, tag.as_ref()))
+    pub fn persistent_secret(&self, addr: SocketAddr) -> Option<[u8; 32]> {
+        Some(hmac_sha256(&self.secret?, addr.to_string().as_bytes()))
+    }
+
+    /// Returns the [`persistent_secret`](Self::persistent_secret) as a key of `ring`.
+    #[cfg(feature = "ring")]
+    pub fn persistent_key(&self, addr: SocketAddr) -> Option<ring::hmac::Key> {
+        Some(ring::hmac::Key::new(ring::hmac::HMAC_SHA256, &self.persistent_secret(addr)?))
     }
 }
 
@@ -312,25 +317,4 @@ impl std::fmt::Debug for TlsConfig {
             .field("binds_names", &self.binds_names)
             .finish_non_exhaustive()
     }
-}
-
-/// Returns the cryptography for all connections. Its first cipher suite has the hash that CPUs compute fastest.
-fn provider() -> CryptoProvider {
-    #[allow(
-        deprecated,
-        reason = "ring has no post-quantum key exchange, but builds with a C compiler alone"
-    )]
-    let mut provider = rustls::crypto::ring::default_provider();
-    provider
-        .cipher_suites
-        .sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
-    provider
-}
-
-fn secret_of(key: &PrivateKeyDer<'_>) -> [u8; 32] {
-    let purpose = hmac::Key::new(hmac::HMAC_SHA256, b"memberlist stateless reset");
-    let tag = hmac::sign(&purpose, key.secret_der());
-    let mut secret = [0; 32];
-    secret.copy_from_slice(tag.as_ref());
-    secret
 }

@@ -150,6 +150,7 @@ mod tests {
             ("v1.pem", "node.key", "X.509 v1 certificate; issue"),
             ("ca.pem", "ca.key", "it is a CA certificate; issue"),
             ("sha1.pem", "node.key", "signature algorithm"),
+            #[cfg(not(feature = "aws-lc-rs"))]
             ("node.der", "p521.key", "curve or size"),
             ("node.der", "rsa1024.key", "RSA of 2048"),
             ("node.der", "encrypted.key", "encrypted; provide"),

@@ -54,6 +54,10 @@ impl ClusterVerifier {
         &self.revocations
     }
 
+    pub(crate) fn provider(&self) -> &Arc<CryptoProvider> {
+        &self.provider
+    }
+
     pub(crate) fn algorithms(&self) -> Algorithms {
         self.provider.signature_verification_algorithms.all
     }
@@ -244,7 +248,7 @@ mod tests {
         let ca = TlsConfig::cluster_ca().unwrap();
         let chain = read(&ca.issue_for("node", 20 * YEAR).unwrap().cert_pem);
         let roots = Roots::from_certificates(&read(ca.cert_pem())).unwrap();
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = crate::crypto::provider();
         let revocations = Revocations::new(provider.signature_verification_algorithms.all);
         let verifier = ClusterVerifier::new(roots, revocations, &provider).unwrap();
         let now = UnixTime::now();

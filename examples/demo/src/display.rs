@@ -18,7 +18,7 @@ const REFRESH: Duration = Duration::from_millis(100);
 const NEXT: &str = "\
 Next:
   cargo run -p memberlist-demo -- --encrypt --nodes 50      more nodes, which replace their key while they run
-  cargo doc --open --no-deps --all-features --workspace     the manual (module `guide`) and the reference
+  cargo doc --open --no-deps --workspace                    the manual (module `guide`) and the reference
   cargo run --example web_cache                             a web service to copy; the build takes some minutes";
 
 pub(crate) struct Display {

@@ -1,6 +1,6 @@
 //! Binds the transport that the settings name.
 
-#[cfg(any(feature = "tcp", feature = "quic"))]
+#[cfg(any(feature = "_tcp", feature = "_quic"))]
 use super::tls::{TlsConfig, TlsError, TlsFiles};
 use super::{AnyTransport, TransportConfig, TransportKind};
 
@@ -21,7 +21,7 @@ pub enum BindError {
     #[error("the transport net has no TLS; remove `tls`, or use the transport tcp or quic")]
     UnusedTls,
     /// A certificate file cannot be used.
-    #[cfg(any(feature = "tcp", feature = "quic"))]
+    #[cfg(any(feature = "_tcp", feature = "_quic"))]
     #[error(transparent)]
     Tls(#[from] TlsError),
     /// The transport over UDP and TCP could not be bound.
@@ -29,11 +29,11 @@ pub enum BindError {
     #[error(transparent)]
     Net(#[from] crate::net::BindError),
     /// The transport over TCP could not be bound.
-    #[cfg(feature = "tcp")]
+    #[cfg(feature = "_tcp")]
     #[error(transparent)]
     Tcp(#[from] crate::tcp::BindError),
     /// The transport over QUIC could not be bound.
-    #[cfg(feature = "quic")]
+    #[cfg(feature = "_quic")]
     #[error(transparent)]
     Quic(#[from] crate::quic::BindError),
 }
@@ -47,7 +47,7 @@ impl AnyTransport {
     /// Fails if the transport is not compiled in, or if the settings, the files or the address cannot be used.
     pub fn bind(config: &TransportConfig) -> Result<Self, BindError> {
         check(config.kind, config.tls.is_some())?;
-        #[cfg(any(feature = "tcp", feature = "quic"))]
+        #[cfg(any(feature = "_tcp", feature = "_quic"))]
         if let Some(paths) = &config.tls {
             let files = TlsFiles::new(&paths.cert, &paths.key, &paths.ca);
             let files = paths.crl.iter().fold(files, TlsFiles::with_crl);
@@ -63,7 +63,7 @@ impl AnyTransport {
                 net.advertise_addr = config.advertise_addr;
                 Ok(crate::net::NetTransport::bind(net)?.into())
             }
-            #[cfg(feature = "tcp")]
+            #[cfg(feature = "_tcp")]
             TransportKind::Tcp => bind_tcp(config, None),
             _ => Err(BindError::MissingTls),
         }
@@ -73,13 +73,13 @@ impl AnyTransport {
     ///
     /// # Errors
     /// The same as for `bind`.
-    #[cfg(any(feature = "tcp", feature = "quic"))]
+    #[cfg(any(feature = "_tcp", feature = "_quic"))]
     pub fn bind_with_tls(config: &TransportConfig, tls: TlsConfig) -> Result<Self, BindError> {
         check(config.kind, true)?;
         match config.kind {
-            #[cfg(feature = "tcp")]
+            #[cfg(feature = "_tcp")]
             TransportKind::Tcp => bind_tcp(config, Some(tls)),
-            #[cfg(feature = "quic")]
+            #[cfg(feature = "_quic")]
             TransportKind::Quic => {
                 let mut quic = crate::quic::QuicConfig::new(config.bind_addr, tls);
                 quic.advertise_addr = config.advertise_addr;
@@ -95,8 +95,8 @@ impl AnyTransport {
 fn check(kind: TransportKind, has_tls: bool) -> Result<(), BindError> {
     let is_compiled = match kind {
         TransportKind::Net => cfg!(feature = "net"),
-        TransportKind::Tcp => cfg!(feature = "tcp"),
-        TransportKind::Quic => cfg!(feature = "quic"),
+        TransportKind::Tcp => cfg!(feature = "_tcp"),
+        TransportKind::Quic => cfg!(feature = "_quic"),
     };
     match kind {
         _ if !is_compiled => Err(BindError::NotCompiled(kind)),
@@ -105,7 +105,7 @@ fn check(kind: TransportKind, has_tls: bool) -> Result<(), BindError> {
     }
 }
 
-#[cfg(feature = "tcp")]
+#[cfg(feature = "_tcp")]
 fn bind_tcp(config: &TransportConfig, tls: Option<TlsConfig>) -> Result<AnyTransport, BindError> {
     let mut tcp = crate::tcp::TcpConfig::new(config.bind_addr);
     tcp.advertise_addr = config.advertise_addr;

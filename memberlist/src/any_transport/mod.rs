@@ -17,9 +17,9 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 pub use self::bind::BindError;
 pub use self::config::{TlsPaths, TransportConfig, TransportKind};
-#[cfg(all(feature = "quic", not(feature = "tcp")))]
+#[cfg(all(feature = "_quic", not(feature = "_tcp")))]
 use crate::quic as tls;
-#[cfg(feature = "tcp")]
+#[cfg(feature = "_tcp")]
 use crate::tcp as tls;
 
 /// Any of the transports that the cargo features enable.
@@ -44,10 +44,10 @@ pub enum AnyTransport {
     #[cfg(feature = "net")]
     Net(crate::net::NetTransport),
     /// TCP alone.
-    #[cfg(feature = "tcp")]
+    #[cfg(feature = "_tcp")]
     Tcp(crate::tcp::TcpTransport),
     /// QUIC.
-    #[cfg(feature = "quic")]
+    #[cfg(feature = "_quic")]
     Quic(crate::quic::QuicTransport),
 }
 
@@ -59,10 +59,10 @@ pub enum AnyStream {
     #[cfg(feature = "net")]
     Net(crate::net::NetStream),
     /// A stream of the transport over TCP alone.
-    #[cfg(feature = "tcp")]
+    #[cfg(feature = "_tcp")]
     Tcp(crate::tcp::TcpStream),
     /// A QUIC stream.
-    #[cfg(feature = "quic")]
+    #[cfg(feature = "_quic")]
     Quic(crate::quic::QuicStream),
 }
 
@@ -75,12 +75,12 @@ macro_rules! dispatch {
                 $(let $stream = AnyStream::Net;)?
                 $call
             }
-            #[cfg(feature = "tcp")]
+            #[cfg(feature = "_tcp")]
             Self::Tcp($inner) => {
                 $(let $stream = AnyStream::Tcp;)?
                 $call
             }
-            #[cfg(feature = "quic")]
+            #[cfg(feature = "_quic")]
             Self::Quic($inner) => {
                 $(let $stream = AnyStream::Quic;)?
                 $call
@@ -101,8 +101,8 @@ macro_rules! convert {
 }
 
 convert!("net", Net, crate::net::NetTransport);
-convert!("tcp", Tcp, crate::tcp::TcpTransport);
-convert!("quic", Quic, crate::quic::QuicTransport);
+convert!("_tcp", Tcp, crate::tcp::TcpTransport);
+convert!("_quic", Quic, crate::quic::QuicTransport);
 
 impl AnyTransport {
     /// Returns which transport this is.
@@ -110,9 +110,9 @@ impl AnyTransport {
         match self {
             #[cfg(feature = "net")]
             Self::Net(_) => TransportKind::Net,
-            #[cfg(feature = "tcp")]
+            #[cfg(feature = "_tcp")]
             Self::Tcp(_) => TransportKind::Tcp,
-            #[cfg(feature = "quic")]
+            #[cfg(feature = "_quic")]
             Self::Quic(_) => TransportKind::Quic,
         }
     }
@@ -123,9 +123,9 @@ impl AnyTransport {
             // `bind` rejects settings without an address.
             #[cfg(feature = "net")]
             Self::Net(inner) => inner.local_addrs()[0],
-            #[cfg(feature = "tcp")]
+            #[cfg(feature = "_tcp")]
             Self::Tcp(inner) => inner.local_addr(),
-            #[cfg(feature = "quic")]
+            #[cfg(feature = "_quic")]
             Self::Quic(inner) => inner.local_addr(),
         }
     }
@@ -136,14 +136,14 @@ impl AnyTransport {
     }
 
     /// Returns the handle that replaces the certificates. The transport over UDP and TCP has none.
-    #[cfg(any(feature = "tcp", feature = "quic"))]
+    #[cfg(any(feature = "_tcp", feature = "_quic"))]
     pub fn reloader(&self) -> Option<&tls::Reloader> {
         match self {
             #[cfg(feature = "net")]
             Self::Net(_) => None,
-            #[cfg(feature = "tcp")]
+            #[cfg(feature = "_tcp")]
             Self::Tcp(inner) => Some(inner.reloader()),
-            #[cfg(feature = "quic")]
+            #[cfg(feature = "_quic")]
             Self::Quic(inner) => Some(inner.reloader()),
         }
     }
@@ -154,9 +154,9 @@ impl AnyTransport {
         match self {
             #[cfg(feature = "net")]
             Self::Net(_) => {}
-            #[cfg(feature = "tcp")]
+            #[cfg(feature = "_tcp")]
             Self::Tcp(inner) => inner.record_metrics(),
-            #[cfg(feature = "quic")]
+            #[cfg(feature = "_quic")]
             Self::Quic(inner) => inner.record_metrics(),
         }
     }
@@ -167,9 +167,9 @@ impl AnyTransport {
         match self {
             #[cfg(feature = "net")]
             Self::Net(_) => {}
-            #[cfg(feature = "tcp")]
+            #[cfg(feature = "_tcp")]
             Self::Tcp(inner) => inner.describe_metrics(),
-            #[cfg(feature = "quic")]
+            #[cfg(feature = "_quic")]
             Self::Quic(inner) => inner.describe_metrics(),
         }
     }
@@ -203,9 +203,9 @@ impl Transport for AnyTransport {
         match (self, stream) {
             #[cfg(feature = "net")]
             (Self::Net(inner), AnyStream::Net(stream)) => inner.make_idle(stream, to).await,
-            #[cfg(feature = "tcp")]
+            #[cfg(feature = "_tcp")]
             (Self::Tcp(inner), AnyStream::Tcp(stream)) => inner.make_idle(stream, to).await,
-            #[cfg(feature = "quic")]
+            #[cfg(feature = "_quic")]
             (Self::Quic(inner), AnyStream::Quic(stream)) => {
                 Box::pin(inner.make_idle(stream, to)).await
             }

@@ -27,7 +27,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         println!("{} over UDP and TCP", node.addr());
         node.shutdown().await;
     }
-    #[cfg(feature = "quic")]
+    #[cfg(any(feature = "quic", feature = "quic-aws-lc-rs"))]
     {
         use memberlist::quic::{QuicConfig, QuicTransport, TlsConfig};
 

@@ -1,0 +1,44 @@
+//! The choice of the cryptography: the provider of the process, or else that of the cargo features.
+
+use std::sync::Arc;
+
+#[cfg(feature = "aws-lc-rs")]
+use aws_lc_rs::hmac;
+#[cfg(not(feature = "aws-lc-rs"))]
+use ring::hmac;
+use rustls::crypto::CryptoProvider;
+#[cfg(feature = "aws-lc-rs")]
+use rustls::crypto::aws_lc_rs as built_in;
+#[cfg(not(feature = "aws-lc-rs"))]
+use rustls::crypto::ring as built_in;
+use rustls::{CipherSuite, NamedGroup};
+
+/// Returns the cryptography for new configurations. It installs no provider, since that is the application's choice.
+pub(crate) fn provider() -> Arc<CryptoProvider> {
+    if let Some(installed) = CryptoProvider::get_default() {
+        return Arc::clone(installed);
+    }
+    #[allow(
+        deprecated,
+        reason = "ring has no post-quantum key exchange, but builds with a C compiler alone"
+    )]
+    let mut provider = built_in::default_provider();
+    // This suite has the hash that CPUs compute fastest.
+    provider
+        .cipher_suites
+        .sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
+    // The hybrid key share contains one for X25519. So a peer with `ring` needs no further round trip.
+    provider.kx_groups.sort_by_key(|group| match group.name() {
+        NamedGroup::X25519MLKEM768 => 0,
+        NamedGroup::X25519 => 1,
+        _ => 2,
+    });
+    Arc::new(provider)
+}
+
+/// Computes HMAC-SHA-256.
+pub fn hmac_sha256(key: &[u8], data: &[u8]) -> [u8; 32] {
+    let mut tag = [0; 32];
+    tag.copy_from_slice(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), data).as_ref());
+    tag
+}

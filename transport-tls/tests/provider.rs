@@ -1,0 +1,50 @@
+//! The choice of rustls's provider. An installed provider is state of the process, so this test has its own binary.
+
+use std::sync::Arc;
+
+use memberlist_transport_tls::TlsConfig;
+use rustls::{ClientConnection, Connection, HandshakeKind, NamedGroup, ServerConnection};
+
+/// Returns the key exchange of a handshake, which must need no further round trip.
+fn key_exchange(client: &TlsConfig, server: &TlsConfig) -> NamedGroup {
+    let client = ClientConnection::new(Arc::clone(client.client()), "node".try_into().unwrap());
+    let server = ServerConnection::new(Arc::clone(server.server()));
+    let mut sides: [Connection; 2] = [client.unwrap().into(), server.unwrap().into()];
+    while sides.iter().any(|side| side.is_handshaking()) {
+        let mut sent = Vec::new();
+        while sides[0].wants_write() {
+            sides[0].write_tls(&mut sent).unwrap();
+        }
+        assert!(!sent.is_empty(), "the handshake is stuck");
+        let mut unread = sent.as_slice();
+        while !unread.is_empty() {
+            sides[1].read_tls(&mut unread).unwrap();
+            sides[1].process_new_packets().unwrap();
+        }
+        sides.reverse();
+    }
+    assert_eq!(sides[0].handshake_kind(), Some(HandshakeKind::Full));
+    sides[0].negotiated_key_exchange_group().unwrap().name()
+}
+
+#[test]
+fn an_installed_provider_replaces_that_of_the_features() {
+    let ca = TlsConfig::cluster_ca().unwrap();
+    let built_in = ca.tls("a").unwrap();
+    let expected = match cfg!(feature = "aws-lc-rs") {
+        true => NamedGroup::X25519MLKEM768,
+        false => NamedGroup::X25519,
+    };
+    assert_eq!(key_exchange(&built_in, &built_in), expected);
+
+    #[allow(deprecated, reason = "it is the provider of most peers")]
+    let mut provider = rustls::crypto::ring::default_provider();
+    provider.kx_groups.retain(|group| group.name() == NamedGroup::X25519);
+    provider.install_default().expect("the library installs no provider");
+    let installed = ca.tls("b").unwrap();
+    for provider in [installed.client().crypto_provider(), installed.server().crypto_provider()] {
+        assert_eq!(provider.kx_groups.len(), 1);
+    }
+    assert_eq!(key_exchange(&built_in, &installed), NamedGroup::X25519);
+    assert_eq!(key_exchange(&installed, &built_in), NamedGroup::X25519);
+}
