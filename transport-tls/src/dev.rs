@@ -1,16 +1,23 @@
 //! Certificates for development and tests.
 
-use std::time::Duration;
+use std::collections::BTreeMap;
+use std::time::{Duration, SystemTime};
 
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
-    Issuer, KeyPair, KeyUsagePurpose,
+    BasicConstraints, CertificateParams, CertificateRevocationListParams, DistinguishedName,
+    DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose,
+    RevokedCertParams,
 };
+use webpki::BorrowedCertRevocationList;
 
-use crate::{TlsConfig, TlsError};
+use crate::x509::{Certificate, Signed};
+use crate::{TlsConfig, TlsError, crypto, formats};
 
 /// The default validity of certificates.
 const DEFAULT_VALIDITY: Duration = Duration::from_secs(90 * 24 * 3600);
+
+/// The validity of CAs and of their revocation lists.
+const CA_VALIDITY: Duration = DEFAULT_VALIDITY.saturating_mul(10);
 
 /// The maximum validity, since certificates cannot have years above 9999.
 const MAX_VALIDITY: Duration = Duration::from_secs(1000 * 365 * 24 * 3600);
@@ -76,7 +83,7 @@ impl ClusterCa {
         params.distinguished_name = common_name(&format!("memberlist development CA {id}"));
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        valid(&mut params, DEFAULT_VALIDITY * 10);
+        valid(&mut params, CA_VALIDITY);
         let cert_pem = params.self_signed(&key)?.pem();
         Ok(Self { cert_pem, key_pem: key.serialize_pem(), issuer: Issuer::new(params, key) })
     }
@@ -132,6 +139,71 @@ impl ClusterCa {
         Ok(NodeCertificate { cert_pem: certificate.pem(), key_pem: key.serialize_pem() })
     }
 
+    /// Returns a revocation list in PEM, with the `certificates` and all entries of the `earlier` lists.
+    ///
+    /// Each input is the content of a file, in PEM or DER. Of a file with several certificates, all those of this CA are
+    /// revoked. The number of the new list is above those of the earlier ones.
+    ///
+    /// # Errors
+    /// Returns [`TlsError::Unsupported`] if an input is not from this CA, and other errors if it is malformed.
+    pub fn revoke(&self, certificates: &[&[u8]], earlier: &[&[u8]]) -> Result<String, TlsError> {
+        let unusable = |what: &str, why| TlsError::Unsupported { what: what.to_owned(), why };
+        let algorithms = crypto::provider().signature_verification_algorithms.all;
+        let chain = formats::certificates(("the CA", self.cert_pem.as_bytes()))?;
+        let ca = Certificate::parse(&chain[0]).ok_or(rcgen::Error::CouldNotParseCertificate)?;
+        let mut revoked = BTreeMap::new();
+        let mut number = 1_u128;
+        for file in earlier {
+            let what = "the revocation list";
+            for der in formats::revocation_lists((what, file))? {
+                let malformed = || unusable(what, "it is malformed");
+                let signed = Signed::parse(&der).ok_or_else(malformed)?;
+                if signed.is_signed_by(ca.key, algorithms) != Some(true) {
+                    return Err(unusable(what, "this CA has not signed it"));
+                }
+                let next = signed.list_number().and_then(|number| number.checked_add(1));
+                number = number.max(next.ok_or_else(|| unusable(what, "its number is too large"))?);
+                for entry in &BorrowedCertRevocationList::from_der(&der).map_err(|_| malformed())? {
+                    let entry = entry.map_err(|_| malformed())?;
+                    let since = Duration::from_secs(entry.revocation_date.as_secs());
+                    revoked.insert(entry.serial_number.to_vec(), SystemTime::UNIX_EPOCH + since);
+                }
+            }
+        }
+        let now = SystemTime::now();
+        for file in certificates {
+            let what = "the certificate";
+            let all = formats::certificates((what, file))?;
+            let parsed = all.iter().filter_map(|der| Certificate::parse(der));
+            let issued: Vec<_> = parsed
+                .filter(|it| it.key != ca.key && it.is_issued_by(ca.subject, ca.key, algorithms))
+                .collect();
+            if issued.is_empty() {
+                return Err(unusable(what, "this CA has not issued it"));
+            }
+            for certificate in issued {
+                revoked.entry(certificate.serial.to_vec()).or_insert(now);
+            }
+        }
+        let entry = |(serial, since): (Vec<u8>, SystemTime)| RevokedCertParams {
+            serial_number: serial.into(),
+            revocation_time: since.into(),
+            reason_code: None,
+            invalidity_date: None,
+        };
+        let list = CertificateRevocationListParams {
+            this_update: (now - VALIDITY_MARGIN).into(),
+            next_update: (now + CA_VALIDITY).into(),
+            crl_number: number.to_be_bytes().to_vec().into(),
+            issuing_distribution_point: None,
+            revoked_certs: revoked.into_iter().map(entry).collect(),
+            key_identifier_method: ca
+                .key_id()
+                .map_or(KeyIdMethod::Sha256, |id| KeyIdMethod::PreSpecified(id.to_vec())),
+        };
+        Ok(list.signed_by(&self.issuer)?.pem()?)
+    }
+
     /// Creates the complete TLS settings for the node with this name, with a new certificate.
     ///
     /// # Errors
@@ -163,7 +235,7 @@ fn common_name(name: &str) -> DistinguishedName {
 }
 
 fn valid(params: &mut CertificateParams, valid_for: Duration) {
-    let now = std::time::SystemTime::now();
+    let now = SystemTime::now();
     params.not_before = (now - VALIDITY_MARGIN).into();
     params.not_after = (now + valid_for.min(MAX_VALIDITY)).into();
 }

@@ -1,6 +1,7 @@
 //! The certificate files of a node.
 
 use std::fs;
+use std::io::ErrorKind::NotFound;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
@@ -14,6 +15,8 @@ pub(crate) type Versions = Vec<Option<(PathBuf, SystemTime, u64)>>;
 pub struct TlsFiles {
     /// The certificate, the key, the CAs, and optionally the revocation lists.
     paths: Vec<PathBuf>,
+    /// Whether the file of revocation lists may be missing.
+    is_crl_optional: bool,
     binds_names: bool,
     /// The versions from before the first [`load`](Self::load), so that a watcher misses no change.
     pub(crate) at_start: Versions,
@@ -24,10 +27,20 @@ impl TlsFiles {
     pub fn new(cert: impl Into<PathBuf>, key: impl Into<PathBuf>, ca: impl Into<PathBuf>) -> Self {
         let files = Self {
             paths: vec![cert.into(), key.into(), ca.into()],
+            is_crl_optional: false,
             binds_names: false,
             at_start: Vec::new(),
         };
         Self { at_start: files.versions(), ..files }
+    }
+
+    /// Names the files of a directory, as in a Kubernetes secret: `tls.crt`, `tls.key` and `ca.crt`.
+    ///
+    /// The revocation lists in `ca.crl` apply while that file exists, unless [`with_crl`](Self::with_crl) names another.
+    pub fn in_dir(dir: impl AsRef<Path>) -> Self {
+        let file = |name| dir.as_ref().join(name);
+        let files = Self::new(file("tls.crt"), file("tls.key"), file("ca.crt"));
+        Self { is_crl_optional: true, ..files.with_crl(file("ca.crl")) }
     }
 
     /// Names a file with revocation lists of the CAs: one in DER, or any number in PEM.
@@ -37,7 +50,7 @@ impl TlsFiles {
     pub fn with_crl(mut self, crl: impl Into<PathBuf>) -> Self {
         self.paths.truncate(3);
         self.paths.push(crl.into());
-        Self { at_start: self.versions(), ..self }
+        Self { at_start: self.versions(), is_crl_optional: false, ..self }
     }
 
     /// Sets [`TlsConfig::bind_names`] for each load. Default off.
@@ -56,7 +69,12 @@ impl TlsFiles {
     /// # Errors
     /// The same as for [`TlsConfig::from_pem_files`] and [`TlsConfig::bind_names`].
     pub fn load(&self) -> Result<TlsConfig, TlsError> {
-        let files: Vec<_> = self.paths.iter().map(|path| read(path)).collect::<Result<_, _>>()?;
+        let mut files: Vec<_> = self.paths.iter().map(|path| read(path)).collect();
+        let has_no_crl = matches!(files.get(3), Some(Err(TlsError::Read { source, .. })) if source.kind() == NotFound);
+        if has_no_crl && self.is_crl_optional {
+            files.pop();
+        }
+        let files: Vec<_> = files.into_iter().collect::<Result<_, _>>()?;
         let inputs: Vec<_> =
             files.iter().map(|(name, bytes)| (name.as_str(), bytes.as_slice())).collect();
         let tls = TlsConfig::from_inputs(inputs[0], inputs[1], inputs[2], inputs.get(3).copied())?;

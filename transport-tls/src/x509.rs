@@ -12,6 +12,8 @@ const KEY_IDENTIFIER: u8 = 0x80;
 
 /// The object identifiers of extensions.
 const SUBJECT_KEY_IDENTIFIER: &[u8] = &[0x55, 0x1d, 14];
+#[cfg(feature = "dev-certs")]
+const CRL_NUMBER: &[u8] = &[0x55, 0x1d, 20];
 const AUTHORITY_KEY_IDENTIFIER: &[u8] = &[0x55, 0x1d, 35];
 
 /// A certificate or a revocation list.
@@ -50,6 +52,13 @@ impl<'a> Signed<'a> {
             contents(&mut extension).filter(|found| *found == id)?;
             contents(&mut elements(extension).last()?.1)
         })
+    }
+
+    /// Returns the number of a revocation list, or 0 if it has none. `None` if the number is too large.
+    #[cfg(feature = "dev-certs")]
+    pub(crate) fn list_number(&self) -> Option<u128> {
+        let mut bytes = self.extension(LIST_EXTENSIONS, CRL_NUMBER).unwrap_or_default().iter();
+        bytes.try_fold(0_u128, |number, byte| Some(number.checked_mul(256)? | u128::from(*byte)))
     }
 
     /// Returns the identifier of the key that a revocation list names as its signer.

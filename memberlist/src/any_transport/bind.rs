@@ -2,7 +2,7 @@
 
 #[cfg(any(feature = "_tcp", feature = "_quic"))]
 use super::tls::{TlsConfig, TlsError, TlsFiles};
-use super::{AnyTransport, TransportConfig, TransportKind};
+use super::{AnyTransport, TlsPaths, TransportConfig, TransportKind};
 
 /// The reason why [`AnyTransport::bind`] failed.
 #[derive(Debug, thiserror::Error)]
@@ -15,7 +15,7 @@ pub enum BindError {
     #[error("the transport {0} is not compiled in; enable the cargo feature `{0}` of memberlist")]
     NotCompiled(TransportKind),
     /// The settings name QUIC, but no certificates.
-    #[error("the transport quic needs certificates; set `cert`, `key` and `ca` in `tls`")]
+    #[error("the transport quic needs certificates; set `dir`, or `cert`, `key` and `ca` in `tls`")]
     MissingTls,
     /// The settings name certificates for the transport over UDP and TCP.
     #[error("the transport net has no TLS; remove `tls`, or use the transport tcp or quic")]
@@ -36,6 +36,9 @@ pub enum BindError {
     #[cfg(feature = "_quic")]
     #[error(transparent)]
     Quic(#[from] crate::quic::BindError),
+    /// The settings name only some certificate files, or both a directory and files.
+    #[error("`tls` needs either `dir`, or all of `cert`, `key` and `ca`")]
+    TlsPaths,
 }
 
 impl AnyTransport {
@@ -47,9 +50,13 @@ impl AnyTransport {
     /// Fails if the transport is not compiled in, or if the settings, the files or the address cannot be used.
     pub fn bind(config: &TransportConfig) -> Result<Self, BindError> {
         check(config.kind, config.tls.is_some())?;
+        config.tls.iter().try_for_each(TlsPaths::check)?;
         #[cfg(any(feature = "_tcp", feature = "_quic"))]
         if let Some(paths) = &config.tls {
-            let files = TlsFiles::new(&paths.cert, &paths.key, &paths.ca);
+            let files = match &paths.dir {
+                Some(dir) => TlsFiles::in_dir(dir),
+                None => TlsFiles::new(&paths.cert, &paths.key, &paths.ca),
+            };
             let files = paths.crl.iter().fold(files, TlsFiles::with_crl);
             let files = files.bind_names(paths.bind_names);
             let transport = Self::bind_with_tls(config, files.load()?)?;

@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use super::BindError;
@@ -91,7 +91,10 @@ pub struct TransportConfig {
     /// crashes.
     pub shows_crashes: bool,
     /// The certificate files. `quic` needs them, `tcp` can have them, and `net` rejects them.
-    #[cfg_attr(feature = "serde", serde(skip_serializing_if = "Option::is_none"))]
+    #[cfg_attr(
+        feature = "serde",
+        serde(skip_serializing_if = "Option::is_none", deserialize_with = "checked_paths")
+    )]
     pub tls: Option<TlsPaths>,
 }
 
@@ -109,6 +112,8 @@ impl Default for TransportConfig {
 }
 
 /// The paths of a node's certificate files, as PEM or DER. Relative paths start at the working directory.
+///
+/// Set either `dir`, or all of `cert`, `key` and `ca`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[cfg_attr(
     feature = "serde",
@@ -117,11 +122,17 @@ impl Default for TransportConfig {
 )]
 #[non_exhaustive]
 pub struct TlsPaths {
+    /// A directory with `tls.crt`, `tls.key`, `ca.crt` and optionally `ca.crl`. The next three paths are then empty.
+    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Option::is_none"))]
+    pub dir: Option<PathBuf>,
     /// The certificate of this node, and its chain.
+    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "is_empty"))]
     pub cert: PathBuf,
     /// The private key of the certificate.
+    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "is_empty"))]
     pub key: PathBuf,
     /// The certificates of the CAs whose nodes are accepted.
+    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "is_empty"))]
     pub ca: PathBuf,
     /// The revocation lists of the CAs. Default `None`.
     #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Option::is_none"))]
@@ -135,6 +146,35 @@ pub struct TlsPaths {
 impl TlsPaths {
     /// Names the files, without revocation lists and bound names.
     pub fn new(cert: impl Into<PathBuf>, key: impl Into<PathBuf>, ca: impl Into<PathBuf>) -> Self {
-        Self { cert: cert.into(), key: key.into(), ca: ca.into(), crl: None, bind_names: false }
+        Self {
+            dir: None,
+            cert: cert.into(),
+            key: key.into(),
+            ca: ca.into(),
+            crl: None,
+            bind_names: false,
+        }
     }
+
+    /// Names the directory of the files, without bound names.
+    pub fn in_dir(dir: impl Into<PathBuf>) -> Self {
+        Self { dir: Some(dir.into()), ..Self::new("", "", "") }
+    }
+
+    pub(super) fn check(&self) -> Result<(), BindError> {
+        let files = [&self.cert, &self.key, &self.ca];
+        let is_clear = files.iter().all(|file| is_empty(file) == self.dir.is_some());
+        if is_clear { Ok(()) } else { Err(BindError::TlsPaths) }
+    }
+}
+
+fn is_empty(path: &Path) -> bool {
+    path.as_os_str().is_empty()
+}
+
+#[cfg(feature = "serde")]
+fn checked_paths<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<TlsPaths>, D::Error> {
+    let paths: Option<TlsPaths> = serde::Deserialize::deserialize(from)?;
+    paths.iter().try_for_each(TlsPaths::check).map_err(serde::de::Error::custom)?;
+    Ok(paths)
 }

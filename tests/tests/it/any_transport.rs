@@ -13,7 +13,7 @@ use serde_json::{from_value, json};
 fn certificates(directory: &std::path::Path) -> TlsPaths {
     let ca = TlsConfig::cluster_ca().unwrap();
     let node = ca.issue("node").unwrap();
-    let paths = ["cert", "key", "ca"].map(|name| directory.join(name));
+    let paths = ["tls.crt", "tls.key", "ca.crt"].map(|name| directory.join(name));
     for (path, content) in paths.iter().zip([&*node.cert_pem, &*node.key_pem, ca.cert_pem()]) {
         fs::write(path, content).unwrap();
     }
@@ -29,6 +29,7 @@ async fn each_choice_is_a_whole_transport() {
         json!({}),
         json!({ "kind": "TCP" }),
         json!({ "kind": "tcp", "tls": tls }),
+        json!({ "kind": "tcp", "tls": { "dir": directory.path() } }),
         json!({ "kind": "quic", "tls": tls, "shows_crashes": true }),
     ] {
         let mut config: TransportConfig = from_value(settings).unwrap();
@@ -51,7 +52,7 @@ async fn changed_certificate_files_are_read_again() {
     let mut config = TransportConfig::new(TransportKind::Tcp, "127.0.0.1:0".parse().unwrap());
     config.tls = Some(certificates(directory.path()));
     let transport = AnyTransport::bind(&config).unwrap();
-    fs::write(directory.path().join("cert"), "broken").unwrap();
+    fs::write(directory.path().join("tls.crt"), "broken").unwrap();
     let has_failed = || transport.certificate_status().unwrap().reload_error.is_some();
     until("the change is reported", has_failed).await;
 }
@@ -62,6 +63,10 @@ async fn wrong_settings_are_errors() {
     assert!(unread(json!({ "kind": "udp" })).contains(r#"use "net", "tcp" or "quic""#));
     assert!(unread(json!({ "bind": "127.0.0.1:0" })).contains("bind_addr"));
     assert!(unread(json!({ "tls": { "cert": "a", "key": "b" } })).contains("`ca`"));
+    assert!(unread(json!({ "tls": { "dir": "a", "key": "b" } })).contains("either `dir`"));
+    let mut both = TransportConfig::new(TransportKind::Tcp, "127.0.0.1:0".parse().unwrap());
+    both.tls.insert(TlsPaths::in_dir("a")).key = "b".into();
+    assert!(matches!(AnyTransport::bind(&both), Err(BindError::TlsPaths)));
     let unbound = |settings| AnyTransport::bind(&from_value(settings).unwrap()).unwrap_err();
     let tls = json!(TlsPaths::new("missing.pem", "missing.key", "missing.ca"));
     assert!(matches!(unbound(json!({ "kind": "quic" })), BindError::MissingTls));

@@ -3,7 +3,10 @@
 use std::fs;
 use std::time::SystemTime;
 
-use memberlist_transport_tls::{Reload, TlsFiles};
+use memberlist_transport_tls::{ClusterCa, Reload, TlsFiles};
+use rustls::pki_types::CertificateRevocationListDer;
+use rustls::pki_types::pem::PemObject;
+use webpki::BorrowedCertRevocationList;
 
 use crate::common::{Cert, DAY, Node, accepts, logged};
 
@@ -103,5 +106,37 @@ fn a_damaged_list_of_a_trusted_ca_is_an_error() {
     for len in 0..list.len() {
         fs::write(&crl, &list[..len]).unwrap();
         files.load().unwrap_err();
+    }
+}
+
+#[test]
+fn a_new_list_keeps_earlier_entries_and_has_a_higher_number() {
+    let root = root();
+    let ca = ClusterCa::from_pem(&root.pem, &root.key.serialize_pem()).unwrap();
+    // The second serial number needs a leading zero.
+    let nodes = [2, 0x80, 4, 5].map(|serial| root.node(serial).pem);
+    let earlier = root.signed_list(&[2]);
+    let chain = format!("\u{feff}{}{}", nodes[1], root.pem);
+    let first = ca.revoke(&[chain.as_bytes()], &[earlier.der()]).unwrap();
+    let again = [&nodes[1], &nodes[2]].map(String::as_bytes);
+    let second = ca.revoke(&again, &[first.as_bytes(), earlier.der()]).unwrap();
+    let tls = root.node(9).trusting(&[&root.pem, &second]);
+    assert_eq!(nodes.each_ref().map(|node| accepts(&tls, &[node])), [false, false, false, true]);
+    let der = CertificateRevocationListDer::from_pem_slice(second.as_bytes()).unwrap();
+    assert_eq!(BorrowedCertRevocationList::from_der(&der).unwrap().into_iter().count(), 3);
+    // The extension with the number 257. The earliest list has 255.
+    let number = [0x55, 0x1d, 20, 4, 4, 2, 2, 1, 1];
+    assert!(der.windows(number.len()).any(|bytes| bytes == number));
+}
+
+#[test]
+fn a_ca_revokes_only_its_own_certificates_and_continues_only_its_own_lists() {
+    let (root, other) = (root(), root());
+    let ca = ClusterCa::from_pem(&root.pem, &root.key.serialize_pem()).unwrap();
+    for certificate in [other.node(2).pem, root.pem.clone(), String::new()] {
+        ca.revoke(&[certificate.as_bytes()], &[]).unwrap_err();
+    }
+    for list in [other.list(&[]), String::new()] {
+        ca.revoke(&[root.node(2).pem.as_bytes()], &[list.as_bytes()]).unwrap_err();
     }
 }

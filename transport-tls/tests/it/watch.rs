@@ -4,10 +4,10 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use memberlist_transport_tls::{Reload, Reloader, TlsError, TlsFiles};
+use memberlist_transport_tls::{Reload, Reloader, TlsError, TlsFiles, TlsUser};
 use tokio::sync::mpsc;
 
-use crate::common::{Cert, DAY, Node};
+use crate::common::{Cert, DAY, Node, accepts};
 
 struct Reports(mpsc::UnboundedReceiver<Result<Reload, TlsError>>);
 
@@ -52,8 +52,7 @@ fn read_errors_are_retried_and_reported_once() {
         for name in [".", "tls.crt", "ca.crt"] {
             set_mode(name, 0o755);
         }
-        let [cert, key, ca_file] = ["tls.crt", "tls.key", "ca.crt"].map(|it| dir.path().join(it));
-        let files = TlsFiles::new(cert, key, ca_file);
+        let files = TlsFiles::in_dir(dir.path());
         let (_node, reloader) = Node::start(files.load().unwrap());
         let mut reports = Reports::watch(&reloader, &files);
         for is_explicit in [false, true] {
@@ -73,4 +72,54 @@ fn read_errors_are_retried_and_reported_once() {
             assert!(reports.next().await.is_none());
         }
     });
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_list_of_a_directory_applies_when_it_appears() {
+    let dir = tempfile::tempdir().unwrap();
+    let ca = Cert::root("CA", DAY * 1000);
+    let files = TlsFiles::in_dir(dir.path());
+    assert!(files.load().unwrap_err().to_string().contains("tls.crt"));
+    write_node(dir.path(), &ca, 2);
+    let files = TlsFiles::in_dir(dir.path());
+    let named = files.clone().with_crl(dir.path().join("ca.crl"));
+    assert!(matches!(named.load(), Err(TlsError::Read { .. })));
+    let (node, reloader) = Node::start(files.load().unwrap());
+    let mut reports = Reports::watch(&reloader, &files);
+    let admits = || accepts(&node.tls().unwrap(), &[&ca.node(3).pem]);
+    assert!(reports.next().await.is_none() && admits());
+
+    let list = format!("\u{feff}{}", ca.list(&[3]).replace('\r', "").replace('\n', "\r\n"));
+    fs::write(dir.path().join("ca.crl"), list).unwrap();
+    reports.next().await.unwrap().unwrap();
+    assert!(!admits());
+    fs::write(dir.path().join("ca.crl"), "").unwrap();
+    reports.next().await.unwrap().unwrap_err();
+    assert!(!admits());
+}
+
+/// Kubernetes writes a new directory, and replaces the link `..data`.
+#[cfg(unix)]
+#[tokio::test(start_paused = true)]
+async fn a_directory_is_reloaded_when_its_link_is_replaced() {
+    use std::os::unix::fs::symlink;
+
+    let dir = tempfile::tempdir().unwrap();
+    let path = |name: &str| dir.path().join(name);
+    let ca = Cert::root("CA", DAY * 1000);
+    write_node(&path("..1"), &ca, 2);
+    write_node(&path("..2"), &ca, 3);
+    symlink("..1", path("..data")).unwrap();
+    for name in ["tls.crt", "tls.key", "ca.crt"] {
+        symlink(format!("..data/{name}"), path(name)).unwrap();
+    }
+    let files = TlsFiles::in_dir(dir.path());
+    let (node, reloader) = Node::start(files.load().unwrap());
+    let mut reports = Reports::watch(&reloader, &files);
+    let secret = || node.tls().unwrap().persistent_secret(([127, 0, 0, 1], 1).into());
+    let before = secret();
+    symlink("..2", path("..new")).unwrap();
+    fs::rename(path("..new"), path("..data")).unwrap();
+    assert_eq!(reports.next().await.unwrap().unwrap(), Reload::Now);
+    assert_ne!(secret(), before);
 }
