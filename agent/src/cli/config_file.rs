@@ -210,10 +210,12 @@ fn transport_flags(table: Value) -> Result<Vec<OsString>, String> {
         flags.push("--show-crashes".to_owned());
     }
     if let Some(tls) = config.tls {
+        let file = |path| tls.dir.is_none().then_some(path);
         let files = [
-            ("cert", Some(tls.cert)),
-            ("key", Some(tls.key)),
-            ("ca", Some(tls.ca)),
+            ("dir", tls.dir.clone()),
+            ("cert", file(tls.cert)),
+            ("key", file(tls.key)),
+            ("ca", file(tls.ca)),
             ("crl", tls.crl),
         ];
         let flag = |(name, path): (&str, Option<PathBuf>)| {

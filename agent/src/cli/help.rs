@@ -40,7 +40,8 @@ fn local_subcommands() -> Vec<Command> {
             .about("Run one member of a cluster; the word `run` is optional"),
         named("serf", Args::serf_command()),
         named("keygen", Keygen::command()).about("Print a new key"),
-        named("certs", Certs::command()).about("Make certificates for development"),
+        // Completions find `revoke` by the full name of its parent.
+        Certs::command().name("certs").about("Make or revoke certificates for development"),
     ];
     all.extend(Print::command().get_subcommands().cloned());
     all

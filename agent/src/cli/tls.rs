@@ -12,8 +12,12 @@ use crate::node::transport::TransportKind;
     next_help_heading = "QUIC, and TCP with TLS; \"memberlist-agent certs\" makes such files"
 )]
 pub(crate) struct TlsFlags {
-    /// The certificate of this node, and its chain, as PEM or DER. The agent reads this file and the next three
-    /// again when they change
+    /// A directory with tls.crt, tls.key, ca.crt and optionally ca.crl, instead of the next three flags. The agent reads
+    /// all these files again when they change
+    #[arg(long, value_name = "DIR")]
+    tls_dir: Option<PathBuf>,
+
+    /// The certificate of this node, and its chain, as PEM or DER
     #[arg(long, value_name = "FILE")]
     tls_cert: Option<PathBuf>,
 
@@ -48,12 +52,15 @@ impl TlsFlags {
             ("--tls-key", self.tls_key.is_some()),
             ("--tls-ca", self.tls_ca.is_some()),
         ];
-        let missing = files.iter().find(|(_, given)| !given);
+        if let Some((flag, _)) = files.iter().find(|(_, given)| *given && self.tls_dir.is_some()) {
+            return Err(format!("--tls-dir replaces {flag}; give only one of them"));
+        }
+        let missing = files.iter().find(|(_, given)| !given && self.tls_dir.is_none());
         let has_tls =
             self.bind_name || self.tls_crl.is_some() || files.iter().any(|(_, given)| *given);
         match (transport, missing) {
             (TransportKind::Quic, Some((missing, _))) => {
-                Err(format!("--transport quic needs {missing}"))
+                Err(format!("--transport quic needs {missing}, or --tls-dir instead of the files"))
             }
             (TransportKind::Tcp, Some((missing, _))) if has_tls => {
                 Err(format!("TLS over --transport tcp also needs {missing}"))
@@ -68,6 +75,7 @@ impl TlsFlags {
 
     fn check_unused(&self, files: &[(&str, bool)]) -> Result<(), String> {
         let rest = [
+            ("--tls-dir", self.tls_dir.is_some()),
             ("--tls-crl", self.tls_crl.is_some()),
             ("--bind-name", self.bind_name),
             ("--show-crashes", self.show_crashes),
@@ -81,13 +89,16 @@ impl TlsFlags {
         }
     }
 
-    /// Returns the files for the node of this name, unless one of the three flags is missing.
+    /// Returns the files for the node of this name, if the flags name all of them.
     pub(crate) fn files(&self, name: &str) -> Option<TlsFiles> {
-        let mut files = quic::TlsFiles::new(
-            self.tls_cert.as_ref()?,
-            self.tls_key.as_ref()?,
-            self.tls_ca.as_ref()?,
-        );
+        let mut files = match &self.tls_dir {
+            Some(dir) => quic::TlsFiles::in_dir(dir),
+            None => quic::TlsFiles::new(
+                self.tls_cert.as_ref()?,
+                self.tls_key.as_ref()?,
+                self.tls_ca.as_ref()?,
+            ),
+        };
         if let Some(crl) = &self.tls_crl {
             files = files.with_crl(crl);
         }

@@ -102,7 +102,7 @@ impl Agent {
             Command::TlsReload => match &self.reloader {
                 Some(reloader) => reloader.reload().await,
                 None => {
-                    let text = "this node has no certificates; start it with --transport quic or tcp, and --tls-cert";
+                    let text = "this node has no certificates; start it with --transport quic or tcp, and --tls-dir or --tls-cert";
                     Report::error(Some("tls"), text)
                 }
             },

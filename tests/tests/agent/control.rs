@@ -267,6 +267,7 @@ fn completions_and_the_manual_page_have_all_commands() {
         String::from_utf8(bash.unwrap().stdout).unwrap()
     };
     assert!(complete("memberlist-agent keys").contains("rotate"));
+    assert!(complete("memberlist-agent certs").contains("revoke"));
     assert!(complete("memberlist-agent members").contains("--agent"));
     let version = String::from_utf8(ask(&dir, &["--version"]).stdout).unwrap();
     assert!(version.contains('(') && version.trim_end().ends_with(')'), "{version}");

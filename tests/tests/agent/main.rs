@@ -188,7 +188,7 @@ fn invalid_flags_are_rejected_with_one_line() {
     let label = "l".repeat(256);
     let quic = ["--transport", "quic"];
     let files = ["--tls-cert", "no such.pem", "--tls-key", "b", "--tls-ca", "c"];
-    let cases: [(&[&[&str]], &str); 40] = [
+    let cases: [(&[&[&str]], &str); 45] = [
         (&[], "--name"),
         (&[&name], "--bind"),
         (&[&bind], "--name"),
@@ -224,6 +224,11 @@ fn invalid_flags_are_rejected_with_one_line() {
         (&[&name, &bind, &files[..2]], "--tls-cert means nothing without --transport quic"),
         (&[&name, &bind, &["--bind-name"]], "--bind-name means nothing without"),
         (&[&name, &bind, &quic, &files], "could not read no such.pem"),
+        (&[&name, &bind, &["--tls-dir", "d"]], "--tls-dir means nothing without"),
+        (&[&name, &bind, &quic, &["--tls-dir", "d"], &files[4..]], "--tls-dir replaces --tls-ca"),
+        (&[&name, &bind, &quic, &["--tls-dir", "no such"]], "could not read no such/tls.crt"),
+        (&[&["certs", "revoke", "--out", "x", "../a"]], "\"../a\": a name in a certificate"),
+        (&[&["certs", "--out", "x", "--dirs", "--name", "ca.crl"]], "reserved for the files"),
         (&[&["certs", "--out", "x"]], "--name"),
         (&[&["certs", "--name", "x"]], "--out"),
         (&[&["certs", "--out", "x", "--name", "a", "../a"]], "\"../a\": a name in a certificate"),

@@ -284,3 +284,72 @@ fn a_reload_is_reported_as_text() {
     let line = text.lines().find(|line| line.starts_with("tls")).unwrap();
     assert!(line.contains("reloaded") && line.contains("a.pem"), "{line}");
 }
+
+/// Runs `certs revoke`. Returns its error, if any.
+fn revoke(out: &str, names: &[&str]) -> Result<(), String> {
+    let output = run_to_end(&[&["certs", "revoke", "--out", out], names].concat());
+    output.status.success().then_some(()).ok_or(String::from_utf8(output.stderr).unwrap())
+}
+
+#[test]
+fn a_revocation_reaches_agents_with_a_directory() {
+    for transport in ["quic", "tcp"] {
+        let dir = TempDir::new(&format!("revoke-{transport}"));
+        let out = dir.file("certs");
+        certs(&out, &["a", "b"], &["--dirs"]);
+        let mode = fs::metadata(format!("{out}/a/tls.key")).unwrap().permissions().mode();
+        assert_eq!(mode & 0o777, 0o600);
+        let settings = dir.file("a.toml");
+        let table = format!("[transport]\nkind = \"{transport}\"\ntls.dir = \"{out}/a\"\n");
+        fs::write(&settings, table).unwrap();
+        let [mut a, _b] = cluster_with(["a", "b"], |name| {
+            let flags = match name {
+                "a" => format!("--config={settings}"),
+                _ => format!("--tls-dir={out}/b"),
+            };
+            vec![flags, format!("--transport={transport}"), "--preset=local".to_owned()]
+        });
+        revoke(&out, &["b"]).unwrap();
+        reloaded(&mut a);
+        a.event_of("dead", "b");
+    }
+}
+
+#[test]
+fn revocations_accumulate_and_include_replaced_certificates() {
+    use memberlist::quic::TlsFiles;
+
+    let dir = TempDir::new("revocations");
+    let out = dir.file("certs");
+    let file = |name: &str| format!("{out}/{name}");
+    assert!(revoke(&out, &["a"]).unwrap_err().contains("has no CA"));
+    certs(&out, &["a", "b", "c"], &["--dirs"]);
+    certs(&out, &["flat"], &[]);
+    let [cert, key] = ["tls.crt", "tls.key"].map(|name| {
+        fs::copy(file(&format!("a/{name}")), dir.file(name)).unwrap();
+        dir.file(name)
+    });
+    certs(&out, &["a"], &["--dirs", "--force"]);
+    assert!(revoke(&out, &["a", "nobody"]).unwrap_err().contains("no certificate of \"nobody\""));
+    assert!(fs::metadata(file("ca.crl")).is_err(), "an error writes nothing");
+
+    revoke(&out, &["a", "flat"]).unwrap();
+    revoke(&out, &["b"]).unwrap();
+    certs(&out, &["late"], &["--dirs"]);
+    let is_revoked = |files: TlsFiles| {
+        let checked = files.load().unwrap().check();
+        checked.is_err_and(|error| error.to_string().contains("revoked"))
+    };
+    let in_dir = |name| is_revoked(TlsFiles::in_dir(file(name)));
+    assert_eq!(["a", "b", "c", "late"].map(in_dir), [true, true, false, false]);
+    for (cert, key) in [(cert, key), (file("flat.pem"), file("flat.key"))] {
+        assert!(is_revoked(TlsFiles::new(cert, key, file("ca.pem")).with_crl(file("late/ca.crl"))));
+    }
+    certs(&out, &["a"], &["--dirs", "--force"]);
+    assert!(!in_dir("a"));
+
+    // A new list would lack the entries of the damaged one.
+    fs::write(file("ca.crl"), "damaged").unwrap();
+    assert!(revoke(&out, &["c"]).unwrap_err().contains("ca.crl"));
+    assert!(!in_dir("c"));
+}
