@@ -247,6 +247,18 @@ function sample(plot, rates) {
 
 // ---- messages from the agent
 
+function expiry(what, date) {
+  const seconds = (Date.parse(date) - Date.now()) / 1000;
+  return seconds > 0 ? `${what} expires at ${date}, in ${span(seconds)}.` : `${what} expired at ${date}.`;
+}
+
+function showCertificate(dates) {
+  $("certificate").hidden = !dates;
+  if (!dates) return;
+  const known = [["The certificate", dates.expires], ["Its CA", dates.ca_expires]].filter(([, date]) => date);
+  setText($("certificate"), known.map(([what, date]) => expiry(what, date)).join(" "));
+}
+
 function counted(stats) {
   for (const state of ["alive", "suspect", "dead", "left"]) {
     setText($("count-" + state), String(stats.members[state] || 0));
@@ -254,6 +266,7 @@ function counted(stats) {
   setText($("score"), String(stats.health.score));
   $("score").className = stats.health.healthy ? "alive" : "suspect";
   setLines($("health"), stats.health.text);
+  showCertificate(stats.certificate);
   setText($("dropped"), short(stats.drops_total));
   const drops = Object.entries(stats.drops).map(([reason, count]) => reason.replaceAll("_", " ") + " " + count);
   const dropped = drops.length ? "Dropped since the start: " + drops.join(", ") : "Nothing was dropped since the start.";

@@ -82,6 +82,16 @@ struct StatsView {
     rtt_ms: Vec<(NodeName, f64)>,
     /// The members that are not steady. The end of that mark is no event.
     unsteady: Vec<NodeName>,
+    /// A reload changes the dates, so they are not in [`About`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    certificate: Option<CertificateView>,
+}
+
+/// When this node's certificate and its CA expire, in RFC 3339.
+#[derive(Serialize)]
+struct CertificateView {
+    expires: Option<String>,
+    ca_expires: Option<String>,
 }
 
 #[derive(Serialize)]
@@ -171,6 +181,15 @@ impl PageData {
         recent.push_back((Instant::now(), report));
     }
 
+    fn certificate(&self) -> Option<CertificateView> {
+        let status = memberlist::Transport::certificate_status(self.node.transport())?;
+        let date = |time| humantime::format_rfc3339_seconds(time).to_string();
+        Some(CertificateView {
+            expires: status.expires_at.map(date),
+            ca_expires: status.ca_expires_at.map(date),
+        })
+    }
+
     async fn stats(&self) -> Result<StatsView, Closed> {
         let (health, stats) = (self.node.health().await?, self.node.stats().await?);
         let drops = counts(&self.node).await?.drops;
@@ -198,6 +217,7 @@ impl PageData {
             drops,
             rtt_ms: rtts.map(|(id, rtt)| (id.to_string(), millis(rtt))).collect(),
             unsteady,
+            certificate: self.certificate(),
         })
     }
 

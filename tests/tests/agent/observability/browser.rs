@@ -62,6 +62,23 @@ fn the_page_shows_the_state_of_a_running_agent() {
     assert_eq!(page.errors, [""; 0]);
 }
 
+#[test]
+#[ignore = "needs Chromium: cargo test -p memberlist-tests --test agent -- --ignored browser"]
+fn the_page_shows_the_expiry_of_the_certificate() {
+    let dir = memberlist_tests::program::TempDir::new("browser-expiry");
+    let out = dir.file("certs");
+    crate::tls::certs(&out, &["a"], &["--dirs"]);
+    let (_a, http) = start("a", &["--transport", "quic", "--tls-dir", &format!("{out}/a")]);
+    let mut page =
+        Browser::start(browser().expect("chromium or chromium-browser must be installed"));
+    page.open(&format!("http://{http}/"));
+    page.until(
+        "the expiry",
+        "/The certificate expires at .*, in 90.0 d/.test(document.body.innerText)",
+    );
+    assert_eq!(page.errors, [""; 0]);
+}
+
 fn members_are_shown_and_explained(page: &mut Browser) {
     page.until("the node's name", "document.querySelector('h1').innerText === 'a'");
     for name in ["a", "b"] {

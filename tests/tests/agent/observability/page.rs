@@ -71,6 +71,24 @@ fn the_state_contains_members_health_and_counters() {
 }
 
 #[test]
+fn the_state_contains_the_expiry_of_the_current_certificate() {
+    let dir = memberlist_tests::program::TempDir::new("page-expiry");
+    let out = dir.file("certs");
+    crate::tls::certs(&out, &["a"], &["--dirs"]);
+    let (_a, http) = start("a", &["--transport", "tcp", "--tls-dir", &format!("{out}/a")]);
+    let first = get(&http, "/state.json").json()["stats"]["certificate"].take();
+    assert!(first["expires"].as_str().unwrap() < first["ca_expires"].as_str().unwrap(), "{first}");
+    let read = |name| std::fs::read_to_string(format!("{out}/{name}")).unwrap();
+    let ca = memberlist::quic::ClusterCa::from_pem(&read("ca.pem"), &read("ca.key")).unwrap();
+    let short = ca.issue_for("a", Duration::from_secs(86_400)).unwrap();
+    std::fs::write(format!("{out}/a/tls.key"), short.key_pem).unwrap();
+    std::fs::write(format!("{out}/a/tls.crt"), short.cert_pem).unwrap();
+    until(&http, "/state.json", "the new date", |answer| {
+        answer.json()["stats"]["certificate"]["expires"].as_str() < first["expires"].as_str()
+    });
+}
+
+#[test]
 fn an_event_stream_starts_with_a_snapshot_and_continues_with_changes() {
     let (a, http) = start("a", &[]);
     let mut events = Events::open(&http).unwrap();
