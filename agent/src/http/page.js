@@ -259,6 +259,13 @@ function showCertificate(dates) {
   setText($("certificate"), known.map(([what, date]) => expiry(what, date)).join(" "));
 }
 
+function showKey(key) {
+  $("key").hidden = !key;
+  if (!key) return;
+  const overdue = key.overdue ? ` Its rotation is overdue: ${key.overdue}.` : "";
+  setText($("key"), `Key ${key.fingerprint} has been in use for ${span(key.age_seconds)}.${overdue}`);
+}
+
 function counted(stats) {
   for (const state of ["alive", "suspect", "dead", "left"]) {
     setText($("count-" + state), String(stats.members[state] || 0));
@@ -266,6 +273,7 @@ function counted(stats) {
   setText($("score"), String(stats.health.score));
   $("score").className = stats.health.healthy ? "alive" : "suspect";
   setLines($("health"), stats.health.text);
+  showKey(stats.key);
   showCertificate(stats.certificate);
   setText($("dropped"), short(stats.drops_total));
   const drops = Object.entries(stats.drops).map(([reason, count]) => reason.replaceAll("_", " ") + " " + count);

@@ -85,6 +85,16 @@ struct StatsView {
     /// A reload changes the dates, so they are not in [`About`].
     #[serde(skip_serializing_if = "Option::is_none")]
     certificate: Option<CertificateView>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key: Option<KeyView>,
+}
+
+/// The primary key.
+#[derive(Serialize)]
+struct KeyView {
+    fingerprint: String,
+    age_seconds: u64,
+    overdue: Option<String>,
 }
 
 /// When this node's certificate and its CA expire, in RFC 3339.
@@ -181,6 +191,16 @@ impl PageData {
         recent.push_back((Instant::now(), report));
     }
 
+    fn key(&self) -> Option<KeyView> {
+        let keys = self.node.keys()?;
+        let status = keys.status();
+        Some(KeyView {
+            fingerprint: keys.local().first()?.fingerprint.to_string(),
+            age_seconds: status.primary_age.as_secs(),
+            overdue: status.overdue,
+        })
+    }
+
     fn certificate(&self) -> Option<CertificateView> {
         let status = memberlist::Transport::certificate_status(self.node.transport())?;
         let date = |time| humantime::format_rfc3339_seconds(time).to_string();
@@ -218,6 +238,7 @@ impl PageData {
             rtt_ms: rtts.map(|(id, rtt)| (id.to_string(), millis(rtt))).collect(),
             unsteady,
             certificate: self.certificate(),
+            key: self.key(),
         })
     }
 

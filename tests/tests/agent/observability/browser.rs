@@ -64,11 +64,13 @@ fn the_page_shows_the_state_of_a_running_agent() {
 
 #[test]
 #[ignore = "needs Chromium: cargo test -p memberlist-tests --test agent -- --ignored browser"]
-fn the_page_shows_the_expiry_of_the_certificate() {
+fn the_page_shows_the_key_and_the_expiry_of_the_certificate() {
     let dir = memberlist_tests::program::TempDir::new("browser-expiry");
     let out = dir.file("certs");
     crate::tls::certs(&out, &["a"], &["--dirs"]);
-    let (_a, http) = start("a", &["--transport", "quic", "--tls-dir", &format!("{out}/a")]);
+    let key = crate::keys::keygen(&[]);
+    let (_a, http) =
+        start("a", &["--transport", "quic", "--tls-dir", &format!("{out}/a"), "--key", &key]);
     let mut page =
         Browser::start(browser().expect("chromium or chromium-browser must be installed"));
     page.open(&format!("http://{http}/"));
@@ -76,6 +78,8 @@ fn the_page_shows_the_expiry_of_the_certificate() {
         "the expiry",
         "/The certificate expires at .*, in 90.0 d/.test(document.body.innerText)",
     );
+    let text = format!("Key {} has been in use for", crate::keys::fingerprint(&key));
+    page.until("the key", &format!("document.body.innerText.includes('{text}')"));
     assert_eq!(page.errors, [""; 0]);
 }
 
