@@ -132,7 +132,9 @@ impl Membership {
         if is_running || self.isolation_time_left(now).is_none() {
             return;
         }
-        let probed = self.prober.targets();
+        // A probed member may have failed just after its last packet. But one that has answered the last round's check has not.
+        let had_contact = self.prober.schedule.failed_rounds > 0;
+        let probed = if had_contact { Vec::new() } else { self.prober.targets() };
         if let Some(position) = self.select(now).last_sender(&probed) {
             self.prober.isolation.checked_at = Some(now);
             self.ping_for_contact(position, now);

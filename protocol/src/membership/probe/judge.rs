@@ -13,6 +13,7 @@ pub(super) struct Silence {
     pub(super) had_answer: bool,
     /// Whether the silence counts: another node has answered, or this node does not wait for that (see `isolation`).
     pub(super) is_trusted: bool,
+    /// The health score, or 0 if contact checks have shown that this node is not the cause.
     pub(super) health_score: u32,
     /// Whether the contact check of this probe was answered.
     pub(super) has_contact: bool,

@@ -432,7 +432,11 @@ impl Membership {
         let silence = Silence {
             is_trusted: self.trusts_silence(pings, now),
             had_answer: self.could_have_answer(pings, now),
-            health_score: self.prober.health_score(),
+            health_score: if self.prober.has_lasting_contact(now) {
+                0
+            } else {
+                self.prober.health_score()
+            },
             has_contact: self.prober.isolation.has_passed_check(pings),
             relays: relays().count() as u32,
             silent_relays: relays().filter(|relay| !relay.nacked).count() as u32,

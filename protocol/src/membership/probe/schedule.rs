@@ -22,6 +22,9 @@ use crate::node::{NodeId, NodeState};
 /// The maximum number of alive members on the ring that one round probes. The same limit holds for suspects, and
 /// for repeated probes.
 const MAX_WIDTH: usize = 8;
+/// The number of rounds in a row with a failed probe and an answered contact check, after which the health score
+/// neither limits a round nor adds repeated probes.
+const ROUNDS_WITH_CONTACT: u32 = 2;
 /// One in this many rounds continues the round robin.
 const ROUND_ROBIN_EVERY: u32 = 5;
 /// The timeout of a quick probe's direct ping, in multiples of the longest recent round trip.
@@ -35,6 +38,8 @@ pub(super) struct Schedule {
     timer: Option<TimerKey>,
     /// The number of probes of this round that failed while another member answered.
     pub(super) failed_in_round: usize,
+    /// The number of rounds in a row with such a probe.
+    pub(super) failed_rounds: u32,
     pub(super) failures: Failures,
     /// A member that the next round probes in any case.
     preferred: Option<NodeId>,
@@ -88,6 +93,12 @@ impl Prober {
         self.awareness.score() == 0 && !self.load.is_high(now)
     }
 
+    /// Returns whether other members have kept answering while probes failed. Then those members are the cause of the
+    /// failures, even if this node is degraded: its network is only slow.
+    pub(super) fn has_lasting_contact(&self, now: Instant) -> bool {
+        self.schedule.failed_rounds >= ROUNDS_WITH_CONTACT && !self.load.is_high(now)
+    }
+
     /// Returns the timeout of the direct ping if a probe of this member is quick.
     ///
     /// Only the successor has enough recent round trips. Relays keep their own timeouts, since their paths may be longer.
@@ -131,6 +142,8 @@ impl Membership {
             return;
         }
         let failures = std::mem::take(&mut self.prober.schedule.failed_in_round);
+        let rounds = &mut self.prober.schedule.failed_rounds;
+        *rounds = if failures > 0 { rounds.saturating_add(1) } else { 0 };
         let mut targets = std::mem::take(&mut self.prober.schedule.scratch);
         match self.uses_ring(now) {
             true => self.choose_on_ring(failures, &mut targets, now),
@@ -162,7 +175,11 @@ impl Membership {
             targets.extend(self.next_to_probe(now));
         }
         targets.extend(self.take_preferred());
-        let most = if self.prober.is_fit(now) { MAX_WIDTH } else { 1 };
+        let most = if self.prober.is_fit(now) || self.prober.has_lasting_contact(now) {
+            MAX_WIDTH
+        } else {
+            1
+        };
         let width = (1 + 2 * failures).min(most);
         if let Some(successor) = self.select(now).ring_probes(width, most, targets) {
             self.prober.schedule.set_successor(&self.members.at(successor).id);

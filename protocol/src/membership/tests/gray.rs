@@ -69,6 +69,19 @@ fn a_node_finds_its_only_reachable_member_on_a_slow_network() {
     assert!(net.until(limit, |net| net.hosts[0].machine.live_members() == 2).is_some());
 }
 
+/// The first failed probes degrade both nodes, and their slow answers keep them degraded.
+#[test]
+fn two_nodes_on_a_slow_network_remove_many_lost_members_together() {
+    for seed in 1..=8 {
+        let mut net = running(12, seed);
+        net.slow = Some((1, ms(550)));
+        net.lose(|from, to, _| from > 1 || to > 1);
+        let took = net
+            .until(secs(75), |net| net.hosts[..2].iter().all(|it| it.machine.live_members() == 2));
+        assert!(took.is_some(), "seed {seed}");
+    }
+}
+
 #[test]
 fn a_reported_death_waits_for_the_answers_of_a_slow_network() {
     let mut net = running(6, 1);
