@@ -38,13 +38,11 @@ pub enum KeysError {
     },
     /// Members have failed. A pool sends no keys to returning members, so a change must wait for them.
     #[error(
-        "kept key {key}, because the change would lock out the failed members {}; repeat it after their return, after \
+        "kept the keys, because the change would lock out the failed members {}; repeat it after their return, after \
          `force-leave NAME`, or with --force",
         members.join(", ")
     )]
     WouldLockOut {
-        /// The old key.
-        key: Fingerprint,
         /// The failed members.
         members: Vec<String>,
     },
@@ -66,10 +64,11 @@ impl<T: Transport> Serf<T> {
     pub async fn checked_keys(&self, command: &KeyCommand) -> Result<KeyReport, KeysError> {
         match command {
             KeyCommand::Use(key) => {
-                self.check_activation(key.fingerprint(), &self.list_keys().await?)?
+                self.check_activation(key.fingerprint(), &self.list_keys().await?)?;
+                self.check_no_failed_member()?;
             }
             KeyCommand::Remove(key) => {
-                self.check_no_failed_member(key.fingerprint())?;
+                self.check_no_failed_member()?;
                 self.check_removals(&[key.fingerprint()]).await?;
             }
             KeyCommand::List | KeyCommand::Install(_) => {}
@@ -85,9 +84,9 @@ impl<T: Transport> Serf<T> {
     /// Fails at the first step that a member does not take, or that would cut off a member. Repeat the call to continue.
     pub async fn rotate_keys(&self, key: SecretKey, force: bool) -> Result<KeyReport, KeysError> {
         let new = key.fingerprint();
-        if let Some(keyring) = self.keyring().filter(|_| !force) {
-            self.check_no_failed_member(keyring.primary())?;
-        }
+        // A member may fail while a request waits for it, so each step needs this check.
+        let check_failed = || if force { Ok(()) } else { self.check_no_failed_member() };
+        check_failed()?;
         let before = self.list_keys().await?;
         self.take_step(KeyCommand::Install(key.clone())).await?;
         let listed = self.list_keys().await?;
@@ -96,15 +95,14 @@ impl<T: Transport> Serf<T> {
             return Err(KeysError::Unsettled);
         }
         self.check_activation(new, &listed)?;
+        check_failed()?;
         let mut last = self.take_step(KeyCommand::Use(key)).await?;
         let old = listed.keys.keys().filter_map(|text| SecretKey::from_base64(text).ok());
         let old: Vec<_> = old.filter(|old| old.fingerprint() != new).collect();
         let names: Vec<_> = old.iter().map(SecretKey::fingerprint).collect();
         self.check_removals(&names).await?;
         for old in old {
-            if !force {
-                self.check_no_failed_member(old.fingerprint())?;
-            }
+            check_failed()?;
             last = self.take_step(KeyCommand::Remove(old)).await?;
         }
         Ok(last)
@@ -158,9 +156,9 @@ impl<T: Transport> Serf<T> {
             .collect()
     }
 
-    fn check_no_failed_member(&self, key: Fingerprint) -> Result<(), KeysError> {
+    fn check_no_failed_member(&self) -> Result<(), KeysError> {
         let failed = self.members().into_iter().filter(|member| member.status == Status::Failed);
         let members: Vec<_> = failed.map(|member| member.name).collect();
-        if members.is_empty() { Ok(()) } else { Err(KeysError::WouldLockOut { key, members }) }
+        if members.is_empty() { Ok(()) } else { Err(KeysError::WouldLockOut { members }) }
     }
 }

@@ -111,3 +111,18 @@ async fn two_rotations_at_once_cut_off_no_member() {
         assert!(rings.iter().all(|ring| ring.keys() == [key(4)]), "after {gap:?}: {rings:?}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn no_key_is_activated_that_a_failing_member_lacks() {
+    let [first, _second, third] = Net::new().pool_with(with_first_key).await;
+    third.memberlist().shutdown().await;
+    assert!(first.rotate_keys(key(2), false).await.is_err());
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    first.checked_keys(&KeyCommand::Install(key(2))).await.unwrap();
+    let error = first.checked_keys(&KeyCommand::Use(key(2))).await.unwrap_err();
+    assert!(
+        matches!(&error, KeysError::WouldLockOut { members, .. } if members == &["n3"]),
+        "{error}"
+    );
+    assert_eq!(first.keyring().unwrap().primary(), key(1).fingerprint());
+}
