@@ -1,5 +1,6 @@
 //! Text files as editors save them.
 
+use std::fmt::Display;
 use std::fs::File;
 use std::io::Read;
 
@@ -20,15 +21,18 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<&str, &'static str> {
     std::str::from_utf8(text).map_err(|_| "the file is not saved as UTF-8")
 }
 
-/// Reads a file with one key in base64. An error does not repeat the path, which may be a key.
+/// Reads a file with one key in base64.
 pub(crate) fn read_key(path: &str) -> Result<SecretKey, String> {
+    // A user may give the key itself by mistake, and no error repeats a key.
+    let shown = if SecretKey::from_base64(path).is_ok() { "(a key, not a path)" } else { path };
+    let failed = |error: &dyn Display| format!("--file {shown}: {error}");
     let mut bytes = Vec::new();
     let read =
         File::open(path).and_then(|file| file.take(MAX_KEY_FILE_BYTES).read_to_end(&mut bytes));
-    read.map_err(|error| format!("--file: {error}"))?;
-    let text = decode(&bytes).map_err(|error| format!("--file: {error}"))?;
+    read.map_err(|error| failed(&error))?;
+    let text = decode(&bytes).map_err(|error| failed(&error))?;
     SecretKey::from_base64(text).map_err(|error| {
-        format!("--file: {error}; the file must have one key, as keygen prints it")
+        failed(&error) + "; the file must have one key as keygen prints it, and no keyring"
     })
 }
 

@@ -31,7 +31,7 @@ pub(crate) struct Security {
     #[arg(long, value_name = "FILE")]
     keyring: Option<PathBuf>,
 
-    /// Replace the key at this age, such as 30d, and before it has encrypted too many messages. Needs a keyring file
+    /// Replace the key at this age, such as 30d (at least 10s), and before it has encrypted too many messages. Needs a keyring file
     /// that the agent can write
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     rotate_every: Option<Duration>,

@@ -54,6 +54,13 @@ impl KeysCommand {
         let grace = grace.unwrap_or_default();
         let from_file =
             take_value(&mut words, "--file")?.map(read_key).transpose()?.map(|key| key.to_base64());
+        if from_file.is_some()
+            && !matches!(words[..], ["install" | "activate" | "remove" | "rotate"])
+        {
+            return Err(
+                "--file replaces the KEY of keys install, activate, remove or rotate".to_owned()
+            );
+        }
         words.extend(from_file.as_deref().map(String::as_str));
         if here {
             return HereStep::parse(&words, force).map(Self::Here);
@@ -66,14 +73,14 @@ impl KeysCommand {
             ["rotate"] => (Self::Rotate { key: None, force, grace }, true),
             ["rotate", key] => (Self::Rotate { key: Some(parse_key(key)?), force, grace }, true),
             ["give-up"] => return Err("keys give-up needs the NAME of a failed member".to_owned()),
-            ["give-up", ref names @ ..] if from_file.is_none() => {
+            ["give-up", ref names @ ..] => {
                 (Self::GiveUp(names.iter().map(|name| (*name).to_owned()).collect()), false)
             }
             ["install"] => return Err("keys install needs one KEY, or --file".to_owned()),
             ["activate" | "remove"] => {
                 return Err("keys activate and keys remove need one fingerprint or KEY".to_owned());
             }
-            ["list" | "install" | "activate" | "remove" | "rotate" | "give-up", ..] => {
+            ["list" | "install" | "activate" | "remove" | "rotate", ..] => {
                 return Err("this keys command has too many words".to_owned());
             }
             _ => {
@@ -244,6 +251,10 @@ fn checked_unless<T: Transport>(forced: bool, keys: Keys<'_, T>) -> Keys<'_, T> 
 
 /// Removes a flag and its value from the words, and returns the value.
 fn take_value<'a>(words: &mut Vec<&'a str>, flag: &str) -> Result<Option<&'a str>, String> {
+    let joined = |word: &'a str| word.strip_prefix(flag)?.strip_prefix('=');
+    if let Some(at) = words.iter().position(|word| joined(word).is_some()) {
+        return Ok(joined(words.remove(at)));
+    }
     let Some(at) = words.iter().position(|word| *word == flag) else { return Ok(None) };
     let value = *words.get(at + 1).ok_or_else(|| format!("{flag} needs a value"))?;
     words.drain(at..=at + 1);

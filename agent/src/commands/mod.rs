@@ -153,7 +153,10 @@ fn parse_rest(command: &str, mut rest: Arguments<'_>) -> Result<Command, String>
         }
         (STATE, _) => Command::State(StateCommand::parse(rest)?),
         // A name or a path may contain spaces. Otherwise a script may have quoted several words together.
-        ("keys", words) if words.first() == Some(&"give-up") || words.contains(&"--file") => {
+        ("keys", words)
+            if words.first() == Some(&"give-up")
+                || words.iter().any(|word| word.starts_with("--file")) =>
+        {
             Command::Keys(KeysCommand::parse(words)?)
         }
         ("keys", _) => {

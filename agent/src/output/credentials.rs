@@ -17,6 +17,7 @@ pub(crate) struct Credentials {
 struct Keyring {
     primary_age_s: u64,
     primary_messages: u64,
+    next_step_in_s: Option<u64>,
     overdue: Option<String>,
     unsaved: bool,
     reload_error: Option<String>,
@@ -36,6 +37,7 @@ impl Credentials {
         let keyring = node.keys().map(|keys| keys.status()).map(|status| Keyring {
             primary_age_s: status.primary_age.as_secs(),
             primary_messages: status.primary_messages,
+            next_step_in_s: status.next_step_in.map(|time| time.as_secs()),
             overdue: status.overdue,
             unsaved: status.is_unsaved,
             reload_error: status.reload_error,
@@ -61,6 +63,10 @@ impl Credentials {
                 "the cluster has encrypted about {} messages with it",
                 keyring.primary_messages
             ));
+            let next = keyring
+                .next_step_in_s
+                .map(|time| humantime::format_duration(Duration::from_secs(time)).to_string());
+            lines.extend(labelled("the next step of the key rotation is due in", &next));
             lines.extend(labelled("the key rotation is overdue:", &keyring.overdue));
             lines.extend(
                 keyring

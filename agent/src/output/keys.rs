@@ -24,6 +24,8 @@ pub(crate) struct KeysReport {
     pub(super) failures: BTreeMap<String, String>,
     /// The members that have failed or left. They receive no request.
     pub(super) absent: Vec<String>,
+    /// The failed members that keep old keys from being removed.
+    pub(super) blocking: Vec<String>,
     /// The failed members that a forced removal has locked out.
     pub(super) locked_out: Vec<String>,
     /// The members that cannot store their keys.
@@ -77,6 +79,7 @@ impl KeysReport {
             keys: report.keys().into_iter().map(row).collect(),
             failures,
             absent: names(&report.absent),
+            blocking: if has_removed { Vec::new() } else { names(&report.failed) },
             locked_out: if has_removed { names(&report.failed) } else { Vec::new() },
             unsaved: names(&report.unsaved),
             left: if has_removed { names(&report.left) } else { Vec::new() },

@@ -181,8 +181,10 @@ impl KeysReport {
             let KeyRow { fingerprint, bits, held_by, primary_of, removed_in_s } = row;
             let _ =
                 write!(text, "\n  {fingerprint:<16}  {bits:>4}  {held_by:>7}  {primary_of:>13}");
-            if let Some(left) = removed_in_s.map(std::time::Duration::from_secs) {
-                let _ = write!(text, "  removed in {}", humantime::format_duration(left));
+            match removed_in_s.map(std::time::Duration::from_secs) {
+                Some(left) if left.is_zero() => text.push_str("  its removal is due"),
+                Some(left) => text += &format!("  removed in {}", humantime::format_duration(left)),
+                None => {}
             }
         }
         for (name, why) in &self.failures {
@@ -192,6 +194,10 @@ impl KeysReport {
             let _ = write!(text, "\n  away    {}: not asked", clean(name));
         }
         let warnings = [
+            (
+                &self.blocking,
+                "has failed, and keeps old keys from being removed; see `keys give-up`",
+            ),
             (&self.locked_out, "has failed, and is locked out unless it has a remaining key"),
             (
                 &self.left,

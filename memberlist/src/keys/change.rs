@@ -57,8 +57,10 @@ pub(crate) fn change_keyring(
     let changed =
         change(&keys.keyring, request).map_err(|error| KeyFailure::Refused(error.to_string()))?;
     changes.made += u64::from(changed && origin != Origin::File);
+    // A restored file must not end the grace period of its key.
+    let is_command = origin != Origin::File;
     match request {
-        KeyRequest::Install(key) => {
+        KeyRequest::Install(key) if is_command => {
             let key = key.fingerprint();
             // A retired key may be removed at other members already.
             let was_retired = before.iter().any(|held| held.fingerprint == key && held.retired);
@@ -70,7 +72,7 @@ pub(crate) fn change_keyring(
                 changes.successors.add(key, &keys.keyring.list());
             }
         }
-        KeyRequest::Activate(key, _) => {
+        KeyRequest::Activate(key, _) if is_command => {
             let key = Fingerprint::from_bytes(*key);
             if changes.history.fate(&key) > Some(Fate::Kept) {
                 changes.history.keep(key);
@@ -84,6 +86,7 @@ pub(crate) fn change_keyring(
             }
         }
         KeyRequest::Retire(_) | KeyRequest::List => return Ok(()),
+        KeyRequest::Install(_) | KeyRequest::Activate(..) => {}
     }
     changes.has_unsaved_history = true;
     changes.made += u64::from(drop_removed(keys, &mut changes, &[]));
@@ -100,7 +103,9 @@ fn forget(keys: &LocalKeys, changes: &mut Changes, key: Fingerprint) {
 pub(super) fn merge_history(keys: &LocalKeys, theirs: &Summary, under: Fingerprint) -> bool {
     let mut changes = lock(&keys.changes);
     let mut concerns_own_keys = false;
-    for (key, record) in &theirs.records {
+    // Under a removed key, only the update that this key is in use again counts.
+    let is_trusted = !changes.history.is_removed(&under);
+    for (key, record) in theirs.records.iter().filter(|(key, _)| is_trusted || *key == under) {
         let is_new = changes.history.merge_record(*key, *record);
         changes.has_unsaved_history |= is_new;
         concerns_own_keys |= is_new && keys.keyring.contains(key);

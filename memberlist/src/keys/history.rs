@@ -68,7 +68,7 @@ impl History {
     }
 
     /// Begins a new generation, in which the key is kept.
-    pub(super) fn keep(&mut self, key: Fingerprint) {
+    pub(crate) fn keep(&mut self, key: Fingerprint) {
         let generation = self.record(&key).map_or(0, |record| record.generation);
         self.write(key, generation.saturating_add(1), Fate::Kept, Duration::ZERO);
     }

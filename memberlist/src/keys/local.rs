@@ -22,7 +22,7 @@ use crate::metrics::sample::KeyringStatus;
 
 /// The number of messages at which a schedule replaces a key: a quarter of the limit, and so well before the warning.
 pub(crate) const MESSAGES_PER_KEY: u64 = NONCE_WARNING / 2;
-/// The time after an activation at which a schedule finishes the rotation of another member.
+/// The longest time after an activation at which a schedule finishes the rotation of another member.
 const ABANDONED_AFTER: Duration = Duration::from_secs(120);
 
 /// The keys of this node. The layers share the keyring.
@@ -76,6 +76,7 @@ impl LocalKeys {
     }
 
     pub(crate) fn status(&self) -> KeyringStatus {
+        let next_step_in = Some(self.due_in()).filter(|time| *time != Duration::MAX);
         let mut changes = lock(&self.changes);
         let usage = self.measure(&mut changes);
         KeyringStatus {
@@ -83,6 +84,7 @@ impl LocalKeys {
             primary_messages: usage.messages,
             is_unsaved: changes.made != changes.saved,
             reload_error: changes.reload_error.clone(),
+            next_step_in,
             overdue: changes.overdue.clone(),
         }
     }
@@ -105,7 +107,9 @@ impl LocalKeys {
             |key| successors.succeeds(&primary, key) && history.grace_left(key).is_none();
         let scheduled = self.schedule.map(|Schedule { interval, .. }| match () {
             () if messages >= MESSAGES_PER_KEY => Duration::ZERO,
-            () if held.iter().any(lacks_grace) => interval.min(ABANDONED_AFTER).saturating_sub(age),
+            () if held.iter().any(lacks_grace) => {
+                (interval / 4).min(ABANDONED_AFTER).saturating_sub(age)
+            }
             () => interval.saturating_sub(age),
         });
         let graces = held.iter().filter_map(|key| history.grace_left(key));

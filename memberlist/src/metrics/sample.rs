@@ -78,6 +78,8 @@ pub struct KeyringStatus {
     pub is_unsaved: bool,
     /// Why the last outside change of the keyring file is not in effect.
     pub reload_error: Option<String>,
+    /// The time until the schedule replaces the key by its age, or a grace period ends. `None` if there is neither.
+    pub next_step_in: Option<Duration>,
     /// Why this node could not take a [scheduled step](crate::guide::rotation#rotate-on-a-schedule). The text names the
     /// members that block it. Only the member that takes the step reports this.
     pub overdue: Option<String>,

@@ -230,8 +230,7 @@ fn a_key_is_read_from_a_file_and_a_grace_period_keeps_the_old_one() {
     let (old, new, file) = (keygen(&[]), keygen(&[]), dir.file("new key"));
     fs::write(&file, format!("\u{feff}{new}\r\n")).unwrap();
     let [mut a, _b] = cluster(["a", "b"], &["--preset", "local", "--key", &old]);
-    let line =
-        serde_json::to_string(&["keys", "rotate", "--file", &file, "--grace", "1d"]).unwrap();
+    let line = serde_json::to_string(&["keys", "rotate", "--file", &file, "--grace=1d"]).unwrap();
     let answer = a.ask(&line, "keys");
     assert_eq!(answer["key"], fingerprint(&new));
     let graces: Vec<_> = answer["keys"]

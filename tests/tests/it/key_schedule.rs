@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use memberlist::memory::{LinkConfig, MemoryNetwork};
-use memberlist::security::Fingerprint;
+use memberlist::security::{Fingerprint, KeyringFile};
 use memberlist::{Bytes, Config, Encryption, Memberlist, StartError};
 use memberlist_tests::key_cluster::KeyCluster;
 use memberlist_tests::keys::{fingerprint, key};
@@ -59,6 +59,9 @@ async fn another_member_continues_with_the_same_key_and_reports_who_blocks_it() 
     let overdue = cluster.keys(4).list().await.overdue.unwrap();
     assert!(overdue.contains("failed members n000"), "{overdue}");
     cluster.keys(4).give_up(&["n000"]).await.unwrap();
+    cluster
+        .until("the old key is removed", 15, || !cluster.held(1).contains(&fingerprint(1)))
+        .await;
     until_replaced(&cluster, new, 120).await;
     cluster.until("the report ends", 10, || cluster.keys(1).status().overdue.is_none()).await;
 }
@@ -95,6 +98,44 @@ async fn a_schedule_is_refused_with_a_read_only_keyring_file() {
     let transport = MemoryNetwork::new(1).bind(KeyCluster::addr(0)).unwrap();
     let error = Memberlist::start(transport, config).await.unwrap_err();
     assert!(matches!(error, StartError::ReadOnlyKeyring { .. }), "{error}");
+}
+
+/// The operator's rotation begins shortly before or after the automatic removal of key 1.
+#[tokio::test(start_paused = true)]
+async fn the_end_of_a_grace_period_does_not_revert_another_rotation() {
+    for offset in (0..9000).step_by(300).map(Duration::from_millis) {
+        let cluster = KeyCluster::new(1, |_| {}).with_members(3).await;
+        cluster
+            .network
+            .set_default_link(LinkConfig { delay: SECOND / 20, ..LinkConfig::default() });
+        cluster.keys(0).with_grace(SECOND * 5).rotate_to(key(2)).await.unwrap();
+        sleep(SECOND * 2 + offset).await;
+        let keys = cluster.keys(2).with_grace(MINUTE / 2);
+        if keys.rotate_to(key(3)).await.is_err() {
+            sleep(SECOND * 10).await;
+            keys.rotate_to(key(3)).await.unwrap();
+        }
+        cluster
+            .until(&format!("key 3 stays, at {offset:?}"), 90, || {
+                cluster.all_hold(&[fingerprint(3)])
+            })
+            .await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_grace_period_ends_although_the_first_member_has_returned_to_the_old_key() {
+    let cluster = KeyCluster::new(1, |_| {}).with_members(3).await;
+    // No member sends a key that was installed by hand.
+    for i in 0..3 {
+        cluster.keys(i).install_here(key(2)).await.unwrap();
+    }
+    cluster.keys(1).with_grace(MINUTE).rotate_to(key(2)).await.unwrap();
+    KeyringFile::save(cluster.file(0), &[key(1)]).unwrap();
+    cluster
+        .until("the restored file is applied", 10, || cluster.held(0)[0] == fingerprint(1))
+        .await;
+    cluster.until("the old key is removed", 90, || cluster.all_hold(&[fingerprint(2)])).await;
 }
 
 /// Rotates a WAN cluster three times, while a member leaves and another joins every 4 s.

@@ -99,7 +99,7 @@ impl<T: Transport> Keys<'_, T> {
     /// - [`KeysError::Left`] if this node has left the cluster.
     pub async fn rotate_to(&self, key: SecretKey) -> Result<KeyReport, KeysError> {
         let name = key.fingerprint();
-        let ended = self.take_steps(key, |_| self.grace.is_zero()).await;
+        let ended = self.take_steps(key, None, |_| self.grace.is_zero()).await;
         if ended == Err(KeysError::Unsettled) {
             // If both callers repeat their rotations at once, these must not block each other again. So each caller
             // waits for a different part of the delay, which depends on its key.
@@ -122,13 +122,16 @@ impl<T: Transport> Keys<'_, T> {
     /// Makes all members encrypt with the key, and removes the other keys that `removes` accepts.
     ///
     /// Each round asks every member once. A member without a step lists its keys, so the answers are the next list.
+    /// `listed` is the list from which the caller has chosen the key.
     pub(super) async fn take_steps(
         &self,
         key: SecretKey,
+        mut listed: Option<KeyReport>,
         removes: impl Fn(&Fingerprint) -> bool,
     ) -> Result<KeyReport, KeysError> {
-        let name = key.fingerprint().to_bytes();
-        let mut rotation = Rotation::new(key, name);
+        let name = key.fingerprint();
+        let is_kept = |key: &Fingerprint| *key != name && !removes(key);
+        let mut rotation = Rotation::new(key, name.to_bytes());
         let mut runs = BTreeMap::new();
         let mut requests = Requests::new();
         for _ in 0..ROTATION_STEPS {
@@ -144,9 +147,16 @@ impl<T: Transport> Keys<'_, T> {
                     rotation.note_restart(&member);
                 }
             }
+            // The rotation does not see the kept keys, so it cannot give way to another one by itself.
+            let before = listed.replace(report.clone());
+            if before
+                .is_some_and(|before| introduced_keys(&before, &report).any(|key| is_kept(&key)))
+            {
+                return Err(KeysError::Unsettled);
+            }
             let mut table = report.table();
             for keys in table.values_mut() {
-                keys.retain(|held| held.id == name || removes(&Fingerprint::from_bytes(held.id)));
+                keys.retain(|held| !is_kept(&Fingerprint::from_bytes(held.id)));
             }
             match rotation.next(&table).map_err(|_| KeysError::Unsettled)? {
                 Step::Done => return Ok(report),
@@ -180,6 +190,16 @@ impl<T: Transport> Keys<'_, T> {
             self.exchange_histories(report.answers.keys(), &[]).await;
         }
     }
+}
+
+/// Returns the keys that were installed or activated between two lists.
+fn introduced_keys(before: &KeyReport, after: &KeyReport) -> impl Iterator<Item = Fingerprint> {
+    let known = before.keys();
+    let activated = after.answers.iter().filter_map(|(member, answer)| {
+        let former = before.answers.get(member)?.primary();
+        answer.primary().filter(|primary| Some(*primary) != former)
+    });
+    after.keys().into_keys().filter(move |key| !known.contains_key(key)).chain(activated)
 }
 
 fn warn_of_unsaved(report: &KeyReport) {

@@ -4,10 +4,11 @@
 //! member with a lower name is due too. So one member does it, and the next one continues if that member is lost. Two
 //! members that act at once, as in a partition, cut off no member either.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use memberlist_protocol::Shown;
+use memberlist_protocol::{NodeId, Shown};
 use memberlist_security::{Fingerprint, NONCE_WARNING, SecretKey};
 use memberlist_transport::{Backoff, Transport, lock};
 use tokio::sync::oneshot;
@@ -17,6 +18,7 @@ use super::Keys;
 use crate::config::Config;
 use crate::exchange::shared::Shared;
 use crate::handle::Inner;
+use crate::keys::expected::absent_members;
 use crate::keys::local::{MESSAGES_PER_KEY, Schedule};
 use crate::keys::serve::succeeds_primary;
 use crate::keys::{KeyReport, KeysError, change, report};
@@ -77,20 +79,29 @@ impl<T: Transport> Keys<'_, T> {
         let mut backoff =
             Backoff::new(CHECK_INTERVAL, longest.clamp(CHECK_INTERVAL, SLOW_INTERVAL));
         let mut retry_at = Instant::now();
+        // The failed members when the last step was blocked. If one returns or is given up, the step is retried at once.
+        let mut blocking = BTreeSet::new();
         loop {
             sleep(CHECK_INTERVAL).await;
             let mut overdue = None;
             if !self.is_due() {
                 backoff.reset();
                 retry_at = Instant::now();
-            } else if Instant::now() >= retry_at {
+            } else if Instant::now() >= retry_at
+                || !blocking.is_empty() && !blocking.is_subset(&self.failed().await)
+            {
                 overdue = Box::pin(self.take_due_step()).await.err();
                 retry_at = Instant::now() + backoff.next_delay();
             } else {
                 continue;
             }
+            blocking = if overdue.is_some() { self.failed().await } else { BTreeSet::new() };
             lock(&self.local.changes).overdue = overdue;
         }
+    }
+
+    async fn failed(&self) -> BTreeSet<NodeId> {
+        Box::pin(absent_members(self.local, &[])).await.failed
     }
 
     fn is_due(&self) -> bool {
@@ -119,11 +130,21 @@ impl<T: Transport> Keys<'_, T> {
         }
         let listed =
             self.surveyed(self.list_saved().await).await.complete("list").map_err(describe)?;
-        let is_expired =
-            |key: &Fingerprint| listed.expiring.get(key).is_some_and(Duration::is_zero);
+        // A node that has not reached its cluster would only add a key that no member has.
+        if listed.answers.len() == 1 {
+            let checked = self.may_remove(self.local.keyring.primary(), &listed).await;
+            checked.map_err(|error| {
+                self.local.describe_mismatch(None).unwrap_or_else(|| describe(error))
+            })?;
+        }
+        // A member of an earlier release keeps a key whose removal it has missed.
+        let is_expired = |key: &Fingerprint| {
+            listed.expiring.get(key).is_some_and(Duration::is_zero)
+                || lock(&self.local.changes).history.is_removed(key)
+        };
         let Some(key) = self.choose_key(&listed).await? else { return Ok(()) };
         let name = key.fingerprint();
-        let ended = self.take_steps(key, is_expired).await;
+        let ended = self.take_steps(key, Some(listed.clone()), is_expired).await;
         let activated = match &ended {
             Ok(report) => Some(report),
             Err(KeysError::WouldLockOut { report, .. }) => Some(&**report),
@@ -149,31 +170,42 @@ impl<T: Transport> Keys<'_, T> {
         let name = primary.fingerprint();
         let has_expired = listed.expiring.values().any(Duration::is_zero);
         let is_replaced = listed.expiring.contains_key(&name);
-        if !is_replaced && (has_expired || !self.is_worn_out(listed).await) {
-            let has_work = has_expired || listed.keys().len() > listed.expiring.len() + 1;
-            return Ok(has_work.then_some(primary));
-        }
-        // Another member may have begun the rotation.
+        let needs_new_key = !is_replaced && !has_expired && self.is_worn_out(listed).await;
+        let is_in_use = |key| listed.answers.values().any(|answer| answer.primary() == Some(key));
+        // Another member may have begun a rotation, or this node may have missed one.
         let is_next = |key: &SecretKey| {
             let key = key.fingerprint();
-            succeeds_primary(self.local, key) && !listed.expiring.contains_key(&key)
+            let is_newer = succeeds_primary(self.local, key);
+            let fits =
+                if is_in_use(key) { is_newer || is_replaced } else { is_newer && needs_new_key };
+            fits && !listed.expiring.contains_key(&key)
         };
         if let Some(next) = held.into_iter().rfind(is_next) {
             return Ok(Some(next));
         }
-        if is_replaced && listed.answers.values().any(|answer| answer.primary() != Some(name)) {
-            // Such a member sends its key to this node.
+        if is_replaced {
+            let ahead =
+                Vec::from_iter(listed.members_where(|answer| answer.primary() != Some(name)));
+            if !ahead.is_empty() {
+                return Err(format!(
+                    "this node lacks the primary key of {}",
+                    report::names(&ahead)
+                ));
+            }
+            // Concurrent rotations have left all members with a key that expires.
+            lock(&self.local.changes).history.keep(name);
+            self.exchange_histories(listed.answers.keys(), &[]).await;
             return Ok(None);
+        }
+        if !needs_new_key {
+            let has_work = has_expired || listed.keys().len() > listed.expiring.len() + 1;
+            return Ok(has_work.then_some(primary));
         }
         if !listed.unsaved.is_empty() {
             return Err(format!(
                 "these members cannot store a new key: {}",
                 report::names(&listed.unsaved)
             ));
-        }
-        // A node that has not reached its cluster would only add a key that no member has.
-        if listed.answers.len() == 1 {
-            self.may_remove(name, listed).await.map_err(describe)?;
         }
         self.rotating().map(Some).map_err(describe)
     }
@@ -198,7 +230,7 @@ impl<T: Transport> Keys<'_, T> {
 fn describe(error: KeysError) -> String {
     match error {
         KeysError::WouldLockOut { key, seeds, report } => format!(
-            "to drop key {key} would lock out {}; bring them back, or run `keys give-up NAME` for a member that is gone \
+            "the removal of key {key} would lock out {}; bring them back, or run `keys give-up NAME` for a member that is gone \
              for good",
             report::locked_out(&seeds, &report)
         ),
