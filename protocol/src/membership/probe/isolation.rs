@@ -44,6 +44,8 @@ pub(crate) struct Isolation {
     checked_at: Option<Instant>,
     /// When the last contact check was answered.
     check_answered_at: Option<Instant>,
+    /// Whether that answer has shown a slow network.
+    pub(super) is_slow: bool,
     is_isolated: bool,
     /// The health score before the isolation, until a packet answers again.
     score_before: Option<u32>,
@@ -181,6 +183,7 @@ impl Membership {
         self.prober.isolation.checked_at = None;
         self.prober.isolation.check_answered_at = Some(now);
         let rtt = now.saturating_duration_since(sent_at);
+        self.prober.isolation.is_slow = self.score_for(rtt) > 0;
         let score = self.prober.health_score();
         if score > 0 {
             let missing = self.score_for(rtt).saturating_sub(score);

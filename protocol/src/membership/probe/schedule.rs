@@ -22,7 +22,7 @@ use crate::node::{NodeId, NodeState};
 /// The maximum number of alive members on the ring that one round probes. The same limit holds for suspects, and
 /// for repeated probes.
 const MAX_WIDTH: usize = 8;
-/// The number of rounds in a row with a failed probe and an answered contact check, after which the health score
+/// The number of rounds in a row with a failed probe and a slow answer to the contact check, after which the health score
 /// neither limits a round nor adds repeated probes.
 const ROUNDS_WITH_CONTACT: u32 = 2;
 /// One in this many rounds continues the round robin.
@@ -38,7 +38,7 @@ pub(super) struct Schedule {
     timer: Option<TimerKey>,
     /// The number of probes of this round that failed while another member answered.
     pub(super) failed_in_round: usize,
-    /// The number of rounds in a row with such a probe.
+    /// The number of rounds in a row with such a probe, while the network was slow.
     pub(super) failed_rounds: u32,
     pub(super) failures: Failures,
     /// A member that the next round probes in any case.
@@ -93,8 +93,8 @@ impl Prober {
         self.awareness.score() == 0 && !self.load.is_high(now)
     }
 
-    /// Returns whether other members have kept answering while probes failed. Then those members are the cause of the
-    /// failures, even if this node is degraded: its network is only slow.
+    /// Returns whether other members have kept answering slowly while probes failed. Then the slow network has degraded
+    /// this node, and does not explain the failures. A node that loses packets gets fast answers, and stays careful.
     pub(super) fn has_lasting_contact(&self, now: Instant) -> bool {
         self.schedule.failed_rounds >= ROUNDS_WITH_CONTACT && !self.load.is_high(now)
     }
@@ -143,7 +143,11 @@ impl Membership {
         }
         let failures = std::mem::take(&mut self.prober.schedule.failed_in_round);
         let rounds = &mut self.prober.schedule.failed_rounds;
-        *rounds = if failures > 0 { rounds.saturating_add(1) } else { 0 };
+        *rounds = if failures > 0 && self.prober.isolation.is_slow {
+            rounds.saturating_add(1)
+        } else {
+            0
+        };
         let mut targets = std::mem::take(&mut self.prober.schedule.scratch);
         match self.uses_ring(now) {
             true => self.choose_on_ring(failures, &mut targets, now),
