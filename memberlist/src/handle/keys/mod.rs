@@ -1,6 +1,7 @@
 //! The methods of [`Keys`], which list, install, activate and remove keys on every live member.
 
 mod ask;
+mod joiners;
 mod rotate;
 pub(super) mod schedule;
 mod survey;

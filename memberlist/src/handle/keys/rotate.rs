@@ -10,6 +10,7 @@ use memberlist_transport::{Transport, lock};
 
 use super::Keys;
 use super::ask::Requests;
+use super::joiners::Joiners;
 use crate::keys::local::Rotating;
 use crate::keys::summary::Fate;
 use crate::keys::{KeyReport, KeyRequest, KeysError, change, report};
@@ -85,7 +86,8 @@ impl<T: Transport> Keys<'_, T> {
     ///
     /// With a [grace period](Self::with_grace), the call returns after step 2.
     ///
-    /// Members may join and leave during the rotation. A rotation that is stopped cuts off no
+    /// Members may join and leave during the rotation. One that joins during step 5 drops the old keys a few seconds
+    /// later. A rotation that is stopped cuts off no
     /// member. To continue it, call this method with the same key. If another rotation has retired keys, this
     /// one waits for it first, for two probe intervals.
     ///
@@ -131,16 +133,14 @@ impl<T: Transport> Keys<'_, T> {
     ) -> Result<KeyReport, KeysError> {
         let name = key.fingerprint();
         let is_kept = |key: &Fingerprint| *key != name && !removes(key);
-        let mut rotation = Rotation::new(key, name.to_bytes());
+        let mut rotation = Rotation::new(key.clone(), name.to_bytes());
+        let mut joiners = Joiners::new(key);
         let mut runs = BTreeMap::new();
         let mut requests = Requests::new();
+        let mut step = "list";
         for _ in 0..ROTATION_STEPS {
             self.check_present()?;
-            let step = requests.values().next().map_or("list", KeyRequest::name);
-            let report = self
-                .ask_each(std::mem::take(&mut requests), &KeyRequest::List)
-                .await
-                .complete(step)?;
+            let report = self.ask_each(requests, &KeyRequest::List).await.complete(step)?;
             for (member, record) in self.live() {
                 let run = record.node.run_id();
                 if runs.insert(member.clone(), run).is_some_and(|before| before != run) {
@@ -158,17 +158,27 @@ impl<T: Transport> Keys<'_, T> {
             for keys in table.values_mut() {
                 keys.retain(|held| !is_kept(&Fingerprint::from_bytes(held.id)));
             }
+            joiners.take_from(&mut table);
+            requests = Requests::new();
             match rotation.next(&table).map_err(|_| KeysError::Unsettled)? {
-                Step::Done => return Ok(report),
-                Step::Look => {}
+                Step::Done if joiners.use_new_key() => return Ok(report),
+                Step::Done | Step::Look => {}
                 Step::Pause(times) => tokio::time::sleep(self.pause.saturating_mul(times)).await,
                 Step::Ask(step) => requests = step,
             }
             if let Some(KeyRequest::Remove(key, _)) = requests.values().next() {
-                if !self.may_remove(Fingerprint::from_bytes(*key), &report).await? {
+                if !joiners.use_new_key()
+                    || !self.may_remove(Fingerprint::from_bytes(*key), &report).await?
+                {
                     requests.clear();
                 }
             }
+            step = requests.values().next().map_or("list", KeyRequest::name);
+            // These requests come first, so that a joiner has the new key before the others encrypt with it.
+            let is_activated = self.local.keyring.primary() == name;
+            self.ask(joiners.requests(requests.values().next(), is_activated))
+                .await
+                .complete(step)?;
         }
         Err(KeysError::Unsettled)
     }

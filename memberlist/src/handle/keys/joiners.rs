@@ -1,0 +1,74 @@
+//! The members that join during a rotation.
+//!
+//! A step needs several rounds with the same members, which a large cluster with frequent joins never has. So a
+//! [`Rotation`](memberlist_protocol::keys::Rotation) sees only the members of its first list, and the others follow its
+//! steps. They delay a removal only while they encrypt with an old key.
+
+use std::collections::BTreeSet;
+
+use memberlist_protocol::NodeId;
+use memberlist_protocol::keys::{HeldKey, KeyId, KeyTable};
+use memberlist_security::SecretKey;
+
+use super::ask::Requests;
+use crate::keys::KeyRequest;
+
+pub(super) struct Joiners {
+    new: SecretKey,
+    /// The members that the rotation sees, and the keys of its first list.
+    members: BTreeSet<NodeId>,
+    keys: BTreeSet<KeyId>,
+    /// The keys of the other members in the last list.
+    table: KeyTable,
+}
+
+impl Joiners {
+    pub(super) fn new(new: SecretKey) -> Self {
+        let keys = [new.fingerprint().to_bytes()].into();
+        Self { new, members: BTreeSet::new(), keys, table: KeyTable::new() }
+    }
+
+    /// Takes the joiners out of a list. One with an unknown key stays, since the rotation must handle that key.
+    pub(super) fn take_from(&mut self, table: &mut KeyTable) {
+        if self.members.is_empty() {
+            self.members.extend(table.keys().cloned());
+            self.keys.extend(table.values().flatten().map(|held| held.id));
+        }
+        self.table.clear();
+        for (member, keys) in std::mem::take(table) {
+            if self.members.contains(&member)
+                || keys.iter().any(|held| !self.keys.contains(&held.id))
+            {
+                self.members.insert(member.clone());
+                table.insert(member, keys);
+            } else {
+                self.table.insert(member, keys);
+            }
+        }
+    }
+
+    pub(super) fn use_new_key(&self) -> bool {
+        let new = self.new.fingerprint().to_bytes();
+        self.table.values().all(|keys| keys.iter().any(|held| held.primary && held.id == new))
+    }
+
+    /// Returns the joiners' requests for a step of the others. `is_activated` says whether this node uses the new key.
+    pub(super) fn requests(&self, step: Option<&KeyRequest>, is_activated: bool) -> Requests {
+        let new = self.new.fingerprint().to_bytes();
+        let request = |keys: &[HeldKey]| match (
+            keys.iter().find(|held| held.id == new && !held.retired),
+            step,
+        ) {
+            (None, _) => Some(KeyRequest::Install(self.new.clone())),
+            (Some(held), _) if is_activated && !held.primary => {
+                Some(KeyRequest::Activate(new, Some(held.revision)))
+            }
+            (Some(_), Some(KeyRequest::Remove(old, _))) => Some(KeyRequest::Remove(*old, None)),
+            (Some(_), _) => None,
+        };
+        self.table
+            .iter()
+            .filter_map(|(member, keys)| Some((member.clone(), request(keys)?)))
+            .collect()
+    }
+}
