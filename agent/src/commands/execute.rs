@@ -53,7 +53,7 @@ impl Agent {
                 uptime_s: self.started.elapsed().as_secs(),
                 members: self.node.member_count(),
                 score: self.node.health_score(),
-                credentials: Credentials::of(&self.node),
+                credentials: Box::new(Credentials::of(&self.node)),
             },
             Command::Broadcast(text) => {
                 let bytes = text.len();

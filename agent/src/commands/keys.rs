@@ -104,7 +104,7 @@ impl KeysCommand {
             return Report::error(Some("keys"), text);
         };
         match self.run(keys).await {
-            Ok(report) => Report::Keys(report.into()),
+            Ok(report) => Report::Keys(report),
             Err(StepError(text)) => Report::error(Some("keys"), text),
         }
     }
@@ -201,7 +201,7 @@ async fn pool_report<T: Transport>(
         _ => pool.keys(&KeyCommand::List).await,
     };
     match listed {
-        Ok(listed) => Report::Keys(KeysReport::of_pool(step, command, &done, &listed).into()),
+        Ok(listed) => Report::Keys(KeysReport::of_pool(step, command, &done, &listed)),
         Err(error) => Report::error(Some("keys"), error),
     }
 }

@@ -134,7 +134,7 @@ pub(crate) enum Report {
         /// The health score. 0 is healthy.
         score: u32,
         #[serde(flatten)]
-        credentials: Credentials,
+        credentials: Box<Credentials>,
     },
     /// The live members (alive or suspect), and those that are gone (dead or left).
     Members {
@@ -182,7 +182,7 @@ pub(crate) enum Report {
         field: String,
         value: String,
     },
-    Keys(Box<KeysReport>),
+    Keys(KeysReport),
     /// The certificate files were read again, after a command or a change. If `reloaded` is true, new connections use
     /// them. Otherwise the previous certificates stay in use.
     Tls {

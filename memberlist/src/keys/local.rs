@@ -5,13 +5,14 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use memberlist_protocol::Peer;
 use memberlist_security::{Fingerprint, Keyring, KeyringFile, NONCE_WARNING, SecretKey};
 use memberlist_transport::{RateLimit, lock};
 use rand::rngs::StdRng;
 
 use super::expected::ExpectedMembers;
 use super::history::History;
-use super::mismatches::Mismatches;
+use super::mismatches::{Mismatch, Mismatches};
 use super::roster::Roster;
 use super::spread::Plan;
 use super::successors::Successors;
@@ -114,6 +115,19 @@ impl LocalKeys {
         });
         let graces = held.iter().filter_map(|key| history.grace_left(key));
         graces.chain(scheduled).min().unwrap_or(Duration::MAX)
+    }
+
+    /// Compares the keys with one of the seeds that are no live members, if this node has an older key for it.
+    pub(crate) fn check_seeds(&self, seeds: &[Peer]) {
+        if self.keyring.list().len() == 1 {
+            return;
+        }
+        let live = self.roster.hub.live_members();
+        let absent =
+            seeds.iter().filter(|seed| live.iter().all(|member| member.addr() != seed.addr));
+        if let Some(seed) = self.plan.choose(&absent.collect::<Vec<_>>()) {
+            self.mismatches.push(Mismatch::AbsentSeed(Peer::clone(seed)));
+        }
     }
 
     /// Describes the latest key mismatch with the peer at this address, or with any peer.

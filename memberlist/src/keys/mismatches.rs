@@ -24,6 +24,8 @@ pub(crate) enum Mismatch {
     Packet(SocketAddr),
     /// The peer could not open a stream of this node, or has reported that it lacks the primary key.
     Rejected(Peer),
+    /// No evidence: this seed is no member, and may have missed a rotation.
+    AbsentSeed(Peer),
 }
 
 /// A short queue of mismatches, and the members and seeds that have recently had one.

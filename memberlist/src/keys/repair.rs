@@ -7,6 +7,9 @@
 //! - Otherwise, the node activates the peer's primary key, if it has received that key after its own.
 //!
 //! This also works if both sides of a partition have rotated.
+//!
+//! A restarted seed has no members, so it neither sends packets nor reacts to those that it cannot decrypt. The seed checks
+//! of the other nodes therefore start a comparison too.
 
 use std::time::Duration;
 
@@ -33,14 +36,15 @@ const SPACING: Duration = Duration::from_millis(500);
 pub(super) async fn run<T: Transport>(transport: &T, context: &StreamContext, keys: &LocalKeys) {
     let mismatches = stream::repeat(()).then(|()| keys.mismatches.next());
     let handle = |mismatch| async move {
+        let is_certain = !matches!(mismatch, Mismatch::AbsentSeed(_));
         // After a rejection, only another key than the primary can help.
         let (peer, skipped) = match mismatch {
             Mismatch::Packet(addr) => {
                 (keys.roster.at(addr).await.map(|name| Peer::named(addr, name)), 0)
             }
-            Mismatch::Rejected(peer) => (Some(peer), 1),
+            Mismatch::Rejected(peer) | Mismatch::AbsentSeed(peer) => (Some(peer), 1),
         };
-        if let Some(peer) = peer.filter(|peer| keys.mismatches.remember(peer.addr)) {
+        if let Some(peer) = peer.filter(|peer| !is_certain || keys.mismatches.remember(peer.addr)) {
             if keys.roster.may_be_native(&peer).await {
                 compare(transport, context, keys, &peer, skipped).await;
             }

@@ -75,6 +75,11 @@ impl Plan {
         self.hasten(DELAY_AFTER_RETURN);
     }
 
+    /// Returns a random one of these peers.
+    pub(super) fn choose<'a, P>(&self, peers: &'a [P]) -> Option<&'a P> {
+        peers.choose(&mut lock(&self.state).rng)
+    }
+
     fn hasten(&self, delay: Duration) {
         let mut state = lock(&self.state);
         state.delay = state.delay.min(delay);

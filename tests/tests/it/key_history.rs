@@ -89,6 +89,19 @@ async fn in_the_mixed_format_a_member_that_has_missed_a_rotation_gets_the_key() 
     assert!(cluster.all_hold(&[fingerprint(3)]));
 }
 
+#[tokio::test(start_paused = true)]
+async fn the_only_seed_gets_the_key_of_a_rotation_that_it_has_missed() {
+    let mut cluster = KeyCluster::new(1, |config| config.seeds.truncate(1)).with_members(3).await;
+    cluster.crash(0).await;
+    cluster.until_whole().await;
+    assert_eq!(blocking(cluster.keys(1).rotate_to(key(2)).await.unwrap_err()), ["n000"]);
+    sleep(MINUTE).await;
+    assert!(cluster.nodes[&1].health().await.unwrap().is_healthy());
+    cluster.start(0).await;
+    cluster.until("the seed has the key", 60, || cluster.held(0).contains(&fingerprint(2))).await;
+    cluster.until_whole().await;
+}
+
 /// No member on the first side has activated key 2, so its removal needs no force.
 #[tokio::test(start_paused = true)]
 async fn members_that_encrypt_with_a_removed_key_return_to_a_common_one() {

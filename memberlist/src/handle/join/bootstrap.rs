@@ -48,7 +48,8 @@ async fn check_periodically<T: Transport>(
             return;
         };
         let resolver = Arc::clone(&inner.resolver);
-        let commands = inner.shared.commands.clone();
+        let shared = Arc::clone(&inner.shared);
+        let commands = &shared.commands;
         let port = inner.config.default_port;
         let own_addr = inner.transport.advertise_addr();
         // This drops the reference, so that a slow lookup does not keep the node alive.
@@ -61,7 +62,10 @@ async fn check_periodically<T: Transport>(
             continue;
         }
         let (resolved, _) = resolve_all(&resolver, &seeds, port).await;
-        let peers = resolved.into_iter().flat_map(|seed| in_one_version(seed, own_addr)).collect();
+        let peers: Vec<_> =
+            resolved.into_iter().flat_map(|seed| in_one_version(seed, own_addr)).collect();
+        #[cfg(feature = "encryption")]
+        shared.keys.iter().for_each(|keys| keys.check_seeds(&peers));
         commands.check_seeds(peers).await;
     }
 }
