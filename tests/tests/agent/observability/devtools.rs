@@ -4,6 +4,7 @@ use std::io::{BufRead, BufReader};
 use std::net::TcpStream;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::channel;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -38,7 +39,9 @@ pub(crate) struct Browser {
 
 impl Browser {
     pub(crate) fn start(program: PathBuf) -> Self {
-        let profile = TempDir::new("browser");
+        // Two browsers cannot share a profile.
+        static STARTED: AtomicUsize = AtomicUsize::new(0);
+        let profile = TempDir::new(&format!("browser-{}", STARTED.fetch_add(1, Ordering::Relaxed)));
         let mut child = Command::new(program)
             // The sandbox does not work for root and in most containers. The tests open only their own pages.
             .args(["--headless=new", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage"])
