@@ -92,7 +92,7 @@ incidents! {
     keys::a_broken_keyring_file_is_a_failed_reload => [ReloadFailed at "n0"];
     keys::a_rotation_without_a_keyring_file_is_unsaved => [KeyringUnsaved at "n1"];
     keys::a_key_with_half_of_its_messages_is_worn_out => [KeyIsWornOut];
-    keys::a_rotation_that_a_member_blocks_is_overdue => [RotationOverdue];
+    keys::a_rotation_that_a_member_blocks_is_overdue => [RotationOverdue at "n0"];
     keys::a_key_of_100_days_is_old => [KeyIsOld];
     keys::a_key_is_old_while_two_processes_have_one_name => [KeyIsOld];
 
