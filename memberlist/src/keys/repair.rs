@@ -37,16 +37,25 @@ pub(super) async fn run<T: Transport>(transport: &T, context: &StreamContext, ke
     let mismatches = stream::repeat(()).then(|()| keys.mismatches.next());
     let handle = |mismatch| async move {
         let is_certain = !matches!(mismatch, Mismatch::AbsentSeed(_));
-        // After a rejection, only another key than the primary can help.
-        let (peer, skipped) = match mismatch {
+        let mut held = keys.keyring.list();
+        let peer = match mismatch {
             Mismatch::Packet(addr) => {
-                (keys.roster.at(addr).await.map(|name| Peer::named(addr, name)), 0)
+                keys.roster.at(addr).await.map(|name| Peer::named(addr, name))
             }
-            Mismatch::Rejected(peer) | Mismatch::AbsentSeed(peer) => (Some(peer), 1),
+            // After a rejection, only another key than the primary can help.
+            Mismatch::Rejected(peer) => {
+                held.remove(0);
+                Some(peer)
+            }
+            // A request under a newer key would look like a mismatch to the seed.
+            Mismatch::AbsentSeed(peer) => {
+                held.retain(|held| newer_primary(keys, held.fingerprint).is_some());
+                Some(peer).filter(|_| !held.is_empty())
+            }
         };
         if let Some(peer) = peer.filter(|peer| !is_certain || keys.mismatches.remember(peer.addr)) {
             if keys.roster.may_be_native(&peer).await {
-                compare(transport, context, keys, &peer, skipped).await;
+                compare(transport, context, keys, &peer, held).await;
             }
         }
         sleep(SPACING).await;
@@ -59,9 +68,9 @@ async fn compare<T: Transport>(
     context: &StreamContext,
     keys: &LocalKeys,
     peer: &Peer,
-    skipped: usize,
+    candidates: Vec<KeyInfo>,
 ) {
-    for held in keys.keyring.list().into_iter().skip(skipped) {
+    for held in candidates {
         let key = held.fingerprint;
         let primary = keys.keyring.primary().to_bytes();
         let lacking = match status::ask(transport, context, peer, key, true).await {
