@@ -410,7 +410,8 @@ pub(crate) async fn a_stream_uses_one_key_until_its_end(setup: Setup) {
 }
 
 pub(crate) async fn a_repeated_rotation_continues_with_the_same_key(setup: Setup) {
-    let dir = std::env::temp_dir().join(format!("memberlist-keys-{}", std::process::id()));
+    let parent = tempfile::tempdir().unwrap();
+    let dir = parent.path().join("keys");
     std::fs::create_dir_all(&dir).unwrap();
     let file = dir.join("keyring.json");
     let cluster = Cluster::new(setup);
@@ -425,7 +426,8 @@ pub(crate) async fn a_repeated_rotation_continues_with_the_same_key(setup: Setup
     }
     join_all(&nodes).await;
     // One member cannot save its keys. It reports that, and the rotation stops for all members.
-    std::fs::remove_dir_all(&dir).unwrap();
+    // To delete the directory would race with the node, which writes its members there.
+    std::fs::rename(&dir, parent.path().join("moved")).unwrap();
     let error = keys(&nodes[0]).rotate().await.unwrap_err();
     let KeysError::Incomplete { step: "install", report } = &error else { panic!("{error}") };
     let failed: Vec<_> = report.failures().map(|(id, _)| id.as_str()).collect();
@@ -443,7 +445,6 @@ pub(crate) async fn a_repeated_rotation_continues_with_the_same_key(setup: Setup
     let saved: Vec<_> = saved.keys.iter().map(SecretKey::fingerprint).collect();
     assert_eq!(saved, [new]);
     assert_eq!(keys(&nodes[0]).local()[0].size, KeySize::Bits256);
-    std::fs::remove_dir_all(&dir).unwrap();
 }
 
 /// They are rejected even while the node accepts plaintext.
