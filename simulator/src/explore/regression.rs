@@ -15,7 +15,7 @@ use super::scenario::{Fault, Scenario};
 pub(super) fn agreement(scenario: &Scenario) -> Option<Duration> {
     let Scenario { config, nodes, .. } = scenario;
     // Go's format has no digests, so only a push/pull finds a missed update. Its partner may have missed that update too.
-    let push_pulls = if config.wire_format == WireFormat::Native { 1 } else { 2 };
+    let push_pulls = if scenario.wire == WireFormat::Native { 1 } else { 2 };
     let repair = config.reconnect_interval
         + push_pull_interval(config.push_pull_interval, *nodes) * push_pulls;
     let bound = bounds::longest_probe(config) + removal(scenario) + repair;
