@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use memberlist_protocol::WireFormat;
 use memberlist_protocol::membership::testing::{push_pull_interval, suspicion_timeout};
 
 use super::bounds;
@@ -14,10 +13,7 @@ use super::scenario::{Fault, Scenario};
 /// Returns `None` if addresses can change, or if tombstones run out. Two groups may then be linked by one address.
 pub(super) fn agreement(scenario: &Scenario) -> Option<Duration> {
     let Scenario { config, nodes, .. } = scenario;
-    // Go's format has no digests, so only a push/pull finds a missed update. Its partner may have missed that update too.
-    let push_pulls = if scenario.wire == WireFormat::Native { 1 } else { 2 };
-    let repair = config.reconnect_interval
-        + push_pull_interval(config.push_pull_interval, *nodes) * push_pulls;
+    let repair = config.reconnect_interval + push_pull_interval(config.push_pull_interval, *nodes);
     let bound = bounds::longest_probe(config) + removal(scenario) + repair;
     let keeps_addresses = !scenario.has(Fault::Move) && !scenario.has(Fault::Relocate);
     (keeps_addresses && config.max_tombstones >= *nodes).then_some(bound)
