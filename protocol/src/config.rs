@@ -167,7 +167,8 @@ pub struct Config {
     /// How often the whole state is exchanged with one random member.
     ///
     /// LAN 30 s, WAN 60 s, local 15 s. Above 32 members, the interval is multiplied by `ceil(log2 N − 5) + 1`. Zero
-    /// switches the periodic exchange off. A join still exchanges states. Go: `PushPullInterval`.
+    /// switches the periodic exchange off. A join still exchanges states. In Go's format, the exchange after a burst of
+    /// changes has two partners. Go: `PushPullInterval`.
     pub push_pull_interval: Duration,
     /// Whether members compare digests of their tables, and exchange the records that differ.
     ///

@@ -12,6 +12,9 @@
 //! members that send no digests, such as Go nodes, each one is a push/pull. This repairs two cases that digests cannot
 //! show: two processes with the same name and incarnation, and false lists of a hostile member.
 //!
+//! In Go's format, nothing else repairs a view. After a burst of changes, several members can lack the same update, and
+//! one partner may be among them. So the next periodic exchange has two partners.
+//!
 //! A push/pull also carries the application's state, which the state machine never stores. The other periodic exchanges
 //! carry this state alone (see [`user_state`](crate::user_state)).
 
@@ -26,6 +29,7 @@ use crate::membership::{Membership, scale};
 use crate::node::{Node, NodeState, Peer, Versions};
 use crate::rejection::Rejection;
 use crate::stats::DropReason;
+use crate::wire::Dialect;
 use crate::wire::stream::{RemoteRecord, RemoteState, SnapshotRecord};
 
 impl Membership {
@@ -53,6 +57,16 @@ impl Membership {
         let Some(position) = self.select(now).push_pull() else {
             return;
         };
+        self.start_periodic_exchange(position);
+        let has_no_digests = self.dialect_for(&self.peer_at(position)) == Dialect::Hashicorp;
+        if has_no_digests && self.sync.delta.take_burst() {
+            if let Some(second) = self.select(now).push_pull().filter(|it| *it != position) {
+                self.start_periodic_exchange(second);
+            }
+        }
+    }
+
+    fn start_periodic_exchange(&mut self, position: usize) {
         let is_push_pull = self.next_exchange_is_push_pull(position);
         let node = &self.members.at(position).node;
         let peer = Peer::of(node);

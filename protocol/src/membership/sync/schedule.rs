@@ -201,6 +201,11 @@ impl DeltaSync {
         true
     }
 
+    /// Returns whether the view has had a burst of changes that no member has confirmed, and starts a new count.
+    pub(super) fn take_burst(&mut self) -> bool {
+        std::mem::take(&mut self.changes) >= BURST_CHANGES
+    }
+
     /// Processes the digest of a member that has the same view as this node.
     ///
     /// The digest is ignored if this member was the last one to confirm the view, and another member shows a different

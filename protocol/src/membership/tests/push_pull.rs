@@ -1,10 +1,12 @@
 //! Push/pulls.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::*;
 use crate::error::{ExchangeError, Refusal};
 use crate::membership::{OperationId, StreamRequestKind, StreamResponse};
+use crate::wire::WireFormat;
 use crate::wire::stream::Held;
 
 /// Joins through a seed member that answers with this state.
@@ -390,4 +392,30 @@ fn a_push_pull_repairs_what_gossip_lost() {
     let took = net.until(secs(120), |net| net.hosts.iter().all(knows));
     assert!(took.is_some());
     assert_eq!(net.log, []);
+}
+
+#[test]
+fn in_go_format_the_exchange_after_a_burst_of_changes_has_two_partners() {
+    for (format, after_burst) in [(WireFormat::Hashicorp, 2), (WireFormat::Native, 1)] {
+        let mut config = quiet();
+        config.wire_format = format;
+        config.push_pull_interval = secs(1);
+        config.probe_interval = Duration::ZERO;
+        config.gossip_interval = Duration::ZERO;
+        let mut one = SingleNode::with_members(config, 30);
+        let mut incarnation = 1;
+        let mut partners_after = |changes: usize| {
+            incarnation += 1;
+            for i in 1..=changes {
+                one.machine.testing_alive(&alive(&name(i), i, incarnation), one.now);
+                one.machine.watch_view(one.now);
+            }
+            one.advance(secs(1));
+            let requests = std::iter::from_fn(|| one.machine.poll_stream_request());
+            requests.map(|request| request.to.addr).collect::<BTreeSet<_>>().len()
+        };
+        // The first exchange follows the joins.
+        partners_after(0);
+        assert_eq!([0, 7, 8, 0].map(partners_after), [1, 1, after_burst, 1], "{format:?}");
+    }
 }
