@@ -25,8 +25,9 @@ const ROTATION_STEPS: usize = 32 + 3 * memberlist_security::MAX_KEYS;
 impl<T: Transport> Keys<'_, T> {
     /// Replaces all keys by a new one of the same size as the primary key.
     ///
-    /// Returns the fingerprint of the new key and the last answer of each member. After this call, every live
-    /// member has the new key only.
+    /// Returns the fingerprint of the new key and the last answer of each member. After this call, every live member
+    /// uses the new key. The old keys are removed, except during a [grace period](Self::with_grace). A member that joins
+    /// during the rotation can keep them for longer.
     ///
     /// A member without a [`keyring_file`](crate::Encryption::keyring_file) has the new key in memory only.
     /// If it is restarted with its old key, the others reject it. The log and [`KeyReport::unsaved`] name such members.
