@@ -7,9 +7,8 @@ use std::task::{Context, Poll, ready};
 use futures_util::{Stream, StreamExt};
 use memberlist_protocol::Member;
 
+use crate::events::follow::{Current, Follower};
 use crate::events::hub::Hub;
-use crate::events::queue::Capacity;
-use crate::events::subscription::Subscription;
 
 /// The current live members, and each change of them: see [`Memberlist::watch_members`](crate::Memberlist::watch_members).
 ///
@@ -17,15 +16,14 @@ use crate::events::subscription::Subscription;
 #[derive(Debug)]
 pub struct MemberWatch {
     hub: Arc<Hub>,
-    events: Subscription,
+    follower: Follower,
     /// The list that was returned last.
     last: Option<Vec<Member>>,
 }
 
 impl MemberWatch {
     pub(crate) fn new(hub: &Arc<Hub>) -> Self {
-        let events = Subscription(hub.subscribe(Capacity { events: 1, others: None }));
-        Self { hub: Arc::clone(hub), events, last: None }
+        Self { hub: Arc::clone(hub), follower: hub.follow(), last: None }
     }
 
     /// Returns the live members now, sorted by name.
@@ -33,8 +31,8 @@ impl MemberWatch {
         self.hub.live_members()
     }
 
-    /// Waits until a member joins, goes, or changes its state, address or meta. Then returns the live members, or `None`
-    /// after shutdown.
+    /// Waits until a member joins, goes, or changes its state, address, meta or steady mark. Then returns the live
+    /// members, or `None` after shutdown.
     ///
     /// The first call returns at once. Changes between two calls are combined into one.
     pub async fn changed(&mut self) -> Option<Vec<Member>> {
@@ -46,22 +44,32 @@ impl Stream for MemberWatch {
     type Item = Vec<Member>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Vec<Member>>> {
-        while ready!(self.events.poll_next_unpin(cx)).is_some() {
-            // The list below contains the effects of all queued events.
-            while self.events.0.try_next().is_some() {}
-            let members = self.hub.live_members();
-            if self.last.as_ref().is_none_or(|last| has_changed(last, &members)) {
+        loop {
+            let known = self.last.iter().flatten().map(Member::id);
+            let Some(marked) = ready!(self.follower.poll_changed(cx, known)) else {
+                return Poll::Ready(None);
+            };
+            // Each write of member state marks a name, so the whole list is read only if a record differs.
+            let is_outdated = |last: &Vec<Member>| marked.iter().any(|it| has_changed(last, it));
+            if self.last.as_ref().is_none_or(is_outdated) {
+                let members = self.hub.live_members();
                 self.last = Some(members.clone());
                 return Poll::Ready(Some(members));
             }
         }
-        Poll::Ready(None)
     }
 }
 
-/// Returns whether a member has joined, gone, or changed.
-fn has_changed(last: &[Member], members: &[Member]) -> bool {
-    last.len() != members.len() || !last.iter().zip(members).all(|(a, b)| looks_the_same(a, b))
+/// Returns whether a member has joined, gone, or changed since a list that is sorted by name.
+fn has_changed(last: &[Member], current: &Current) -> bool {
+    let position = last.binary_search_by(|member| member.id().cmp(&current.name));
+    let live = current.member.as_ref().filter(|member| member.state.is_live());
+    match (position.ok().map(|at| &last[at]), live) {
+        (Some(before), Some(now)) => {
+            !looks_the_same(before, now) || before.is_steady() != now.is_steady()
+        }
+        (before, now) => before.is_some() != now.is_some(),
+    }
 }
 
 /// Returns whether two records have the same state, name, address, zone, meta and versions.

@@ -28,6 +28,7 @@ mod seeds;
 mod settings;
 mod short_programs;
 mod splits;
+mod steady;
 mod stress;
 mod tidy;
 mod vectors;

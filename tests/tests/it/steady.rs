@@ -1,0 +1,51 @@
+//! The steady mark as applications see it.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use memberlist::memory::MemoryNetwork;
+use memberlist::{Config, Member, Memberlist};
+use tokio::time::sleep;
+
+fn addr(i: u16) -> SocketAddr {
+    ([10, 0, 0, 1], 7000 + i).into()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_watch_shows_when_the_mark_is_set_and_cleared() {
+    let network = MemoryNetwork::new(1);
+    let mut nodes = Vec::new();
+    let mut lists = Vec::new();
+    for i in 0..4 {
+        let mut config = Config::lan(format!("n{i}"));
+        config.seeds = vec![addr(0).to_string()];
+        let node = Memberlist::start(network.bind(addr(i)).unwrap(), config).await.unwrap();
+        let (latest, list) = tokio::sync::watch::channel(Vec::new());
+        let mut watch = node.watch_members();
+        tokio::spawn(async move {
+            while let Some(members) = watch.changed().await {
+                latest.send_replace(members);
+            }
+        });
+        nodes.push(node);
+        lists.push(list);
+    }
+    let is_steady_in_watches = || -> Vec<Option<bool>> {
+        let mark =
+            |list: &[Member]| list.iter().find(|it| it.name() == "n3").map(Member::is_steady);
+        lists.iter().map(|list| mark(&list.borrow())).collect()
+    };
+
+    for _ in 0..4 {
+        sleep(Duration::from_secs(20)).await;
+        network.partition(&[addr(3)], &[0, 1, 2].map(addr));
+        sleep(Duration::from_secs(20)).await;
+        network.heal();
+    }
+    sleep(Duration::from_secs(30)).await;
+    assert_eq!(is_steady_in_watches(), [Some(false); 4]);
+
+    sleep(Duration::from_secs(360)).await;
+    assert!(nodes.iter().all(|node| node.member("n3").unwrap().is_steady()));
+    assert_eq!(is_steady_in_watches(), [Some(true); 4]);
+}
