@@ -188,6 +188,8 @@ impl<T: Transport> Memberlist<T> {
     ///
     /// `timeout` covers the whole call. At most 32 requests and reliable messages to one member are on their way, and
     /// further calls wait. TCP and QUIC also end a stream after their own `stream_timeout`, 5 min by default.
+    /// The call fails within 250 ms after the member is declared dead. If the member leaves, only the calls that are not
+    /// sent yet fail.
     ///
     /// [The manual](crate::guide::applications#requests) has an example.
     ///

@@ -5,8 +5,6 @@
 
 use std::time::Duration;
 
-use memberlist::WireFormat;
-
 use super::Promise::*;
 use super::calls::{CONCURRENT_CALLS, Call};
 use super::limits::MINUTE;
@@ -46,18 +44,6 @@ pub(crate) const KNOWN_BUGS: &[KnownBug] = &[
                 |handler| matches!(handler, Handler::Works(time) if !time.is_zero()),
             )
         },
-    },
-    KnownBug {
-        name: "dead-peer",
-        description: "Queued requests for a dead member time out one batch after the other.",
-        breaks: &[CallEndsAtDeath],
-        when: |case| case.says("a request") && case.has_many_requests(|_| true),
-    },
-    KnownBug {
-        name: "mixed-format-requests",
-        description: "In the mixed format, a request fails if one ping is lost.",
-        breaks: &[CallSucceeds],
-        when: |case| case.is_mixed() && case.says("did not answer within"),
     },
     KnownBug {
         name: "missing-map-is-healthy",
@@ -103,10 +89,6 @@ impl Case<'_> {
 
     fn has_step(&self, margin: Duration, fits: impl Fn(&Step) -> bool) -> bool {
         self.world.scenario.during(&self.period(margin)).any(fits)
-    }
-
-    fn is_mixed(&self) -> bool {
-        self.world.scenario.settings.format == WireFormat::Mixed
     }
 
     /// Returns whether the observer does not fully reach some processes, or they have just stopped.

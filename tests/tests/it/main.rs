@@ -23,6 +23,7 @@ mod pause;
 mod proxies;
 mod quic;
 mod repeat;
+mod request_load;
 mod scenarios;
 mod seeds;
 mod settings;

@@ -33,7 +33,7 @@ pub enum RequestError {
     /// The request was sent, but no answer arrived in this time.
     #[error("no answer to the request within {0:?}")]
     Timeout(Duration),
-    /// The request was sent, but the stream broke before the answer.
+    /// The request was sent, but the stream broke or the member was declared dead before the answer.
     #[error("the stream of the request broke before the answer: {0}")]
     Interrupted(ExchangeError),
     /// This node was shut down.

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex, Weak};
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
@@ -25,12 +25,17 @@ pub struct IncomingRequest {
     /// The sender's name. If the transport verifies no names, it is the name that the sender claims.
     pub origin: NodeId,
     reply: oneshot::Sender<Bytes>,
-    /// The payload counts towards the memory limit for streams while the request is queued.
-    #[allow(dead_code, reason = "it frees the memory when it is dropped")]
-    share: Share,
 }
 
 impl IncomingRequest {
+    /// Returns whether the sender still waits for the answer. A handler can skip or end its work if not.
+    ///
+    /// The result is false when the request's time is over, or its stream has ended. This node can take several seconds
+    /// to notice a sender that has dropped its call or has failed.
+    pub fn is_awaited(&self) -> bool {
+        !self.reply.is_closed()
+    }
+
     /// Sends the answer. This method never waits.
     ///
     /// An answer above 20 MiB is logged, and the sender gets [`RequestError::Dropped`].
@@ -51,7 +56,7 @@ impl fmt::Debug for IncomingRequest {
 
 /// A queue of requests, and a [`Stream`] of them: see [`Builder::requests`](crate::Builder::requests).
 #[derive(Debug)]
-pub struct IncomingRequests(mpsc::Receiver<IncomingRequest>);
+pub struct IncomingRequests(mpsc::Receiver<Arc<Queued>>);
 
 impl IncomingRequests {
     /// Returns the next request, or `None` after shutdown. Requests whose time is over are skipped.
@@ -66,15 +71,25 @@ impl Stream for IncomingRequests {
     type Item = IncomingRequest;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<IncomingRequest>> {
-        loop {
-            match ready!(self.0.poll_recv(cx)) {
-                Some(request) if request.reply.is_closed() => {}
-                next => {
-                    return Poll::Ready(
-                        next.map(|request| IncomingRequest { share: Share::default(), ..request }),
-                    );
-                }
+        while let Some(queued) = ready!(self.0.poll_recv(cx)) {
+            if let Some((request, _share)) = lock(&queued).take() {
+                return Poll::Ready(Some(request));
             }
+        }
+        Poll::Ready(None)
+    }
+}
+
+/// A place in the queue: a request, and its share of the memory limit for streams.
+type Queued = Mutex<Option<(IncomingRequest, Share)>>;
+
+/// Empties a place in the queue when it is dropped. So a busy application holds no memory of expired requests.
+struct Withdrawal(Weak<Queued>);
+
+impl Drop for Withdrawal {
+    fn drop(&mut self) {
+        if let Some(queued) = self.0.upgrade() {
+            lock(&queued).take();
         }
     }
 }
@@ -82,7 +97,7 @@ impl Stream for IncomingRequests {
 /// The node's end of the queue. The default has no application.
 #[derive(Default)]
 pub(crate) struct Handler {
-    queue: Mutex<Option<mpsc::Sender<IncomingRequest>>>,
+    queue: Mutex<Option<mpsc::Sender<Arc<Queued>>>>,
     /// Limits the log lines about answers that are too long. A peer can repeat such a request.
     long_answers: RateLimit,
 }
@@ -107,8 +122,10 @@ impl Handler {
         limit: usize,
     ) -> Result<Bytes, RequestError> {
         let (reply, answer) = oneshot::channel();
-        let request = IncomingRequest { payload, origin, reply, share };
+        let request =
+            Arc::new(Mutex::new(Some((IncomingRequest { payload, origin, reply }, share))));
         let queue = lock(&self.queue).clone().ok_or(RequestError::NoHandler)?;
+        let _withdrawal = Withdrawal(Arc::downgrade(&request));
         queue.send(request).await.map_err(|_| RequestError::NoHandler)?;
         drop(queue);
         let answer = answer.await.map_err(|_| RequestError::Dropped)?;

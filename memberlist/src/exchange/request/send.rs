@@ -1,13 +1,14 @@
 //! The sender of requests.
 
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
 use memberlist_protocol::wire::stream::{MessageFrames, StreamItem};
 use memberlist_protocol::wire::{Dialect, WireFormat, topics};
-use memberlist_protocol::{ExchangeError, Peer};
+use memberlist_protocol::{ExchangeError, NodeId, NodeState, Peer};
 use memberlist_transport::{ReadWrite, Transport};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{
     ANSWERED, ANSWERED_AND_KEPT, DROPPED, EXPIRED, Head, MAX_HEAD_BYTES, NO_HANDLER, RequestError,
@@ -21,6 +22,10 @@ use crate::stream::lanes::Lanes;
 use crate::stream::memory::Share;
 use crate::stream::open::unexpected;
 use crate::stream::refused::Refused;
+
+/// How often a waiting request checks that its member is live. With a watch, each change of the view would wake all
+/// requests.
+const MEMBER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// See [`Memberlist::request`](crate::Memberlist::request).
 pub(crate) async fn send<T: Transport>(
@@ -41,11 +46,11 @@ pub(crate) async fn send<T: Transport>(
     let peer = Peer::of(&to);
     let began = Instant::now();
     // This is set before the first byte of the request can leave this node.
-    let mut is_sent = false;
+    let is_sent = AtomicBool::new(false);
     let asking = async {
         let from = context.own.clone();
         if to.id == from {
-            is_sent = true;
+            is_sent.store(true, Relaxed);
             return handler
                 .ask(from, payload, Share::default(), context.limits.max_user_bytes)
                 .await;
@@ -61,7 +66,7 @@ pub(crate) async fn send<T: Transport>(
             from,
             to: to.id.clone(),
         };
-        is_sent = true;
+        is_sent.store(true, Relaxed);
         let request = MessageFrames::request(topics::REQUEST, head.encode(&payload));
         lane.channel.ask(request).await.map_err(|error| failure(&peer, error))?;
         let (answer, is_kept) = read_answer(&mut lane.channel, &peer, timeout).await?;
@@ -72,27 +77,64 @@ pub(crate) async fn send<T: Transport>(
         }
         Ok(answer)
     };
-    match tokio::time::timeout(timeout, asking).await {
+    let answering = async {
+        tokio::select! {
+            biased;
+            result = asking => result,
+            error = loss_of_member(shared, &to.id, &peer, &is_sent) => Err(error),
+        }
+    };
+    match tokio::time::timeout(timeout, answering).await {
         Ok(Err(RequestError::NotDelivered(error))) => {
             shared.count_layer_error(&error).await;
             Err(RequestError::NotDelivered(error))
         }
         Ok(result) => result,
-        Err(_) if is_sent => Err(RequestError::Timeout(timeout)),
+        Err(_) if is_sent.load(Relaxed) => Err(RequestError::Timeout(timeout)),
         Err(_) => Err(RequestError::NotDelivered(ExchangeError::Timeout { peer, timeout })),
     }
 }
 
+/// Waits until the member can no longer answer, and returns the error for the caller.
+///
+/// A member that has left can still answer the requests that it has received.
+async fn loss_of_member(
+    shared: &Shared,
+    name: &NodeId,
+    peer: &Peer,
+    is_sent: &AtomicBool,
+) -> RequestError {
+    loop {
+        sleep(MEMBER_CHECK_INTERVAL).await;
+        let state = shared.hub.member(name).map(|member| member.state);
+        let error = |message: &str| ExchangeError::Io {
+            peer: peer.clone(),
+            message: message.to_owned(),
+            refused: false,
+        };
+        match (state, is_sent.load(Relaxed)) {
+            (Some(NodeState::Dead), true) => {
+                return RequestError::Interrupted(error("the member was declared dead"));
+            }
+            (None | Some(NodeState::Dead | NodeState::Left), false) => {
+                return RequestError::NotDelivered(error("the member has died or left"));
+            }
+            _ => {}
+        }
+    }
+}
+
 /// Checks that the member reads the native format. Go's format has no requests.
+///
+/// A member shows its format in its acks, and may not have been probed yet. This function pings it until it answers.
 async fn check_format(shared: &Shared, peer: &Peer) -> Result<(), RequestError> {
-    // A member shows its format in its acks, and may not have been probed yet.
-    let needs_ping = shared.context.format == WireFormat::Mixed
-        && shared.dialect_for(peer).await? != Dialect::Native;
-    if needs_ping
-        && shared.commands.ask(|reply| Command::Ping(peer.clone(), reply)).await?.is_none()
-    {
-        let late = ExchangeError::Timeout { peer: peer.clone(), timeout: shared.probe_timeout };
-        return Err(RequestError::NotDelivered(late));
+    let is_mixed = shared.context.format == WireFormat::Mixed;
+    while is_mixed && shared.dialect_for(peer).await? != Dialect::Native {
+        let next_ping = Instant::now() + shared.probe_timeout;
+        if shared.commands.ask(|reply| Command::Ping(peer.clone(), reply)).await?.is_some() {
+            break;
+        }
+        sleep_until(next_ping).await;
     }
     match shared.dialect_for(peer).await? {
         Dialect::Native => Ok(()),
