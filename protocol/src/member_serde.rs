@@ -1,6 +1,6 @@
 //! Names, states and members for serde (cargo feature `serde`).
 
-use serde::de::{Deserialize, Deserializer, Error};
+use serde::de::{Deserialize, Deserializer, Error, Unexpected};
 use serde::ser::{Serialize, SerializeStruct, Serializer};
 
 use crate::membership::Member;
@@ -22,6 +22,18 @@ impl<'de> Deserialize<'de> for NodeId {
 impl Serialize for RunId {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_str(self)
+    }
+}
+
+impl<'de> Deserialize<'de> for RunId {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let digits = String::deserialize(deserializer)?;
+        // `from_str_radix` also accepts a sign, and fewer digits.
+        let is_valid = digits.len() == 8 && !digits.starts_with('+');
+        let number = u32::from_str_radix(&digits, 16).ok().filter(|_| is_valid);
+        number.map(Self::new).ok_or_else(|| {
+            D::Error::invalid_value(Unexpected::Str(&digits), &"eight hexadecimal digits")
+        })
     }
 }
 

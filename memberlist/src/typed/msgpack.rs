@@ -18,11 +18,16 @@
 //!
 //! Give each new field a default. Unknown fields are skipped, and a number decodes as any type that can hold it.
 //!
+//! Some types, such as `SocketAddr` and `IpAddr`, have a compact form and a readable form. [`encode`] writes the compact
+//! form, but inside `#[serde(tag)]`, `untagged` or `flatten`, serde reads only the readable form. For such types, use
+//! [`encode_readable`] at the sender and [`decode_readable`] at the receiver.
+//!
 //! To move a running cluster from [`typed::encode`](super::encode) to this format, mark the new values, for example with a
 //! prefix that no old value has: some bytes decode in both formats, to different values. Let all nodes read both formats
 //! first, and change the encoder in a second upgrade.
 
 use std::any::type_name;
+use std::fmt::Display;
 use std::io::Cursor;
 
 use bytes::Bytes;
@@ -34,34 +39,69 @@ use super::{DecodeError, EncodeError, within_limit};
 /// The deepest nesting of a decoded value. It keeps the input of a peer from overflowing the stack.
 const MAX_DEPTH: usize = 64;
 
+const READABLE_HINT: &str = "if the type has an address inside `#[serde(tag)]`, `untagged` or `flatten`, \
+    use `msgpack::encode_readable` and `msgpack::decode_readable`";
+
 /// Encodes a value.
 ///
 /// # Errors
 /// Fails if the value is longer than [`MAX_VALUE_BYTES`](super::MAX_VALUE_BYTES), or its type cannot be encoded.
 pub fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Bytes, EncodeError> {
-    let encoded = rmp_serde::to_vec_named(value).map_err(|error| EncodeError::Unsupported {
-        type_name: type_name::<T>(),
-        reason: error.to_string(),
-    })?;
-    within_limit(encoded)
+    within_limit(rmp_serde::to_vec_named(value).map_err(unsupported::<T>)?)
 }
 
-/// Decodes a value.
+/// Encodes a value like [`encode`], but writes addresses and similar types as strings, as in JSON.
+///
+/// Use it for a type with an address inside `#[serde(tag)]`, `untagged` or `flatten`. Read the bytes with
+/// [`decode_readable`].
+///
+/// # Errors
+/// The same as for [`encode`].
+pub fn encode_readable<T: Serialize + ?Sized>(value: &T) -> Result<Bytes, EncodeError> {
+    let mut writer = rmp_serde::Serializer::new(Vec::new()).with_struct_map().with_human_readable();
+    value.serialize(&mut writer).map_err(unsupported::<T>)?;
+    within_limit(writer.into_inner())
+}
+
+fn unsupported<T: ?Sized>(error: rmp_serde::encode::Error) -> EncodeError {
+    EncodeError::Unsupported { type_name: type_name::<T>(), reason: error.to_string() }
+}
+
+/// Decodes a value of [`encode`].
 ///
 /// # Errors
 /// Fails if the bytes are not exactly one value of this type, or if its maps and lists nest about 64 levels deep.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
-    let error = |reason| DecodeError { type_name: type_name::<T>(), len: bytes.len(), reason };
+    check_structure::<T>(bytes)?;
+    // The error of an untagged enum hides its cause, so each mismatch gets the hint.
+    rmp_serde::from_slice(bytes)
+        .map_err(|cause| invalid::<T>(bytes, format_args!("{cause} ({READABLE_HINT})")))
+}
+
+/// Decodes a value of [`encode_readable`].
+///
+/// # Errors
+/// The same as for [`decode`].
+pub fn decode_readable<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
+    check_structure::<T>(bytes)?;
+    let mut reader = rmp_serde::Deserializer::from_read_ref(bytes).with_human_readable();
+    T::deserialize(&mut reader).map_err(|cause| invalid::<T>(bytes, cause))
+}
+
+/// Checks that the bytes are exactly one value of any type, within [`MAX_DEPTH`].
+fn check_structure<T>(bytes: &[u8]) -> Result<(), DecodeError> {
     let mut reader = rmp_serde::Deserializer::new(Cursor::new(bytes));
     reader.set_max_depth(MAX_DEPTH);
     // The crate does not count the depth of enums. Without a type, it reads them as maps, which count.
-    IgnoredAny::deserialize(&mut reader).map_err(|cause| error(cause.to_string()))?;
+    IgnoredAny::deserialize(&mut reader).map_err(|cause| invalid::<T>(bytes, cause))?;
     match reader.position() {
-        len if len == bytes.len() as u64 => {
-            rmp_serde::from_slice(bytes).map_err(|cause| error(cause.to_string()))
-        }
-        len => Err(error(format!("only the first {len} bytes belong to the value"))),
+        len if len == bytes.len() as u64 => Ok(()),
+        len => Err(invalid::<T>(bytes, format!("only the first {len} bytes belong to the value"))),
     }
+}
+
+fn invalid<T>(bytes: &[u8], reason: impl Display) -> DecodeError {
+    DecodeError { type_name: type_name::<T>(), len: bytes.len(), reason: reason.to_string() }
 }
 
 #[cfg(test)]

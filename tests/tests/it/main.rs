@@ -32,5 +32,6 @@ mod splits;
 mod steady;
 mod stress;
 mod tidy;
+mod typed;
 mod vectors;
 mod wrapper;
