@@ -13,6 +13,7 @@ use std::sync::{Arc, Mutex};
 
 use memberlist_protocol::{Event as MembershipEvent, Member, MemberState, NodeId};
 use memberlist_transport::lock;
+use tokio::sync::Notify;
 
 use super::Notice;
 use super::marks::Followers;
@@ -28,6 +29,8 @@ pub(crate) struct Hub {
     pub(super) state: Mutex<HubState>,
     pub(crate) drops: Arc<Counters>,
     pub(crate) meter: Meter,
+    /// Wakes the callers of `closed`.
+    closing: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -41,7 +44,7 @@ pub(super) struct HubState {
 
 impl Hub {
     pub(crate) fn new(meter: Meter, drops: Arc<Counters>) -> Self {
-        Self { state: Mutex::default(), drops, meter }
+        Self { state: Mutex::default(), drops, meter, closing: Notify::new() }
     }
 
     /// Returns the number of events that wait for the slowest subscriber.
@@ -113,6 +116,15 @@ impl Hub {
         for queue in state.subscribers.drain(..) {
             lock(&queue.state).closed = true;
             queue.waker.wake();
+        }
+        self.closing.notify_waiters();
+    }
+
+    /// Waits until the node's task has ended.
+    pub(crate) async fn closed(&self) {
+        let closing = self.closing.notified();
+        if !lock(&self.state).closed {
+            closing.await;
         }
     }
 }
