@@ -90,6 +90,8 @@ pub use error::{
 pub use events::Event;
 pub use events::member_changes::{MemberChange, MemberChanges};
 pub use events::member_watch::MemberWatch;
+pub use events::placement::Placement;
+pub use events::placement_watch::PlacementWatch;
 pub use events::state_watch::{StateChange, StateWatch};
 pub use events::subscription::Subscription;
 pub use exchange::reliable::MessageId;

@@ -8,6 +8,8 @@ pub(crate) mod hub;
 mod marks;
 pub(crate) mod member_changes;
 pub(crate) mod member_watch;
+pub(crate) mod placement;
+pub(crate) mod placement_watch;
 pub(crate) mod queue;
 pub(crate) mod state_watch;
 pub(crate) mod subscription;

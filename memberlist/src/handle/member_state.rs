@@ -1,16 +1,15 @@
-//! Member state for the application: its writes, reads and watch, and the owner of a key.
+//! Member state for the application: its writes, reads and watch, and the owners of a key.
 //!
 //! The rules are in the state machine. The driver copies each new version of a map to the published view, which shares
 //! its memory with the state machine.
 
-use std::hash::Hasher;
-
-use memberlist_protocol::{Member, MemberState, NodeId, StateBatch, StateError};
+use memberlist_protocol::{Member, MemberState, StateBatch, StateError};
 use memberlist_transport::Transport;
-use siphasher::sip::SipHasher13;
 
 use super::Memberlist;
 use crate::command::Command;
+use crate::events::placement::{Placement, weight};
+use crate::events::placement_watch::PlacementWatch;
 use crate::events::state_watch::StateWatch;
 
 /// # Member state
@@ -111,24 +110,33 @@ impl<T: Transport> Memberlist<T> {
         }
         owner.map(|(_, member)| member.clone())
     }
-}
 
-/// Returns the claim of a member to a key. It must never change, since several releases can share a cluster.
-fn weight(member: &NodeId, key: &[u8]) -> u64 {
-    let mut hasher = SipHasher13::new();
-    hasher.write(&[member.len() as u8]);
-    hasher.write(member.as_bytes());
-    hasher.write(key);
-    hasher.finish()
-}
+    /// Returns a snapshot of the live members whose [state](Self::member_state) has the key `flag`, to compute several
+    /// owners of a key.
+    ///
+    /// Unlike [`owner_of`](Self::owner_of), a [`Placement`] avoids members that are not steady. The call reads all
+    /// members, so use one snapshot for many keys.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let node = memberlist::Memberlist::bind("127.0.0.1:0", memberlist::Config::lan("a")).await?;
+    /// node.set_state("ready", "").await?;
+    /// for owner in node.placement("ready").owners("user/7", 3) {
+    ///     println!("a replica belongs on {}", owner.name());
+    /// }
+    /// # Ok(()) }
+    /// ```
+    pub fn placement(&self, flag: &str) -> Placement {
+        self.inner.shared.hub.placement(flag)
+    }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// The value comes from another implementation of SipHash-1-3, with a key of zeros.
-    #[test]
-    fn the_weight_never_changes() {
-        assert_eq!(weight(&"db".parse().unwrap(), b"user/7"), 0xd32b_6717_1ea4_ea0b);
+    /// Watches the [`placement`](Self::placement) of a flag, and combines a burst of changes into one snapshot.
+    ///
+    /// The first snapshot is ready at once. A new one follows if a member enters or leaves the placement, restarts, or
+    /// changes its address, zone or meta. The watch waits until 1 s has passed without such a change, but at most 5 s.
+    /// It yields nothing if the changes cancel each other in that time. Suspicions cause no snapshot.
+    pub fn watch_placement(&self, flag: impl Into<String>) -> PlacementWatch {
+        PlacementWatch::new(self.inner.shared.hub.follow(), flag.into())
     }
 }

@@ -71,6 +71,7 @@ macro_rules! handle {
         /// | one client for each member, with restarts | [`member_changes`](Self::member_changes) |
         /// | every event, including suspicions | [`subscribe`](Self::subscribe), or [`Delegate::notify_event`](crate::Delegate::notify_event) |
         /// | the keys and values of members | [`watch_state`](Self::watch_state) |
+        /// | each new set of owners for keys | [`watch_placement`](Self::watch_placement) |
         /// | a barrier at the start | [`wait_for_members`](Self::wait_for_members), [`wait_until_settled`](Self::wait_until_settled) |
         pub struct Memberlist<T: Transport $($default)*> {
             pub(crate) inner: Arc<Inner<T>>,

@@ -20,6 +20,7 @@ mod member_state;
 mod metrics;
 mod packet_limits;
 mod pause;
+mod placement;
 mod proxies;
 mod quic;
 mod repeat;

@@ -1,0 +1,121 @@
+//! The owners of a key, by rendezvous hashing.
+//!
+//! Nodes of several releases must compute the same owners. So the weights, the order of equal weights, and the choice of
+//! omitted members must never change.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::hash::Hasher;
+use std::sync::Arc;
+
+use memberlist_protocol::{Member, MemberState, NodeId};
+use memberlist_transport::lock;
+use siphasher::sip::SipHasher13;
+
+use super::hub::Hub;
+
+/// An immutable snapshot of the members that can own keys: see [`Memberlist::placement`](crate::Memberlist::placement).
+///
+/// The *candidates* are the live members with a flag, including suspects. The snapshot omits candidates that are not
+/// [steady](Member::is_steady), so that their keys stop moving. It omits at most a third of the candidates, rounded
+/// down, because a bad network marks healthy members too. If more are not steady, it omits those with the lowest names.
+///
+/// Nodes with the same candidates compute the same owners, on all platforms and in all releases. Clones are cheap.
+#[derive(Clone, Debug)]
+pub struct Placement {
+    members: Arc<[Member]>,
+}
+
+impl Placement {
+    /// Creates the placement of candidates that are sorted by name.
+    pub(super) fn new(mut candidates: Vec<Member>) -> Self {
+        let mut may_omit = candidates.len() / 3;
+        candidates.retain(|member| {
+            let is_omitted = may_omit > 0 && !member.is_steady();
+            may_omit -= usize::from(is_omitted);
+            !is_omitted
+        });
+        Self { members: candidates.into() }
+    }
+
+    /// Returns the members that can own keys, sorted by name.
+    pub fn members(&self) -> &[Member] {
+        &self.members
+    }
+
+    /// Returns the first `n` owners of a key, or all members if there are fewer. No member is repeated.
+    ///
+    /// Each key has its own order of the members. If a member joins or goes, the other members keep their order. While
+    /// all candidates are steady, the first owner is that of [`owner_of`](crate::Memberlist::owner_of).
+    ///
+    /// Each call computes one hash for each member.
+    pub fn owners(&self, key: impl AsRef<[u8]>, n: usize) -> Vec<Member> {
+        self.ranked(key.as_ref(), n).cloned().collect()
+    }
+
+    /// Returns `n` owners like [`owners`](Self::owners), but takes each [zone](Member::zone) once before it repeats one.
+    ///
+    /// Members without a zone count as one zone. The first owner is the same as that of `owners`. Zones get equal
+    /// numbers of replicas if `n` is a multiple of their number, so the members of a small zone then own more keys.
+    pub fn owners_across_zones(&self, key: impl AsRef<[u8]>, n: usize) -> Vec<Member> {
+        let mut taken = BTreeMap::<Option<&str>, usize>::new();
+        let mut rounds = Vec::with_capacity(self.members.len());
+        for member in self.ranked(key.as_ref(), usize::MAX) {
+            let round = taken.entry(member.zone()).or_default();
+            rounds.push((*round, member));
+            *round += 1;
+        }
+        // The sort is stable, so each round keeps the order of the weights.
+        rounds.sort_by_key(|(round, _)| *round);
+        rounds.into_iter().take(n).map(|(_, member)| member.clone()).collect()
+    }
+
+    /// Returns the `n` members with the highest weights. Among equal weights, the lowest name is first.
+    fn ranked(&self, key: &[u8], n: usize) -> impl Iterator<Item = &Member> {
+        let weights = self.members.iter().map(|member| Reverse(weight(member.id(), key)));
+        let mut ranks: Vec<_> = weights.zip(0_usize..).collect();
+        if n < ranks.len() {
+            ranks.select_nth_unstable(n);
+            ranks.truncate(n);
+        }
+        ranks.sort_unstable();
+        ranks.into_iter().map(|(_, index)| &self.members[index])
+    }
+}
+
+impl Hub {
+    /// Reads the members and their flags under one lock, so that both are from one moment.
+    pub(crate) fn placement(&self, flag: &str) -> Placement {
+        let mut state = lock(&self.state);
+        let members = state.view.list();
+        let has_flag =
+            |member: &&Member| is_candidate(member, &state.view.state(member.id()), flag);
+        let candidates = members.iter().filter(has_flag).cloned().collect();
+        drop(state);
+        Placement::new(candidates)
+    }
+}
+
+pub(super) fn is_candidate(member: &Member, state: &MemberState, flag: &str) -> bool {
+    member.state.is_live() && state.contains_key(flag)
+}
+
+/// Returns the claim of a member to a key. It must never change, since several releases can share a cluster.
+pub(crate) fn weight(member: &NodeId, key: &[u8]) -> u64 {
+    let mut hasher = SipHasher13::new();
+    hasher.write(&[member.len() as u8]);
+    hasher.write(member.as_bytes());
+    hasher.write(key);
+    hasher.finish()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The value comes from another implementation of SipHash-1-3, with a key of zeros.
+    #[test]
+    fn the_weight_never_changes() {
+        assert_eq!(weight(&"db".parse().unwrap(), b"user/7"), 0xd32b_6717_1ea4_ea0b);
+    }
+}
