@@ -31,6 +31,7 @@ pages! {
     go_interop,
     metrics,
     operating,
+    replicas,
     rotation,
     security,
     serf,

@@ -1,4 +1,8 @@
-//! The owners of keys, in virtual time.
+//! The owners of keys, and the programs of the manual that build on them, in virtual time.
+
+#[allow(unreachable_pub, reason = "the manual shows this file as a part of an application")]
+mod cache;
+mod programs;
 
 use std::collections::BTreeSet;
 use std::time::Duration;

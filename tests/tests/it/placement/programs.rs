@@ -1,0 +1,103 @@
+//! The cache of the manual's page on replicas.
+
+use std::cell::Cell;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use memberlist::memory::{LinkConfig, MemoryNetwork, MemoryTransport};
+use tokio::time::{Instant, sleep};
+
+use super::{SECOND, cache, keys};
+use crate::applications::{builder, start};
+
+type Cache = Arc<cache::Cache<MemoryTransport>>;
+
+#[test]
+fn the_manual_shows_the_tested_cache_in_under_80_lines_of_code() {
+    let code = include_str!("cache.rs");
+    assert!(include_str!("../../../../memberlist/src/guide/replicas.md").contains(code));
+    let is_code = |line: &&str| !line.is_empty() && !line.starts_with("//");
+    assert!(code.lines().map(str::trim).filter(is_code).count() < 80);
+}
+
+async fn start_cache(network: &MemoryNetwork, number: u8) -> Cache {
+    let (builder, requests) = builder(number).requests();
+    let node = start(network, number, builder).await;
+    if number > 0 {
+        node.wait_until_settled(SECOND * 60).await.unwrap();
+    }
+    cache::Cache::start(node, requests)
+}
+
+/// Starts five caches that hold version 1 of each key.
+async fn filled_caches(network: &MemoryNetwork) -> Vec<Cache> {
+    let delay = SECOND / 500;
+    network.set_default_link(LinkConfig { delay, jitter: delay, ..LinkConfig::default() });
+    let mut caches = Vec::new();
+    for number in 0..5 {
+        caches.push(start_cache(network, number).await);
+    }
+    sleep(SECOND * 10).await;
+    for key in keys() {
+        assert!(caches[0].put(&key, (1, key.clone())).await);
+    }
+    caches
+}
+
+fn assert_three_copies(caches: &[Cache]) {
+    for key in keys() {
+        let has_key = |cache: &&Cache| cache.entries.lock().unwrap().contains_key(&key);
+        assert_eq!(caches.iter().filter(has_key).count(), 3, "{key}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_cache_misses_no_read_while_four_members_join() {
+    for (seed, gap) in [(1, Duration::ZERO), (2, SECOND * 7 / 10)] {
+        let network = MemoryNetwork::new(seed);
+        let mut caches = filled_caches(&network).await;
+        let end = Instant::now() + SECOND * 4 + gap * 3;
+        let reads = Cell::new(0);
+        // Each client reads old keys, and reads each of its writes at another member.
+        let client = async |number: usize| {
+            let mut old_keys = keys().collect::<Vec<_>>().into_iter().cycle().skip(number * 60);
+            let reader = &caches[(number + 1) % 5];
+            while Instant::now() < end {
+                let new = format!("new/{number}/{}", reads.get());
+                assert!(caches[number].put(&new, (1, new.clone())).await);
+                let batch: Vec<_> = old_keys.by_ref().take(4).chain([new]).collect();
+                let found = join_all(batch.iter().map(|key| reader.get(key))).await;
+                for (key, entry) in batch.into_iter().zip(found) {
+                    assert_eq!(entry, Some((1, key)), "seed {seed}");
+                    reads.set(reads.get() + 1);
+                }
+                sleep(SECOND / 50).await;
+            }
+        };
+        let joiner = async |index: u8| {
+            sleep(gap * index.into()).await;
+            start_cache(&network, 5 + index).await
+        };
+        let (_, joined) = tokio::join!(join_all((0..5).map(client)), join_all((0..4).map(joiner)));
+        assert!(reads.get() > 1000, "only {} reads", reads.get());
+        caches.extend(joined);
+        // The clients have covered the whole hand-over.
+        assert!(caches.iter().all(|cache| cache.node.placement("read").members().len() == 9));
+        sleep(SECOND * 3).await;
+        assert_three_copies(&caches);
+        join_all(caches.iter().map(|cache| cache.node.shutdown())).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_cache_restores_three_copies_after_a_crash() {
+    let network = MemoryNetwork::new(1);
+    let mut caches = filled_caches(&network).await;
+    caches.pop().unwrap().node.shutdown().await;
+    for key in keys() {
+        assert_eq!(caches[0].get(&key).await, Some((1, key)));
+    }
+    sleep(SECOND * 30).await;
+    assert_three_copies(&caches);
+}
