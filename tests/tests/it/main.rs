@@ -29,6 +29,7 @@ mod scenarios;
 mod seeds;
 mod settings;
 mod short_programs;
+mod singleton;
 mod splits;
 mod steady;
 mod stress;
