@@ -25,6 +25,7 @@ mod proxies;
 mod quic;
 mod repeat;
 mod request_load;
+mod runtimes;
 mod scenarios;
 mod seeds;
 mod settings;

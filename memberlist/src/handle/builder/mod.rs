@@ -193,6 +193,7 @@ impl Builder {
             transport,
             shared,
             alive,
+            runtime: tokio::runtime::Handle::current(),
             lanes: Lanes::new(),
             join_permits: Semaphore::new(config.join_concurrency.min(Semaphore::MAX_PERMITS)),
             broadcast_turn: Default::default(),
