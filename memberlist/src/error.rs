@@ -230,6 +230,15 @@ pub enum LeaveError {
         /// The timeout.
         timeout: Duration,
     },
+    /// The node has left, but some answers to requests have not reached their senders in time. The node sends them
+    /// until it is shut down.
+    #[error("{unsent} answers were not delivered within {timeout:?}; leave with a longer timeout")]
+    AnswersUnsent {
+        /// The number of answers without a receipt.
+        unsent: usize,
+        /// The timeout.
+        timeout: Duration,
+    },
     /// The node was shut down.
     #[error(transparent)]
     Closed(#[from] Closed),

@@ -26,7 +26,8 @@ const CAPABILITIES: u8 = 1;
 const OWN_CAPABILITIES: u8 = 1 << Capability::KeepsExtensions as u8
     | 1 << Capability::AcceptsMoves as u8
     | 1 << Capability::SharesState as u8
-    | 1 << Capability::YieldsName as u8;
+    | 1 << Capability::YieldsName as u8
+    | 1 << Capability::MultiplexesRequests as u8;
 /// The bit among the capabilities by which a node marks itself as not steady. A full field has no room for another type.
 const UNSTEADY_BIT: usize = 7;
 /// The type whose value is the list of former addresses, the latest first.
@@ -56,6 +57,8 @@ pub enum Capability {
     SharesState = 4,
     /// If another running process has its name, the node agrees with it on which of them keeps the name.
     YieldsName = 5,
+    /// The node serves many requests of the application on one stream.
+    MultiplexesRequests = 6,
 }
 
 /// The extensions of a member's record, in ascending order of their types.
@@ -375,11 +378,11 @@ mod tests {
         );
         assert_eq!(
             Extensions::own(&[], false, "", RUN_ID, None).as_bytes(),
-            [1, 1, 51, 4, 4, 9, 8, 7, 6]
+            [1, 1, 115, 4, 4, 9, 8, 7, 6]
         );
         assert_eq!(
             Extensions::own(&[], true, "", RUN_ID, None).as_bytes(),
-            [1, 1, 55, 4, 4, 9, 8, 7, 6]
+            [1, 1, 119, 4, 4, 9, 8, 7, 6]
         );
         assert!(!Extensions::default().has_capability(Capability::KeepsExtensions));
     }

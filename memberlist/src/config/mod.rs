@@ -72,9 +72,13 @@ pub struct Config {
     /// rejected stream, for at most 2 s or a third of `stream_timeout`, whichever is shorter. A stream above both limits
     /// waits up to 50 ms for another one to end. If none ends, the stream is closed and counted.
     ///
-    /// Streams with reliable messages have a limit of the same size for themselves, since they can wait for the application.
+    /// Streams with reliable messages have a limit of the same size for themselves, since they can wait for the
+    /// application. So have streams with requests. One such stream carries all waiting requests of its sender.
     pub max_inbound_streams: usize,
     /// The bytes of stream messages that are held at the same time, over all streams. Default: 64 MiB.
+    ///
+    /// The limit applies once to the protocol, and once to the application's messages and requests. So an application
+    /// that does not read its queue cannot stop the protocol.
     ///
     /// Must be at least the size of the largest message, 40 MiB. A message counts while it is read, while it waits for
     /// the application, and while its members wait to be merged. Each member counts 200 bytes more than its size on the
@@ -83,7 +87,7 @@ pub struct Config {
     /// If there is no room, one stream at a time may exceed the limit, in the order of arrival. The node ends a stream
     /// that gets no room within `stream_timeout`. It also ends a stream that exceeds the limit for half of
     /// `stream_timeout` while others wait. Both cases are counted in
-    /// [`Drops::streams`](crate::Drops::streams).
+    /// [`Drops::streams`](crate::Drops::streams). A request waits for room until its own timeout.
     pub max_buffered_stream_bytes: usize,
     /// The number of user messages that are queued for the application. Default: 1,024.
     ///

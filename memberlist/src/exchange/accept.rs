@@ -9,8 +9,9 @@
 //! | the next 2 × `max_inbound_streams` | The node reads up to 72 KiB of the request, and answers `busy` with a retry delay. It still answers pings, since it would be suspected otherwise. |
 //! | any further ones | The stream waits up to 50 ms for another one to end. If none ends, the stream is closed. |
 //!
-//! Streams of reliable messages and requests have a limit of their own, so they leave room for the protocol. For a push/pull, the state
-//! machine chooses the retry delay, and the members that the `busy` answer names.
+//! Streams of reliable messages have a limit of their own, and so have multiplexed streams of requests. So neither takes
+//! streams from the other or from the protocol. For a push/pull, the state machine chooses the retry delay, and the
+//! members that the `busy` answer names.
 //!
 //! A push/pull in the native format waits in the queue for up to a thirtieth of `stream_timeout`, and then gets `busy`. Go nodes
 //! cannot read this answer. So their push/pulls wait for up to a third of `stream_timeout`, and then get an error. That
@@ -32,6 +33,8 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tracing::{Instrument, debug_span};
 
+use super::request::multiplex::server::Rejection;
+use super::request::reject_wrong_node;
 use super::shared::Shared;
 use super::{Server, idle, push_pull};
 use crate::layers::LayerError;
@@ -40,7 +43,7 @@ use crate::stream::channel::Channel;
 use crate::stream::context::StreamContext;
 use crate::stream::error::ChannelError;
 use crate::stream::open::peer_of;
-use crate::stream::refused;
+use crate::stream::refused::{self, RETRY_AFTER};
 
 /// The number of streams above the limit that get a busy answer at the same time, for each stream that may be served.
 const BUSY_PER_SERVED: usize = 2;
@@ -52,8 +55,6 @@ const MAX_BUSY_REQUEST_TIME: Duration = Duration::from_secs(2);
 /// How long an accepted stream waits until another one ends, before it is closed without an answer. In a join burst,
 /// streams may arrive faster than busy answers are sent.
 const MAX_QUEUE_TIME: Duration = Duration::from_millis(50);
-/// The retry delay in busy answers to requests other than push/pulls.
-const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// How this node treats an accepted stream.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -71,6 +72,8 @@ enum Opening {
     Idle(Bytes),
     /// A reliable message or a request of the application. It needs one of the slots for messages.
     Message(StreamItem),
+    /// The opening of a multiplexed stream of requests, which has slots of its own.
+    Multiplex(Bytes),
     Protocol(StreamItem),
     /// The request is longer than this node reads above the limit.
     TooLong,
@@ -81,6 +84,7 @@ impl Opening {
     fn of(received: Result<StreamItem, ChannelError>) -> Self {
         match received {
             Ok(StreamItem::Request { topic: topics::IDLE, body }) => Self::Idle(body),
+            Ok(StreamItem::Request { topic: topics::MULTIPLEX, body }) => Self::Multiplex(body),
             Ok(
                 item @ (StreamItem::Request { topic: topics::RELIABLE | topics::REQUEST, .. }
                 | StreamItem::User(_)),
@@ -107,8 +111,10 @@ pub(crate) async fn accept_streams<T: Transport>(
     max_streams: usize,
 ) {
     let server = Arc::new(server);
-    let has_room =
-        |serving: &JoinSet<()>| serving.len().saturating_sub(server.slots.used()) < max_streams;
+    let has_room = |serving: &JoinSet<()>| {
+        let of_application = server.slots.used() + server.requests.slots.used();
+        serving.len().saturating_sub(of_application) < max_streams
+    };
     let mut serving = JoinSet::new();
     let mut answering_busy = JoinSet::new();
     let max_busy = max_streams.saturating_mul(BUSY_PER_SERVED);
@@ -180,6 +186,12 @@ async fn serve<T: Transport>(
         Opening::Idle(name) if is_served => {
             return idle::accept(&*transport, channel, &server.shared, &peer, &name).await;
         }
+        Opening::Multiplex(body) if is_served => match server.requests.admit(&body, &peer) {
+            Ok(admitted) => return admitted.serve(channel).await,
+            Err(Rejection::Busy) => answer_busy(&mut channel, context).await.map(|()| None),
+            Err(Rejection::WrongNode) => reject_wrong_node(&mut channel).await,
+            Err(Rejection::Malformed(error)) => Err(error.into()),
+        },
         Opening::Message(item) | Opening::Protocol(item) if is_served => {
             server.answer(&mut channel, &peer, item).await
         }

@@ -1,12 +1,12 @@
 //! The exchanges over streams: one module for each kind, and the two matches that choose among them.
 //!
 //! An exchange of the protocol, such as a push/pull, has a stream and a task of its own. So neither a large state nor a
-//! slow peer delays the node. Reliable messages and requests are sent in the caller's task, and one stream can carry
-//! many of them in turn.
+//! slow peer delays the node. Reliable messages are sent in the caller's task, and one stream can carry many of them in
+//! turn. A stream of requests carries many at the same time.
 //!
 //! [`start`] runs the exchanges that the state machine requests. [`Server::answer`] serves those that peers start, within
-//! the limits of [`accept`]. Two [`topics`] do not reach that match: `accept` takes idle streams, and `stream::channel`
-//! handles challenges. `docs/ARCHITECTURE.md` shows how to add a kind.
+//! the limits of [`accept`]. Three [`topics`] do not reach that match: `accept` takes idle and multiplexed streams, and
+//! `stream::channel` handles challenges. `docs/ARCHITECTURE.md` shows how to add a kind.
 
 pub(crate) mod accept;
 pub(crate) mod app_state;
@@ -33,6 +33,7 @@ use memberlist_protocol::{
 use memberlist_transport::{ReadWrite, Transport};
 
 use self::reliable::inbox::Inbox;
+use self::request::multiplex::server::RequestServer;
 use self::shared::Shared;
 use self::slots::{MessageSlots, Outcome};
 use crate::stream::channel::Channel;
@@ -76,12 +77,14 @@ pub(crate) struct Server {
     shared: Arc<Shared>,
     inbox: Inbox,
     slots: MessageSlots,
+    requests: RequestServer,
 }
 
 impl Server {
-    /// Creates a server for this number of streams with messages.
+    /// Creates a server for this number of streams with messages, and as many with requests.
     pub(crate) fn new(shared: Arc<Shared>, inbox: Inbox, max_streams: usize) -> Self {
-        Self { shared, inbox, slots: MessageSlots::new(max_streams) }
+        let requests = RequestServer::new(Arc::clone(&shared), max_streams);
+        Self { shared, inbox, slots: MessageSlots::new(max_streams), requests }
     }
 
     /// Answers the first message of a stream. Returns the reason if the peer was rejected.
@@ -136,7 +139,9 @@ impl Server {
         while !shared.reliable.is_closed() {
             let may_keep = self.slots.allow_reuse();
             let outcome = match topic {
-                topics::REQUEST => request::serve(channel, shared, peer, body, may_keep).await?,
+                topics::REQUEST => {
+                    request::single::serve(channel, shared, peer, body, may_keep).await?
+                }
                 _ => reliable::serve(channel, shared, peer, body, may_keep, &self.inbox).await?,
             };
             if let Outcome::Ended(reason) = outcome {

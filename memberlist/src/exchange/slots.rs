@@ -1,4 +1,4 @@
-//! The limit on inbound streams with reliable messages and requests.
+//! A limit on inbound streams with reliable messages or requests.
 
 use memberlist_protocol::DropReason;
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -23,7 +23,7 @@ impl MessageSlots {
         self.total - self.free.available_permits()
     }
 
-    /// Returns whether a stream may wait for another message. Half of the slots stay free for other senders.
+    /// Returns whether a stream may stay open without need. Half of the slots stay free for other senders.
     pub(crate) fn allow_reuse(&self) -> bool {
         self.used() <= self.total / 2
     }

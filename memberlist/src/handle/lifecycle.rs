@@ -19,7 +19,7 @@ use crate::error::{
 };
 use crate::seeds::Seeds;
 
-/// The interval at which a leaving node checks whether its broadcasts have been sent.
+/// The interval at which a leaving node checks whether its broadcasts and answers have been sent.
 const LEAVE_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
 /// # Start on UDP and TCP
@@ -104,9 +104,11 @@ impl<T: Transport> Memberlist<T> {
     /// This method waits until the leave message and all accepted broadcasts have been sent. Until it is shut down, the
     /// node still answers other members, but no node can join the cluster through it. The node itself may join again.
     ///
+    /// It also waits until each answer that was passed to [`respond`](crate::IncomingRequest::respond) has reached its
+    /// sender. It does not wait for requests that the application has not answered yet.
+    ///
     /// # Errors
-    /// Returns [`LeaveError::Timeout`] if the leave message was not sent within the timeout, and
-    /// [`LeaveError::BroadcastsUnsent`] if some broadcasts were not. The node has left in both cases.
+    /// [`LeaveError`] names the part that was not sent within the timeout. The node has left in spite of that.
     pub async fn leave(&self, timeout: Duration) -> Result<(), LeaveError> {
         // `None` means that the sum is too large for an `Instant`. There is no deadline then.
         let deadline = Instant::now().checked_add(timeout);
@@ -116,13 +118,16 @@ impl<T: Transport> Memberlist<T> {
             Err(_) => return Err(LeaveError::Timeout(timeout)),
         }
         loop {
-            match self.commands().call(|machine, _| machine.unsent_broadcasts()).await? {
-                0 => return Ok(()),
-                unsent if deadline.is_some_and(|deadline| deadline <= Instant::now()) => {
-                    return Err(LeaveError::BroadcastsUnsent { unsent, timeout });
-                }
-                _ => sleep(LEAVE_CHECK_INTERVAL).await,
+            let broadcasts = self.commands().call(|machine, _| machine.unsent_broadcasts()).await?;
+            let error = match (broadcasts, self.inner.shared.handler.pending_answers()) {
+                (0, 0) => return Ok(()),
+                (0, unsent) => LeaveError::AnswersUnsent { unsent, timeout },
+                (unsent, _) => LeaveError::BroadcastsUnsent { unsent, timeout },
+            };
+            if deadline.is_some_and(|deadline| deadline <= Instant::now()) {
+                return Err(error);
             }
+            sleep(LEAVE_CHECK_INTERVAL).await;
         }
     }
 
@@ -133,6 +138,7 @@ impl<T: Transport> Memberlist<T> {
         // An error means that the node is shut down already.
         let _ = self.commands().ask(Command::Shutdown).await;
         self.inner.lanes.clear();
+        self.inner.request_streams.clear();
         self.inner.transport.close().await;
     }
 

@@ -122,7 +122,8 @@ impl<T: Transport> Memberlist<T> {
     /// Sends a message of at most 20 MiB to one member over a stream.
     ///
     /// This method waits until the message is in the queue of the member's application. So a slow application
-    /// slows the sender down. At most 32 messages to one member are on their way, and further calls wait.
+    /// slows the sender down. At most 32 messages to one member are on their way, and further calls wait. A call also
+    /// waits while the member is at its limit of streams.
     ///
     /// **Do not await this method in the loop that reads messages.** If two nodes do so, and both queues are full, each
     /// waits for the other without end. Use [`request`](Self::request) for answers, or send from another task. A message
@@ -186,8 +187,12 @@ impl<T: Transport> Memberlist<T> {
     /// The member reads requests from the queue of [`Builder::requests`](crate::Builder::requests). The member may be
     /// this node. The request is delivered at most once. The payload has at most 20 MiB less 517 bytes.
     ///
-    /// `timeout` covers the whole call. At most 32 requests and reliable messages to one member are on their way, and
-    /// further calls wait. TCP and QUIC also end a stream after their own `stream_timeout`, 5 min by default.
+    /// A request that waits for its answer holds up no other, so a handler may send requests itself. A member has up to
+    /// 65,536 open requests, from up to [`max_inbound_streams`](crate::Config::max_inbound_streams) streams. Further
+    /// calls wait.
+    ///
+    /// `timeout` covers the whole call. Transports on sockets also end a stream after their own `stream_timeout`. With
+    /// its default of 5 min, a call can wait for at least 4 min.
     /// The call fails within 250 ms after the member is declared dead. If the member leaves, only the calls that are not
     /// sent yet fail.
     ///
@@ -202,16 +207,9 @@ impl<T: Transport> Memberlist<T> {
         payload: impl Into<Bytes>,
         timeout: Duration,
     ) -> Result<Bytes, RequestError> {
-        let Inner { transport, shared, lanes, .. } = &*self.inner;
-        self.unless_closed(request::send(
-            &**transport,
-            shared,
-            lanes,
-            name,
-            payload.into(),
-            timeout,
-        ))
-        .await?
+        let Inner { transport, shared, lanes, request_streams: streams, .. } = &*self.inner;
+        let sender = request::Sender { transport, shared, streams, lanes };
+        self.unless_closed(sender.send(name, payload.into(), timeout)).await?
     }
 
     async fn send_over_stream(

@@ -23,18 +23,17 @@ mod join;
 pub(crate) mod weak;
 
 use std::fmt;
-use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
 
 use memberlist_protocol::Peer;
 use memberlist_transport::Transport;
-use tokio::runtime::Handle;
 use tokio::sync::{Mutex, Notify, Semaphore, mpsc};
 
 use crate::command::{Command, Commands};
 use crate::config::Config;
 use crate::error::Closed;
+use crate::exchange::request::multiplex::pool::RequestStreams;
 use crate::exchange::shared::Shared;
 use crate::seeds::resolve::Resolver;
 use crate::stream::lanes::Lanes;
@@ -93,9 +92,8 @@ pub(crate) struct Inner<T: Transport> {
     /// The only strong sender of commands. The node ends when it is dropped.
     pub(crate) alive: mpsc::Sender<Box<Command>>,
     pub(crate) config: Config,
-    /// The runtime on which the node was started.
-    pub(crate) runtime: Handle,
     pub(crate) lanes: Lanes<T::Stream>,
+    pub(crate) request_streams: RequestStreams,
     pub(crate) join_permits: Semaphore,
     /// The caller whose broadcast is next holds this lock. So a broadcast cannot overtake an earlier one that waits for
     /// room.
@@ -133,12 +131,8 @@ impl<T: Transport> Memberlist<T> {
 
     /// Waits for work outside of the node's task, but ends with the node.
     async fn unless_closed<R>(&self, work: impl Future<Output = R>) -> Result<R, Closed> {
-        // Streams, connections and their tasks outlive the call, so they must not belong to the caller's runtime.
-        let mut work = pin!(work);
-        let work = poll_fn(|cx| {
-            let _entered = self.inner.runtime.enter();
-            work.as_mut().poll(cx)
-        });
+        let work = pin!(work);
+        let work = self.inner.shared.context.on_own_runtime(work);
         tokio::select! {
             biased;
             () = self.inner.alive.closed() => Err(Closed),

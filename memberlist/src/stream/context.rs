@@ -1,5 +1,7 @@
 //! The state that all streams of a node share.
 
+use std::future::poll_fn;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,6 +10,8 @@ use memberlist_protocol::wire::WireFormat;
 use memberlist_protocol::wire::stream::StreamLimits;
 use memberlist_protocol::wire::sync::SyncLimits;
 use memberlist_transport::Transport;
+use memberlist_transport::descriptors::Spare;
+use tokio::runtime::Handle;
 
 use crate::config::Config;
 use crate::config::validate::stream_limits;
@@ -34,10 +38,15 @@ pub(crate) struct StreamContext {
     /// Whether streams count towards the process's file descriptors. On the in-memory network they do not, since a run
     /// would otherwise depend on the process's limit and on its other nodes.
     pub(crate) uses_descriptors: bool,
+    /// The memory for the protocol's messages.
     pub(crate) memory: Arc<StreamMemory>,
+    /// The memory for the application's messages and requests, which can wait for a long time.
+    pub(crate) application_memory: Arc<StreamMemory>,
     pub(crate) layers: Arc<Layers>,
     pub(crate) meter: Meter,
     pub(crate) drops: Arc<Counters>,
+    /// The runtime on which the node was started.
+    pub(crate) runtime: Handle,
 }
 
 impl StreamContext {
@@ -48,6 +57,7 @@ impl StreamContext {
         layers: Arc<Layers>,
     ) -> Self {
         let timeout = config.protocol.stream_timeout.max(Duration::from_millis(1));
+        let memory = || Arc::new(StreamMemory::new(config.max_buffered_stream_bytes, timeout));
         Self {
             own,
             port: transport.advertise_addr().port(),
@@ -58,11 +68,35 @@ impl StreamContext {
             max_question_bytes: usize::MAX,
             timeout,
             uses_descriptors: transport.memory_process().is_none(),
-            memory: Arc::new(StreamMemory::new(config.max_buffered_stream_bytes, timeout)),
+            memory: memory(),
+            application_memory: memory(),
             layers,
             meter: config.meter(),
             drops: Arc::default(),
+            runtime: Handle::current(),
         }
+    }
+
+    /// Polls `work` in the context of the node's runtime.
+    ///
+    /// Streams, connections and their tasks outlive a call, so they must not belong to the caller's runtime.
+    pub(crate) fn on_own_runtime<F: Future>(
+        &self,
+        mut work: Pin<&mut F>,
+    ) -> impl Future<Output = F::Output> {
+        poll_fn(move |cx| {
+            let _entered = self.runtime.enter();
+            work.as_mut().poll(cx)
+        })
+    }
+
+    /// Returns whether the process has enough file descriptors for a stream that is not strictly needed.
+    pub(crate) fn reserve_descriptor(&self, spare: &mut Option<Spare>) -> bool {
+        if !self.uses_descriptors {
+            return true;
+        }
+        *spare = spare.take().or_else(Spare::take);
+        spare.is_some()
     }
 }
 
@@ -91,9 +125,11 @@ pub(crate) mod testing {
                 timeout: TIMEOUT,
                 uses_descriptors: true,
                 memory: Arc::new(StreamMemory::new(MEMORY_BYTES, TIMEOUT)),
+                application_memory: Arc::new(StreamMemory::new(MEMORY_BYTES, TIMEOUT)),
                 layers: Arc::new(layers),
                 meter: Meter::default(),
                 drops: Arc::default(),
+                runtime: Handle::current(),
             }
         }
     }

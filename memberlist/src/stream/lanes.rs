@@ -1,10 +1,10 @@
-//! The streams over which this node sends reliable messages and requests.
+//! The streams over which this node sends reliable messages, and requests to members of releases up to 0.1.2.
 //!
 //! At most [`LANES`] messages to one peer are on their way, and further ones wait here. So a slow application at the
 //! peer leaves streams for the protocol, and a burst causes few handshakes.
 //!
 //! After its receipt, a stream waits for the next message. Each stream carries one message at a time, on a connection of its
-//! own. So a large message delays neither other messages nor probes, and no multiplexer is needed.
+//! own. So a large message delays neither other messages nor probes.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -26,12 +26,12 @@ pub(crate) const LANES: usize = 32;
 pub(crate) const MAX_IDLE: Duration = Duration::from_secs(10);
 /// How long a stream is reused. This is less than the default `stream_timeout` of the transports, and limits the use of an
 /// expired certificate.
-const MAX_AGE: Duration = Duration::from_secs(60);
+pub(crate) const MAX_AGE: Duration = Duration::from_secs(60);
 /// The number of unused streams to all peers together. The process's limit of [`descriptors`] may allow fewer.
 const MAX_KEPT: usize = 256;
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A stream for reliable messages and requests.
+/// A stream for one reliable message or request at a time.
 pub(crate) struct Lane<S> {
     pub(crate) channel: Channel<S>,
     opened_at: Instant,

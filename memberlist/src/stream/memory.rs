@@ -1,4 +1,4 @@
-//! Limits the memory of all streams of a node.
+//! Limits the memory of streams. A node has one limit for the protocol and one for the application.
 //!
 //! A stream reserves memory for each part that it receives. It returns the memory when its message is
 //! delivered or merged. If several streams each held a part of the limit and waited for the rest, they would
@@ -58,6 +58,20 @@ impl StreamMemory {
         }
     }
 
+    /// Waits until the limit has room for a whole message of known size, in the order of the calls.
+    pub(crate) async fn reserve(&self, bytes: usize) -> Share {
+        let mut share = Share { bytes, ..Share::default() };
+        // The semaphore is never closed.
+        share.common = Arc::clone(&self.common).acquire_many_owned(share.missing()).await.ok();
+        share
+    }
+
+    /// Reserves memory for a whole message, if the limit has room now.
+    pub(crate) fn try_reserve(&self, bytes: usize) -> Option<Share> {
+        let mut share = Share { bytes, ..Share::default() };
+        share.try_cover(self).then_some(share)
+    }
+
     /// Returns whether the stream with this right must end, because other streams have waited too long for memory.
     pub(crate) fn needs_back(&self, excess: &Excess) -> bool {
         let since = self.waiting().since.map(|since| since.max(excess.since));
@@ -107,6 +121,13 @@ impl Share {
             }
             else => {}
         }
+    }
+
+    /// Waits until another limit covers the bytes of this share, and then returns the memory of the former one.
+    pub(crate) async fn move_to(&mut self, memory: &StreamMemory) {
+        let mut moved = Self::default();
+        moved.grow_to(self.bytes, memory).await;
+        *self = moved;
     }
 
     /// Returns the right to exceed the limit, if the common memory has room for the message. The caller does this when
@@ -251,7 +272,7 @@ mod tests {
         });
         let received = join_all(receiving).await;
         assert_eq!(failures(&received), 0, "of {}", received.len());
-        assert_eq!(context.memory.available(), MEMORY_BYTES / 1024);
+        assert_eq!(context.application_memory.available(), MEMORY_BYTES / 1024);
     }
 
     #[tokio::test(start_paused = true)]
@@ -298,11 +319,26 @@ mod tests {
         assert_eq!(memory.available(), MEMORY_BYTES / 1024);
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn waiting_messages_leave_the_memory_of_the_protocol() {
+        let context = context();
+        let all = context.memory.available();
+        let _within_the_limit = received_user_message(&context, MEMORY_BYTES).await.unwrap();
+        let _above_the_limit = received_user_message(&context, MEMORY_BYTES).await.unwrap();
+        let third = received_user_message(&context, MEMORY_BYTES).await;
+        assert!(matches!(third, Err(ChannelError::NoMemory(_))));
+        assert_eq!(context.memory.available(), all);
+        received_state(&context, 2000).await.unwrap();
+    }
+
     /// Sends the beginning of a long user message.
     async fn begin_a_message(stream: &mut DuplexStream, len: usize) {
-        let mut begun = vec![0x4D, 0x01];
-        begun.extend_from_slice(&(20_u32 << 20).to_be_bytes());
-        begun.resize(len, 0);
+        let mut message = MessageFrames::user(Dialect::Native, vec![7; 2 * len].into());
+        let mut number = FrameNumber::default();
+        let mut begun = Vec::new();
+        preamble(Dialect::Native, &mut begun);
+        while message.next_record(&mut number, &mut begun) {}
+        begun.truncate(len);
         stream.write_all(&begun).await.unwrap();
     }
 
@@ -368,13 +404,13 @@ mod tests {
     async fn compressed_content_counts_with_its_decompressed_size() {
         let mut context = StreamContext { compression: true, ..context() };
         context.format = WireFormat::Hashicorp;
-        let all = context.memory.available();
+        let all = context.application_memory.available();
         let user = async |len: usize| {
             let message = MessageFrames::user(Dialect::Hashicorp, vec![7; len].into());
             received(&context, message, Dialect::Hashicorp).await
         };
         let first = user(700_000).await.unwrap();
-        let held = all - context.memory.available();
+        let held = all - context.application_memory.available();
         assert!(held >= (700_000 - FREE_BYTES) / 1024, "{held} KiB");
         // One more message may exceed the limit. The next one waits.
         let second = user(700_000).await.unwrap();
@@ -383,7 +419,7 @@ mod tests {
         drop(first);
         user(700_000).await.unwrap();
         drop(second);
-        assert_eq!(context.memory.available(), all);
+        assert_eq!(context.application_memory.available(), all);
     }
 
     #[tokio::test(start_paused = true)]

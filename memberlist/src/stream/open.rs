@@ -2,6 +2,7 @@
 
 use std::io;
 use std::panic::AssertUnwindSafe;
+use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -39,7 +40,8 @@ impl StreamContext {
         within: Duration,
         key: Option<KeyName>,
     ) -> Result<Channel<T::Stream>, ExchangeError> {
-        let opened = transport.open_stream(&destination(peer), within).await;
+        let to = destination(peer);
+        let opened = self.on_own_runtime(pin!(transport.open_stream(&to, within))).await;
         let stream = opened.map_err(|error| open_failed(peer, &error))?;
         let mut channel = Channel::dialled(stream, self.clone(), dialect, key);
         channel.dialled_at = Some(peer.addr);

@@ -1,5 +1,13 @@
 //! The error strings on which a peer acts. They are part of the wire format: see `docs/WIRE.md`.
 
+use std::time::Duration;
+
+use memberlist_protocol::ExchangeError;
+use memberlist_protocol::membership::BUSY_TEXT;
+
+/// The retry delay in busy answers to requests other than push/pulls.
+pub(crate) const RETRY_AFTER: Duration = Duration::from_secs(1);
+
 /// The rejection of a stream that no key opens. The peer's users read it, so "the peer" means this node.
 pub(crate) const WRONG_KEY: &str =
     "no key of the peer opens the stream; compare the keyrings (`keys list`) and labels";
@@ -31,6 +39,16 @@ impl Refused {
     }
 }
 
+/// Returns the retry delay if the peer is at a limit. It has then not acted on the request.
+pub(crate) fn busy_delay(error: &ExchangeError) -> Option<Duration> {
+    match error {
+        ExchangeError::Busy { retry_after, .. } => Some(*retry_after),
+        // Go's format has no busy message.
+        ExchangeError::Refused { message, .. } if message.ends_with(BUSY_TEXT) => Some(RETRY_AFTER),
+        _ => None,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -39,7 +57,9 @@ mod tests {
     fn the_documented_strings_are_classified() {
         let page = include_str!("../../../docs/WIRE.md");
         assert!(
-            [WRONG_KEY, UNKNOWN_TOPIC, OLD_UNKNOWN_TOPIC].iter().all(|text| page.contains(text))
+            [WRONG_KEY, UNKNOWN_TOPIC, OLD_UNKNOWN_TOPIC, BUSY_TEXT]
+                .iter()
+                .all(|text| page.contains(text))
         );
         for (text, expected) in [
             (format!("{UNKNOWN_TOPIC}8"), Refused::UnknownTopic(8)),

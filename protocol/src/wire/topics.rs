@@ -26,3 +26,5 @@ pub const IDLE: u16 = 9;
 pub const MEMBER_STATE: u16 = 10;
 /// The exchange of key histories: removed keys, grace periods, and the age of the primary key.
 pub const KEY_HISTORY: u16 = 11;
+/// The opening of a stream that carries many requests of the application at the same time.
+pub const MULTIPLEX: u16 = 12;

@@ -9,10 +9,10 @@ use super::limits::transfer;
 use super::sample::Sample;
 use super::{Promise, report};
 use crate::run::{Process, World};
-use crate::scenario::{Action, CallKind, Handler, Period, Reach};
+use crate::scenario::{Action, CallKind, Handler, Reach};
 
-/// The maximum number of concurrent calls of a node to one member. Further calls wait.
-pub(super) const CONCURRENT_CALLS: usize = 32;
+/// The number of calls of a node to one member that must be transferred at the same time.
+const CONCURRENT_CALLS: usize = 32;
 /// The precision of timers.
 const TICK: Duration = Duration::from_millis(2);
 
@@ -87,15 +87,6 @@ impl Ledger {
 
     pub(super) fn count(&self) -> usize {
         self.calls.borrow().len()
-    }
-
-    /// Returns the number of such calls that were open at some time of the period.
-    pub(super) fn count_open(&self, period: &Period, counts: impl Fn(&Call) -> bool) -> usize {
-        let is_open = |call: &&Call| {
-            call.began <= *period.end()
-                && call.end.as_ref().is_none_or(|(_, at)| at >= period.start())
-        };
-        self.calls.borrow().iter().filter(is_open).filter(|call| counts(call)).count()
     }
 
     pub(crate) fn sender_and_kind(&self, number: usize) -> (Rc<Process>, CallKind) {

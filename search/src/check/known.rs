@@ -6,11 +6,10 @@
 use std::time::Duration;
 
 use super::Promise::*;
-use super::calls::{CONCURRENT_CALLS, Call};
 use super::limits::MINUTE;
 use super::{Parties, Promise};
 use crate::run::{Process, World};
-use crate::scenario::{CallKind, Handler, Period, Reach, Step};
+use crate::scenario::{Period, Reach, Step};
 
 pub(crate) struct KnownBug {
     pub(crate) name: &'static str,
@@ -20,31 +19,7 @@ pub(crate) struct KnownBug {
 }
 
 pub(crate) const KNOWN_BUGS: &[KnownBug] = &[
-    // ---- requests and member state under load ----
-    KnownBug {
-        name: "fan-in",
-        description: "A receiver at its limit of streams fails calls that could wait.",
-        breaks: &[CallSucceeds],
-        when: |case| {
-            (case.says("busy") || case.says("too many exchanges")) && case.fills_receiver()
-        },
-    },
-    KnownBug {
-        name: "nested-requests",
-        description: "Requests that wait for nested ones hold all streams to a member.",
-        breaks: &[CallSucceeds, CallEndsInTime],
-        when: |case| case.has_many_requests(|handler| handler == Handler::Nested),
-    },
-    KnownBug {
-        name: "head-of-line",
-        description: "Slow requests hold all streams to a member, and block other calls.",
-        breaks: &[CallSucceeds, CallEndsInTime],
-        when: |case| {
-            case.has_many_requests(
-                |handler| matches!(handler, Handler::Works(time) if !time.is_zero()),
-            )
-        },
-    },
+    // ---- member state under load ----
     KnownBug {
         name: "missing-map-is-healthy",
         description: "A node that cannot get a member's map stays healthy.",
@@ -105,27 +80,6 @@ impl Case<'_> {
     fn is_out_of_reach(&self, period: &Period) -> bool {
         self.parties
             .is_some_and(|(a, b)| self.world.scenario.reach(a.slot, b.slot, period) < Reach::Full)
-    }
-
-    /// Returns whether requests with such a handler have taken all streams between the two processes.
-    fn has_many_requests(&self, fits: impl Fn(Handler) -> bool) -> bool {
-        let Some((one, other)) = self.parties else { return false };
-        let counts = |call: &Call| {
-            let ends = [call.from.id, call.to.id];
-            let has_handler =
-                matches!(call.kind, CallKind::Request { handler, .. } if fits(handler));
-            has_handler && ends.contains(&one.id) && ends.contains(&other.id)
-        };
-        self.world.checks.calls.count_open(&self.period(Duration::ZERO), counts) >= CONCURRENT_CALLS
-    }
-
-    /// Returns whether the receiver has had as many calls as it accepts streams.
-    fn fills_receiver(&self) -> bool {
-        let Some((_, receiver)) = self.parties else { return false };
-        let limit = self.world.scenario.settings.config(0, "any").max_inbound_streams;
-        // A call holds its stream at the receiver after its end, while the stream is kept or the handler works.
-        let period = self.period(MINUTE / 2);
-        self.world.checks.calls.count_open(&period, |call| call.to.id == receiver.id) >= limit
     }
 
     fn has_heavy_writer(&self) -> bool {

@@ -146,6 +146,7 @@ macro_rules! every_scenario {
             requests: [
                 requests_return_their_answers,
                 two_nodes_answer_each_other_with_full_queues,
+                a_thousand_nested_requests_each_way_succeed,
                 each_failure_of_a_request_has_its_own_error,
                 requests_fail_during_a_partition_and_succeed_after_it,
             ],

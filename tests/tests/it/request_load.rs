@@ -3,8 +3,13 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use futures::future::{join_all, try_join_all};
 use memberlist::memory::{LinkConfig, MemoryNetwork, MemoryTransport};
-use memberlist::{Builder, Bytes, Config, IncomingRequests, Memberlist, RequestError, WireFormat};
+use memberlist::security::{KeySize, Keyring, SecretKey};
+use memberlist::{
+    Builder, Bytes, Config, Encryption, IncomingRequests, LeaveError, Memberlist, RequestError,
+    WireFormat,
+};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::task::JoinSet;
@@ -52,12 +57,16 @@ async fn requests_end_when_the_death_of_their_member_is_known() {
     let network = MemoryNetwork::new(1);
     let (nodes, mut queues) = cluster(&network, 5, |_| {}).await;
     let mut calls = JoinSet::new();
-    for _ in 0..1000 {
+    let mut call = |payload: Bytes| {
         let node = nodes[1].clone();
-        calls.spawn(async move { node.request("n0", "work", secs(600)).await.unwrap_err() });
-    }
+        calls.spawn(async move { node.request("n0", payload, secs(600)).await.unwrap_err() });
+    };
+    (0..500).for_each(|_| call("work".into()));
     let _accepted = queues[0].next().await.unwrap();
     network.partition(&[addr(0)], &[1, 2, 3, 4].map(addr));
+    // A large payload leaves the node only when the member asks for it.
+    let large = noise(0, 100_000);
+    (0..500).for_each(|_| call(large.clone()));
     while nodes[1].member_count() == 5 {
         sleep(Duration::from_millis(10)).await;
     }
@@ -144,4 +153,162 @@ async fn in_the_mixed_format_a_request_survives_lost_pings() {
         network.set_default_link(LinkConfig::default());
     });
     assert_eq!(answer.unwrap(), "done");
+}
+
+fn delayed_network() -> MemoryNetwork {
+    let network = MemoryNetwork::new(1);
+    let delay = Duration::from_millis(1);
+    network.set_default_link(LinkConfig { delay, ..LinkConfig::default() });
+    network
+}
+
+/// Returns each payload from a task of its own. The payload `fast` needs no work.
+fn echo_after(work: Duration, mut requests: IncomingRequests) {
+    tokio::spawn(async move {
+        while let Some(request) = requests.next().await {
+            tokio::spawn(async move {
+                if request.payload != "fast" {
+                    sleep(work).await;
+                }
+                let answer = request.payload.clone();
+                request.respond(answer);
+            });
+        }
+    });
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_requests_hold_up_neither_a_fast_one_nor_a_message() {
+    for (count, len) in [(5000, 4), (100, 100_000)] {
+        let network = delayed_network();
+        let (nodes, mut queues) = cluster(&network, 2, |_| {}).await;
+        echo_after(secs(30), queues.remove(0));
+        let payload = noise(0, len);
+        let slow =
+            try_join_all((0..count).map(|_| nodes[1].request("n0", payload.clone(), secs(60))));
+        let fast = async {
+            sleep(secs(1)).await;
+            let began = Instant::now();
+            nodes[1].request("n0", "fast", secs(60)).await.unwrap();
+            nodes[1].send_reliable("n0", "note").await.unwrap();
+            began.elapsed()
+        };
+        let (slow, took) = tokio::join!(slow, fast);
+        assert!(slow.unwrap().iter().all(|answer| *answer == payload));
+        assert!(took < Duration::from_millis(20), "{took:?}");
+    }
+}
+
+/// With a limit of four streams, most senders have to wait for a stream.
+#[tokio::test(start_paused = true)]
+async fn many_senders_wait_for_one_receiver() {
+    for max_streams in [256, 4] {
+        let network = delayed_network();
+        let (nodes, mut queues) =
+            cluster(&network, 21, |config| config.max_inbound_streams = max_streams).await;
+        echo_after(Duration::from_millis(100), queues.remove(0));
+        let calls = (0..1000).map(async |call: usize| {
+            let answer = nodes[1 + call % 20].request("n0", call.to_string(), secs(60)).await;
+            assert_eq!(answer.unwrap(), call.to_string());
+        });
+        join_all(calls).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn reliable_messages_wait_for_a_receiver_at_its_limit_of_streams() {
+    let network = delayed_network();
+    let mut config = Config::lan("receiver");
+    config.max_inbound_streams = 4;
+    config.message_capacity = 1;
+    let (builder, mut messages) = Builder::new(config).messages();
+    let receiver = builder.start(network.bind(addr(1)).unwrap()).await.unwrap();
+    let (nodes, _queues) = cluster(&network, 1, |_| {}).await;
+    nodes[0].join(receiver.addr()).await.unwrap();
+    tokio::spawn(async move {
+        sleep(secs(40)).await;
+        while messages.next().await.is_some() {}
+    });
+    try_join_all((0..7).map(|_| nodes[0].send_reliable("receiver", "note"))).await.unwrap();
+}
+
+/// The requests exceed the receiver's memory for small and for large payloads, and its application is late.
+#[tokio::test(start_paused = true)]
+async fn requests_wait_for_memory_and_leave_the_memory_of_the_protocol() {
+    let network = MemoryNetwork::new(1);
+    let (nodes, mut queues) = cluster(&network, 3, |_| {}).await;
+    let payloads = [noise(0, 16 << 20), noise(1, 60_000)];
+    let sizes = std::iter::repeat_n(0, 5).chain(std::iter::repeat_n(1, 300));
+    let calls =
+        try_join_all(sizes.map(|at| nodes[1].request("n0", payloads[at].clone(), secs(200))));
+    let others = async {
+        sleep(secs(5)).await;
+        for key in 0..16 {
+            nodes[2].set_state(key.to_string(), noise(key, 32_000)).await.unwrap();
+        }
+        sleep(secs(5)).await;
+        assert_eq!(nodes[0].member_state("n2").version(), nodes[2].member_state("n2").version());
+        sleep(secs(90)).await;
+        for _ in 0..305 {
+            let request = queues[0].next().await.unwrap();
+            assert!(payloads.contains(&request.payload));
+            request.respond("done");
+        }
+    };
+    tokio::join!(async { calls.await.unwrap() }, others);
+}
+
+#[tokio::test(start_paused = true)]
+async fn requests_continue_during_a_key_rotation() {
+    let network = delayed_network();
+    let key = SecretKey::generate(KeySize::Bits256).unwrap();
+    let encrypted = |config: &mut Config| {
+        config.encryption = Some(Encryption::new(Keyring::new(key.clone())));
+    };
+    let (nodes, mut queues) = cluster(&network, 3, encrypted).await;
+    echo_after(secs(100), queues.remove(0));
+    let calls = try_join_all((0..200).map(async |call| {
+        sleep(Duration::from_millis(500) * call).await;
+        nodes[1].request("n0", "work", secs(200)).await
+    }));
+    let (answers, rotation) = tokio::join!(calls, async {
+        sleep(secs(1)).await;
+        nodes[2].keys().unwrap().rotate().await
+    });
+    rotation.unwrap();
+    answers.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leave_delivers_accepted_answers() {
+    for len in [4, 20 << 20] {
+        let network = delayed_network();
+        network.set_bandwidth(addr(0), Some(2 << 20));
+        let (nodes, mut queues) = cluster(&network, 3, |_| {}).await;
+        let handler = async {
+            queues[0].next().await.unwrap().respond(noise(0, len));
+            nodes[0].leave(secs(30)).await.unwrap();
+            nodes[0].shutdown().await;
+        };
+        let (answer, ()) = tokio::join!(nodes[1].request("n0", "stop", secs(60)), handler);
+        assert_eq!(answer.unwrap().len(), len);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leave_reports_an_answer_without_a_receipt() {
+    let network = delayed_network();
+    let (nodes, mut queues) = cluster(&network, 3, |_| {}).await;
+    let handler = async {
+        let request = queues[0].next().await.unwrap();
+        network.set_link(
+            addr(0),
+            addr(1),
+            LinkConfig { streams_ok: false, ..LinkConfig::default() },
+        );
+        request.respond("lost");
+        nodes[0].leave(secs(5)).await
+    };
+    let (_, left) = tokio::join!(nodes[1].request("n0", "stop", secs(60)), handler);
+    assert_eq!(left, Err(LeaveError::AnswersUnsent { unsent: 1, timeout: secs(5) }));
 }

@@ -1,7 +1,6 @@
 //! The sender of reliable messages.
 
 use std::convert::Infallible;
-use std::time::Duration;
 
 use bytes::Bytes;
 use memberlist_protocol::wire::stream::{MessageFrames, StreamItem};
@@ -20,7 +19,7 @@ use crate::stream::context::StreamContext;
 use crate::stream::error::ChannelError;
 use crate::stream::lanes::{Lane, Lanes};
 use crate::stream::open::unexpected;
-use crate::stream::refused::Refused;
+use crate::stream::refused::{Refused, busy_delay};
 
 /// The reason why a message with a head has no receipt.
 enum Failure {
@@ -71,8 +70,8 @@ pub(crate) async fn send_reliable<T: Transport>(
 
 /// Sends a message of the application and waits for its receipt.
 ///
-/// If a stream breaks without a receipt, this retries for `stream_timeout`. `id` is set if the application
-/// may have used the identifier before.
+/// If a stream breaks without a receipt, this retries for `stream_timeout`. It retries for as long as the peer is busy.
+/// `id` is set if the application may have used the identifier before.
 pub(super) async fn send<T: Transport>(
     transport: &T,
     shared: &Shared,
@@ -119,21 +118,20 @@ pub(super) async fn send<T: Transport>(
             Err(Failure::Refused(error)) => return Err(error),
             Err(Failure::Unconfirmed(error)) => error,
         };
-        let delay = retry_delay(&error, &mut backoff);
-        let give_up_at = *give_up_at.get_or_insert_with(|| Instant::now() + context.timeout);
-        if Instant::now() + delay >= give_up_at {
-            return Err(error);
+        if let Some(delay) = busy_delay(&error) {
+            // A busy peer is alive, so the time for retries starts again.
+            sleep(delay.max(backoff.next_delay())).await;
+            give_up_at = Some(Instant::now() + context.timeout);
+        } else {
+            let delay = backoff.next_delay();
+            let give_up_at = *give_up_at.get_or_insert_with(|| Instant::now() + context.timeout);
+            if Instant::now() + delay >= give_up_at {
+                return Err(error);
+            }
+            sleep(delay).await;
         }
-        sleep(delay).await;
         // A message that was already delivered need not be sent again.
         head.waits = true;
-    }
-}
-
-fn retry_delay(error: &ExchangeError, backoff: &mut Backoff) -> Duration {
-    match error {
-        ExchangeError::Busy { retry_after, .. } => *retry_after,
-        _ => backoff.next_delay(),
     }
 }
 
@@ -200,9 +198,26 @@ fn failure(peer: &Peer, error: ChannelError) -> Failure {
     }
 }
 
-/// Sends a message without a head. Go's format has no receipts: the peer has read the message when it closes
-/// the stream.
+/// Sends a message without a head, and repeats it only while the peer is busy.
 async fn send_without_head<T: Transport>(
+    transport: &T,
+    context: &StreamContext,
+    peer: &Peer,
+    dialect: Dialect,
+    payload: Bytes,
+) -> Result<(), ExchangeError> {
+    let mut backoff = Backoff::default();
+    loop {
+        let sent = try_without_head(transport, context, peer, dialect, payload.clone()).await;
+        match sent.as_ref().err().and_then(busy_delay) {
+            Some(delay) => sleep(delay.max(backoff.next_delay())).await,
+            None => return sent,
+        }
+    }
+}
+
+/// Makes one attempt. Go's format has no receipts: the peer has read the message when it closes the stream.
+async fn try_without_head<T: Transport>(
     transport: &T,
     context: &StreamContext,
     peer: &Peer,

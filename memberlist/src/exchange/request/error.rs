@@ -21,7 +21,7 @@ pub enum RequestError {
         /// The limit in bytes.
         limit: usize,
     },
-    /// The member was unreachable or busy. Its handler has not received the request.
+    /// The member was unreachable, or busy for the whole timeout. Its handler has not received the request.
     #[error("the request was not delivered: {0}")]
     NotDelivered(ExchangeError),
     /// The member's application reads no requests, or its release does not support them.
@@ -34,7 +34,7 @@ pub enum RequestError {
     #[error("no answer to the request within {0:?}")]
     Timeout(Duration),
     /// The request was sent, but the stream broke or the member was declared dead before the answer.
-    #[error("the stream of the request broke before the answer: {0}")]
+    #[error("the request was interrupted before its answer: {0}")]
     Interrupted(ExchangeError),
     /// This node was shut down.
     #[error(transparent)]

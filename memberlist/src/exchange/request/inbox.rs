@@ -24,24 +24,34 @@ pub struct IncomingRequest {
     pub payload: Bytes,
     /// The sender's name. If the transport verifies no names, it is the name that the sender claims.
     pub origin: NodeId,
-    reply: oneshot::Sender<Bytes>,
+    reply: oneshot::Sender<Answer>,
+    pending_answers: Weak<()>,
+}
+
+/// An answer of the application. It counts as pending until it is dropped, and a leaving node waits for that.
+pub(super) struct Answer {
+    pub(super) bytes: Bytes,
+    _pending: Option<Arc<()>>,
 }
 
 impl IncomingRequest {
     /// Returns whether the sender still waits for the answer. A handler can skip or end its work if not.
     ///
-    /// The result is false when the request's time is over, or its stream has ended. This node can take several seconds
-    /// to notice a sender that has dropped its call or has failed.
+    /// The result is false when the request's time is over, the sender has dropped its call, or the stream has ended.
+    /// This node can take 30 s to notice a sender whose host has failed.
     pub fn is_awaited(&self) -> bool {
         !self.reply.is_closed()
     }
 
     /// Sends the answer. This method never waits.
     ///
+    /// [`leave`](crate::Memberlist::leave) waits until the answer has reached the sender.
+    ///
     /// An answer above 20 MiB is logged, and the sender gets [`RequestError::Dropped`].
     pub fn respond(self, answer: impl Into<Bytes>) {
+        let answer = Answer { bytes: answer.into(), _pending: self.pending_answers.upgrade() };
         // An error means that the sender has given up.
-        let _ = self.reply.send(answer.into());
+        let _ = self.reply.send(answer);
     }
 }
 
@@ -100,6 +110,8 @@ pub(crate) struct Handler {
     queue: Mutex<Option<mpsc::Sender<Arc<Queued>>>>,
     /// Limits the log lines about answers that are too long. A peer can repeat such a request.
     long_answers: RateLimit,
+    /// Each [`Answer`] holds a clone.
+    pending_answers: Arc<()>,
 }
 
 impl Handler {
@@ -113,6 +125,11 @@ impl Handler {
         lock(&self.queue).take();
     }
 
+    /// Returns the number of answers that have not reached their senders yet.
+    pub(crate) fn pending_answers(&self) -> usize {
+        Arc::strong_count(&self.pending_answers) - 1
+    }
+
     /// Passes a request to the application, and waits for an answer of at most `limit` bytes.
     pub(super) async fn ask(
         &self,
@@ -120,18 +137,19 @@ impl Handler {
         payload: Bytes,
         share: Share,
         limit: usize,
-    ) -> Result<Bytes, RequestError> {
+    ) -> Result<Answer, RequestError> {
         let (reply, answer) = oneshot::channel();
-        let request =
-            Arc::new(Mutex::new(Some((IncomingRequest { payload, origin, reply }, share))));
+        let pending_answers = Arc::downgrade(&self.pending_answers);
+        let request = IncomingRequest { payload, origin, reply, pending_answers };
+        let request = Arc::new(Mutex::new(Some((request, share))));
         let queue = lock(&self.queue).clone().ok_or(RequestError::NoHandler)?;
         let _withdrawal = Withdrawal(Arc::downgrade(&request));
         queue.send(request).await.map_err(|_| RequestError::NoHandler)?;
         drop(queue);
         let answer = answer.await.map_err(|_| RequestError::Dropped)?;
-        if answer.len() > limit {
+        if answer.bytes.len() > limit {
             if let Some(more) = self.long_answers.allow() {
-                let len = answer.len();
+                let len = answer.bytes.len();
                 error!(len, limit, more, "dropped an answer to a request: it exceeds the limit");
             }
             return Err(RequestError::Dropped);

@@ -1,112 +1,115 @@
 //! Requests: one payload for a member's application, whose answer returns on the same stream (`docs/WIRE.md`).
 //!
-//! An answer needs no stream of its own, so it cannot wait behind other messages, and it also reaches a sender that the
-//! receiver does not list yet. A request is sent once, and never repeated: only the application can decide whether a
-//! repetition is safe.
+//! An answer needs no stream of its own, so it also reaches a sender that the receiver does not list yet. A request that
+//! may have reached the handler is never repeated: only the application can decide whether a repetition is safe.
 //!
-//! Requests share the [lanes](crate::stream::lanes) and the inbound limit of reliable messages. So both together leave
-//! streams for the protocol.
+//! [`multiplex`] carries many requests on one stream. [`single`] is the form of releases up to 0.1.2, with one request
+//! at a time on each stream.
 
 mod error;
 mod inbox;
+pub(crate) mod multiplex;
 mod send;
-mod serve;
+pub(super) mod single;
 
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
-use memberlist_protocol::NodeId;
-use memberlist_protocol::wire::stream::StreamError;
+use memberlist_protocol::{DropReason, ExchangeError, NodeId, Peer, RunId};
+use memberlist_transport::ReadWrite;
+use tokio::time::Instant;
 
 pub use error::RequestError;
+use inbox::Answer;
 pub(crate) use inbox::Handler;
 pub use inbox::{IncomingRequest, IncomingRequests};
-pub(crate) use send::send;
-pub(super) use serve::serve;
+pub(crate) use send::Sender;
 
-/// The longest head in bytes: flags, timeout, and two names with their lengths.
-const MAX_HEAD_BYTES: usize = 1 + 4 + 2 * 256;
-
-/// Bit 0 of a head's flags: the sender wants to reuse the stream.
-const REUSES: u8 = 1;
+use crate::stream::channel::Channel;
+use crate::stream::error::ChannelError;
 
 /// Status of a response: the body is the answer.
 const ANSWERED: u8 = 0;
-/// Status of a response: the body is the answer, and the receiver waits for another request or message.
-const ANSWERED_AND_KEPT: u8 = 2;
 /// Status of a response: the request is for another node.
 const WRONG_NODE: u8 = 3;
 /// Status of a response: the application reads no requests.
 const NO_HANDLER: u8 = 4;
 /// Status of a response: the handler has dropped the request without an answer.
 const DROPPED: u8 = 5;
-/// Status of a response: the time of the request is over.
-const EXPIRED: u8 = 6;
 
-/// The fields before the payload of a request.
-#[derive(Clone, PartialEq, Eq, Debug)]
-struct Head {
-    /// Whether the sender wants to reuse the stream.
-    reuses: bool,
-    /// How long the sender waits for the answer, in whole milliseconds.
-    timeout: Duration,
-    from: NodeId,
-    /// The receiver. Another node that now has the address must reject the request.
+/// A request of this node to another member.
+struct Call {
     to: NodeId,
+    peer: Peer,
+    run: Option<RunId>,
+    payload: Bytes,
+    began: Instant,
+    timeout: Duration,
+    /// Whether the member may have received the whole request.
+    is_sent: Arc<AtomicBool>,
 }
 
-impl Head {
-    fn encode(&self, payload: &[u8]) -> Bytes {
-        let millis = self.timeout.as_nanos().div_ceil(1_000_000);
-        let mut body = vec![u8::from(self.reuses) * REUSES];
-        body.extend_from_slice(&u32::try_from(millis).unwrap_or(u32::MAX).to_le_bytes());
-        self.from.write(&mut body);
-        self.to.write(&mut body);
-        body.extend_from_slice(payload);
-        body.into()
-    }
-
-    /// Returns the head and the payload.
-    fn decode(body: &Bytes) -> Result<(Self, Bytes), StreamError> {
-        let read = || {
-            let (&flags, rest) = body.split_first()?;
-            let (millis, mut rest) = rest.split_first_chunk()?;
-            let timeout = Duration::from_millis(u32::from_le_bytes(*millis).into());
-            let from = NodeId::read(&mut rest)?;
-            let to = NodeId::read(&mut rest)?;
-            let head = Self { reuses: flags & REUSES != 0, timeout, from, to };
-            Some((head, body.slice(body.len() - rest.len()..)))
-        };
-        read().ok_or(StreamError::Malformed("the head of a request"))
+impl Call {
+    fn remaining(&self) -> Duration {
+        self.timeout.saturating_sub(self.began.elapsed())
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// The reason why one attempt of a call has no answer.
+#[derive(Clone, Debug)]
+enum Failure {
+    /// The member has not accepted the request. Another attempt may follow after this delay.
+    Retry(Duration),
+    /// The member does not support this form of requests.
+    Unsupported,
+    Final(RequestError),
+}
 
-    fn head(timeout: Duration) -> Head {
-        Head { reuses: true, timeout, from: "a".parse().unwrap(), to: "bc".parse().unwrap() }
+impl From<RequestError> for Failure {
+    fn from(error: RequestError) -> Self {
+        Self::Final(error)
     }
+}
 
-    #[test]
-    fn a_request_has_the_documented_bytes() {
-        let head = head(Duration::from_millis(258));
-        let body = head.encode(b"hi");
-        assert_eq!(&body[..], b"\x01\x02\x01\0\0\x01a\x02bchi");
-        assert_eq!(Head::decode(&body).unwrap(), (head, "hi".into()));
-    }
+/// Returns a timeout in whole milliseconds, rounded up and limited to 49 days.
+fn millis(timeout: Duration) -> u32 {
+    u32::try_from(timeout.as_nanos().div_ceil(1_000_000)).unwrap_or(u32::MAX)
+}
 
-    #[test]
-    fn a_truncated_head_is_an_error() {
-        let body = head(Duration::ZERO).encode(b"");
-        assert!((0..body.len()).all(|len| Head::decode(&body.slice(..len)).is_err()));
+/// Returns the status and the body that report the result of a handler.
+fn response_to(result: &Result<Answer, RequestError>) -> (u8, Bytes) {
+    match result {
+        Ok(answer) => (ANSWERED, answer.bytes.clone()),
+        Err(RequestError::NoHandler) => (NO_HANDLER, Bytes::new()),
+        Err(_) => (DROPPED, Bytes::new()),
     }
+}
 
-    #[test]
-    fn a_timeout_is_rounded_up_and_limited() {
-        let sent =
-            |timeout| Head::decode(&head(timeout).encode(b"")).unwrap().0.timeout.as_millis();
-        assert_eq!([Duration::from_micros(1001), Duration::MAX].map(sent), [2, u32::MAX.into()]);
+/// Returns the result that a response reports.
+fn result_of(peer: &Peer, status: u8, body: Bytes) -> Result<Bytes, RequestError> {
+    match status {
+        ANSWERED => Ok(body),
+        NO_HANDLER => Err(RequestError::NoHandler),
+        DROPPED => Err(RequestError::Dropped),
+        WRONG_NODE => Err(RequestError::NotDelivered(wrong_node(peer))),
+        _ => Err(RequestError::Interrupted(ExchangeError::BadAnswer {
+            peer: peer.clone(),
+            message: format!("unexpected status {status}"),
+        })),
     }
+}
+
+fn wrong_node(peer: &Peer) -> ExchangeError {
+    let message = "another node has this address now".to_owned();
+    ExchangeError::Refused { peer: peer.clone(), message }
+}
+
+/// Answers a stream that names another node, and returns the reason to count.
+pub(super) async fn reject_wrong_node(
+    channel: &mut Channel<impl ReadWrite>,
+) -> Result<Option<DropReason>, ChannelError> {
+    channel.respond(WRONG_NODE, "").await?;
+    Ok(Some(DropReason::WrongNode))
 }

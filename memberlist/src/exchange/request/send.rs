@@ -1,126 +1,136 @@
 //! The sender of requests.
 
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
-use memberlist_protocol::wire::stream::{MessageFrames, StreamItem};
-use memberlist_protocol::wire::{Dialect, WireFormat, topics};
-use memberlist_protocol::{ExchangeError, NodeId, NodeState, Peer};
-use memberlist_transport::{ReadWrite, Transport};
+use memberlist_protocol::wire::{Dialect, WireFormat};
+use memberlist_protocol::{Capability, ExchangeError, NodeState, Peer};
+use memberlist_transport::{Backoff, Transport};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::{
-    ANSWERED, ANSWERED_AND_KEPT, DROPPED, EXPIRED, Head, MAX_HEAD_BYTES, NO_HANDLER, RequestError,
-    WRONG_NODE,
-};
+use super::multiplex::pool::RequestStreams;
+use super::{Call, Failure, RequestError, single};
 use crate::command::Command;
 use crate::exchange::Shared;
-use crate::stream::channel::{Channel, WAIT};
-use crate::stream::error::ChannelError;
 use crate::stream::lanes::Lanes;
 use crate::stream::memory::Share;
-use crate::stream::open::unexpected;
-use crate::stream::refused::Refused;
 
 /// How often a waiting request checks that its member is live. With a watch, each change of the view would wake all
 /// requests.
 const MEMBER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// See [`Memberlist::request`](crate::Memberlist::request).
-pub(crate) async fn send<T: Transport>(
-    transport: &T,
-    shared: &Shared,
-    lanes: &Lanes<T::Stream>,
-    name: &str,
-    payload: Bytes,
-    timeout: Duration,
-) -> Result<Bytes, RequestError> {
-    let Shared { context, hub, handler, .. } = shared;
-    let limit = context.limits.max_user_bytes.saturating_sub(MAX_HEAD_BYTES);
-    if payload.len() > limit {
-        return Err(RequestError::TooLarge { len: payload.len(), limit });
-    }
-    let member = hub.member(name).filter(|member| member.state.is_live());
-    let to = member.ok_or_else(|| RequestError::NotAMember(name.to_owned()))?.node;
-    let peer = Peer::of(&to);
-    let began = Instant::now();
-    // This is set before the first byte of the request can leave this node.
-    let is_sent = AtomicBool::new(false);
-    let asking = async {
-        let from = context.own.clone();
-        if to.id == from {
-            is_sent.store(true, Relaxed);
-            return handler
-                .ask(from, payload, Share::default(), context.limits.max_user_bytes)
-                .await;
+/// The parts of a node that send requests.
+pub(crate) struct Sender<'a, T: Transport> {
+    pub(crate) transport: &'a Arc<T>,
+    pub(crate) shared: &'a Arc<Shared>,
+    pub(crate) streams: &'a RequestStreams,
+    pub(crate) lanes: &'a Lanes<T::Stream>,
+}
+
+impl<T: Transport> Sender<'_, T> {
+    /// See [`Memberlist::request`](crate::Memberlist::request).
+    pub(crate) async fn send(
+        &self,
+        name: &str,
+        payload: Bytes,
+        timeout: Duration,
+    ) -> Result<Bytes, RequestError> {
+        let Shared { context, hub, handler, .. } = &**self.shared;
+        let max_bytes = context.limits.max_user_bytes;
+        let limit = max_bytes.saturating_sub(single::MAX_HEAD_BYTES);
+        if payload.len() > limit {
+            return Err(RequestError::TooLarge { len: payload.len(), limit });
         }
-        check_format(shared, &peer).await?;
-        let _turn = lanes.wait_for_turn(&peer).await;
-        let lane = lanes.take_or_open(transport, context, &peer, true).await;
-        let mut lane = lane.map_err(RequestError::NotDelivered)?;
-        let reuses = transport.streams_need_connections();
-        let head = Head {
-            reuses,
-            timeout: timeout.saturating_sub(began.elapsed()),
-            from,
+        let member = hub.member(name).filter(|member| member.state.is_live());
+        let to = member.ok_or_else(|| RequestError::NotAMember(name.to_owned()))?.node;
+        if to.id == context.own {
+            let asking = handler.ask(to.id.clone(), payload, Share::default(), max_bytes);
+            let answer = tokio::time::timeout(timeout, asking).await;
+            return Ok(answer.map_err(|_| RequestError::Timeout(timeout))??.bytes);
+        }
+        // A record can lose its extensions on the way, and then shows nothing about the member's release.
+        let multiplexes = to.supports(Capability::MultiplexesRequests) || to.extensions.is_empty();
+        let call = Call {
             to: to.id.clone(),
+            peer: Peer::of(&to),
+            run: to.run_id(),
+            payload,
+            began: Instant::now(),
+            timeout,
+            is_sent: Arc::default(),
         };
-        is_sent.store(true, Relaxed);
-        let request = MessageFrames::request(topics::REQUEST, head.encode(&payload));
-        lane.channel.ask(request).await.map_err(|error| failure(&peer, error))?;
-        let (answer, is_kept) = read_answer(&mut lane.channel, &peer, timeout).await?;
-        if is_kept && reuses {
-            // The answer belongs to the caller now. An idle stream must not hold its share of the memory limit.
-            drop(lane.channel.take_share());
-            lanes.keep(&peer, lane);
+        let result = self.ask_in_time(&call, multiplexes).await;
+        if let Err(RequestError::NotDelivered(error)) = &result {
+            self.shared.count_layer_error(error).await;
         }
-        Ok(answer)
-    };
-    let answering = async {
-        tokio::select! {
+        result
+    }
+
+    /// Runs a call until it has a result, its time is over, or its member is lost.
+    async fn ask_in_time(&self, call: &Call, multiplexes: bool) -> Result<Bytes, RequestError> {
+        let loss = tokio::select! {
             biased;
-            result = asking => result,
-            error = loss_of_member(shared, &to.id, &peer, &is_sent) => Err(error),
+            result = self.ask(call, multiplexes) => return result,
+            () = sleep(call.timeout) => None,
+            error = loss_of_member(self.shared, call) => Some(error),
+        };
+        // The attempt is withdrawn now, so `is_sent` no longer changes.
+        Err(match (loss, call.is_sent.load(Relaxed)) {
+            (Some(error), true) => RequestError::Interrupted(error),
+            (Some(error), false) => RequestError::NotDelivered(error),
+            (None, true) => RequestError::Timeout(call.timeout),
+            (None, false) => RequestError::NotDelivered(ExchangeError::Timeout {
+                peer: call.peer.clone(),
+                timeout: call.timeout,
+            }),
+        })
+    }
+
+    /// Makes attempts until the member accepts or rejects the request.
+    async fn ask(&self, call: &Call, mut multiplexes: bool) -> Result<Bytes, RequestError> {
+        let Self { transport, shared, streams, lanes } = *self;
+        check_format(shared, &call.peer).await?;
+        let mut backoff = Backoff::default();
+        let mut is_first = true;
+        loop {
+            let attempt = if multiplexes {
+                streams.begin(transport, shared, call, is_first).await
+            } else {
+                // The box keeps the larger future of the older form out of each call's future.
+                Box::pin(single::ask(&**transport, &shared.context, lanes, call)).await
+            };
+            let delay = match attempt {
+                Ok(answer) => return Ok(answer),
+                Err(Failure::Final(error)) => return Err(error),
+                Err(Failure::Unsupported) if !multiplexes => return Err(RequestError::NoHandler),
+                Err(Failure::Unsupported) => {
+                    multiplexes = false;
+                    continue;
+                }
+                Err(Failure::Retry(delay)) => delay,
+            };
+            call.is_sent.store(false, Relaxed);
+            is_first = false;
+            sleep(delay.max(backoff.next_delay())).await;
         }
-    };
-    match tokio::time::timeout(timeout, answering).await {
-        Ok(Err(RequestError::NotDelivered(error))) => {
-            shared.count_layer_error(&error).await;
-            Err(RequestError::NotDelivered(error))
-        }
-        Ok(result) => result,
-        Err(_) if is_sent.load(Relaxed) => Err(RequestError::Timeout(timeout)),
-        Err(_) => Err(RequestError::NotDelivered(ExchangeError::Timeout { peer, timeout })),
     }
 }
 
 /// Waits until the member can no longer answer, and returns the error for the caller.
 ///
 /// A member that has left can still answer the requests that it has received.
-async fn loss_of_member(
-    shared: &Shared,
-    name: &NodeId,
-    peer: &Peer,
-    is_sent: &AtomicBool,
-) -> RequestError {
+async fn loss_of_member(shared: &Shared, call: &Call) -> ExchangeError {
     loop {
         sleep(MEMBER_CHECK_INTERVAL).await;
-        let state = shared.hub.member(name).map(|member| member.state);
-        let error = |message: &str| ExchangeError::Io {
-            peer: peer.clone(),
-            message: message.to_owned(),
-            refused: false,
+        let message = match shared.hub.member(&call.to).map(|member| member.state) {
+            Some(NodeState::Dead) => "the member was declared dead",
+            None | Some(NodeState::Left) if !call.is_sent.load(Relaxed) => "the member has left",
+            _ => continue,
         };
-        match (state, is_sent.load(Relaxed)) {
-            (Some(NodeState::Dead), true) => {
-                return RequestError::Interrupted(error("the member was declared dead"));
-            }
-            (None | Some(NodeState::Dead | NodeState::Left), false) => {
-                return RequestError::NotDelivered(error("the member has died or left"));
-            }
-            _ => {}
-        }
+        let peer = call.peer.clone();
+        return ExchangeError::Io { peer, message: message.to_owned(), refused: false };
     }
 }
 
@@ -139,45 +149,5 @@ async fn check_format(shared: &Shared, peer: &Peer) -> Result<(), RequestError> 
     match shared.dialect_for(peer).await? {
         Dialect::Native => Ok(()),
         Dialect::Hashicorp => Err(RequestError::NoHandler),
-    }
-}
-
-/// Returns the answer, and whether the receiver keeps the stream.
-async fn read_answer(
-    channel: &mut Channel<impl ReadWrite>,
-    peer: &Peer,
-    timeout: Duration,
-) -> Result<(Bytes, bool), RequestError> {
-    loop {
-        return match channel.receive_answer().await.map_err(|error| failure(peer, error))? {
-            StreamItem::Response { status: WAIT, .. } => continue,
-            StreamItem::Response { status: ANSWERED, body } => Ok((body, false)),
-            StreamItem::Response { status: ANSWERED_AND_KEPT, body } => Ok((body, true)),
-            StreamItem::Response { status: NO_HANDLER, .. } => Err(RequestError::NoHandler),
-            StreamItem::Response { status: DROPPED, .. } => Err(RequestError::Dropped),
-            StreamItem::Response { status: EXPIRED, .. } => Err(RequestError::Timeout(timeout)),
-            StreamItem::Response { status: WRONG_NODE, .. } => {
-                let message = "another node has this address now".to_owned();
-                Err(RequestError::NotDelivered(ExchangeError::Refused {
-                    peer: peer.clone(),
-                    message,
-                }))
-            }
-            other => Err(RequestError::Interrupted(unexpected(peer, &other))),
-        };
-    }
-}
-
-fn failure(peer: &Peer, error: ChannelError) -> RequestError {
-    match error {
-        ChannelError::Refused(text)
-            if Refused::parse(&text) == Refused::UnknownTopic(topics::REQUEST) =>
-        {
-            RequestError::NoHandler
-        }
-        ChannelError::Busy(_) | ChannelError::Refused(_) => {
-            RequestError::NotDelivered(error.into_exchange_error(peer.clone()))
-        }
-        _ => RequestError::Interrupted(error.into_exchange_error(peer.clone())),
     }
 }

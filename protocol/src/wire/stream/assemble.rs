@@ -15,6 +15,7 @@ use crate::node::NodeId;
 use crate::stats::DropReason;
 use crate::wire::compress::decompress;
 use crate::wire::native::{self, LengthError, kind};
+use crate::wire::topics;
 
 /// Assembles the messages of one direction of a stream from its payloads.
 ///
@@ -142,6 +143,17 @@ impl Assembler {
     /// compressed.
     pub fn pending_bytes(&self) -> usize {
         self.open.as_ref().map_or(0, |open| open.len)
+    }
+
+    /// Returns whether an incomplete message is a user message or a request of the application.
+    pub(super) fn is_pending_for_application(&self) -> bool {
+        match &self.open {
+            Some(Open { kind: kind::USER_STREAM, .. }) => true,
+            Some(Open { kind: kind::REQUEST, content: Content::Pieces { body, .. }, .. }) => {
+                body.starts_with(&topics::REQUEST.to_be_bytes())
+            }
+            _ => false,
+        }
     }
 
     /// Returns whether the stream may end here, between two messages.

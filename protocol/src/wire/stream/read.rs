@@ -147,6 +147,13 @@ impl MessageReader {
         }
     }
 
+    /// Returns whether an incomplete message is a user message or a request of the application.
+    ///
+    /// The result is always `false` in Go's format, whose messages are compressed and encrypted as a whole.
+    pub fn is_pending_for_application(&self) -> bool {
+        matches!(&self.reader, Reader::Native(native) if native.1.is_pending_for_application())
+    }
+
     /// Checks the end of the stream.
     ///
     /// # Errors

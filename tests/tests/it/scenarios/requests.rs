@@ -21,7 +21,7 @@ async fn echo(mut requests: IncomingRequests) {
     }
 }
 
-/// The first request follows the join at once. Reliable messages use the same streams in between.
+/// The first request follows the join at once.
 pub(crate) async fn requests_return_their_answers(setup: Setup) {
     let cluster = Cluster::new(setup);
     let (a, own_requests) = node_with_requests(&cluster, quick("a")).await;
@@ -100,4 +100,32 @@ pub(crate) async fn requests_fail_during_a_partition_and_succeed_after_it(setup:
     assert!(matches!(error, RequestError::NotDelivered(_)) && !error.may_be_delivered(), "{error}");
     cluster.rules().heal();
     assert_eq!(a.request("b", "!", MAX_WAIT).await.unwrap(), "a!");
+}
+
+/// Each member copies a `put` to the other one before it answers.
+pub(crate) async fn a_thousand_nested_requests_each_way_succeed(setup: Setup) {
+    let cluster = Cluster::new(setup);
+    let mut nodes = Vec::new();
+    for (name, other) in [("a", "b"), ("b", "a")] {
+        let (node, mut requests) = node_with_requests(&cluster, Config::lan(name)).await;
+        let handle = node.clone();
+        tokio::spawn(async move {
+            while let Some(request) = requests.next().await {
+                let node = handle.clone();
+                tokio::spawn(async move {
+                    if request.payload == "put" {
+                        node.request(other, "copy", MAX_WAIT).await.unwrap();
+                    }
+                    request.respond("stored");
+                });
+            }
+        });
+        nodes.push(node);
+    }
+    nodes[0].join(nodes[1].addr()).await.unwrap();
+    agree(&[&nodes[0], &nodes[1]]).await;
+    let put = |call: usize| nodes[call % 2].request(nodes[1 - call % 2].name(), "put", MAX_WAIT);
+    for answer in join_all((0..2000).map(put)).await {
+        assert_eq!(answer.unwrap(), "stored");
+    }
 }

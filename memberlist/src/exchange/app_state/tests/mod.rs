@@ -145,8 +145,8 @@ async fn a_state_is_sent_again_after_the_delegate_panicked() {
     tokio::time::timeout(Duration::from_secs(30), forgotten).await.expect("the digest is removed");
 }
 
-#[test]
-fn a_state_of_a_push_pull_counts_as_merged() {
+#[tokio::test]
+async fn a_state_of_a_push_pull_counts_as_merged() {
     let mut b = Side::new("b", "of b");
     let shared = Arc::clone(&b.shared);
     let states = &shared.app_states;

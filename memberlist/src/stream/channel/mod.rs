@@ -1,5 +1,7 @@
 //! Reads and writes messages on one stream, with deadlines and within the shared memory limit.
 
+pub(crate) mod duplex;
+
 use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
@@ -70,6 +72,8 @@ pub(crate) struct Channel<S> {
     received: usize,
     sent: usize,
     share: Share,
+    /// The limit to which `share` belongs: the protocol's, until the stream shows content for the application.
+    memory: Arc<StreamMemory>,
     /// The right to exceed the memory limit, while the last received message uses it. Other streams may then have to
     /// wait for this peer.
     excess: Weak<Excess>,
@@ -134,6 +138,7 @@ impl<S: ReadWrite> Channel<S> {
             received: 0,
             sent: 0,
             share: Share::default(),
+            memory: Arc::clone(&context.memory),
             excess: Weak::new(),
             spare: None,
             is_reclaimed: false,
@@ -195,7 +200,7 @@ impl<S: ReadWrite> Channel<S> {
                 self.held_back.append(&mut self.out);
                 std::mem::swap(&mut self.held_back, &mut self.out);
             }
-            let (deadline, memory) = (Instant::now() + self.context.timeout, &self.context.memory);
+            let (deadline, memory) = (Instant::now() + self.context.timeout, &self.memory);
             let wrote = self.stream.write_all(&self.out);
             let wrote = in_time(deadline, wrote, memory, &self.excess).await;
             wrote.ok_or_else(|| self.too_late(deadline))??;
@@ -320,11 +325,7 @@ impl<S: ReadWrite> Channel<S> {
 
     /// Returns whether the process has enough file descriptors to keep this stream open after its exchange.
     pub(crate) fn reserve_descriptor(&mut self) -> bool {
-        if !self.context.uses_descriptors {
-            return true;
-        }
-        self.spare = self.spare.take().or_else(Spare::take);
-        self.spare.is_some()
+        self.context.reserve_descriptor(&mut self.spare)
     }
 
     /// Reads the next request on a stream that the peer reuses.
@@ -394,6 +395,9 @@ impl<S: ReadWrite> Channel<S> {
                     return Ok(StreamItem::PushPull(state));
                 }
                 Some(item) => {
+                    if is_for_application(&item) {
+                        self.use_application_memory().await?;
+                    }
                     self.release_excess();
                     return Ok(item);
                 }
@@ -419,7 +423,7 @@ impl<S: ReadWrite> Channel<S> {
                     }
                 }
             };
-            let read = in_time(deadline, read, &self.context.memory, &self.excess).await;
+            let read = in_time(deadline, read, &self.memory, &self.excess).await;
             let read = read.ok_or_else(|| self.too_late(deadline))?;
             let len = read.map_err(|error| self.unanswered(error))?;
             if len == 0 {
@@ -498,18 +502,34 @@ impl<S: ReadWrite> Channel<S> {
 
     /// Reserves memory for the received and decoded data. Waits if there is none.
     async fn charge(&mut self, decoded_nodes: usize) -> Result<(), ChannelError> {
+        if self.messages.is_pending_for_application() {
+            self.use_application_memory().await?;
+        }
         let content = self.received.max(self.messages.pending_bytes());
         let held = content.saturating_add(decoded_nodes.saturating_mul(NODE_BYTES));
-        let growing = self.share.grow_to(held.saturating_sub(FREE_BYTES), &self.context.memory);
+        let growing = self.share.grow_to(held.saturating_sub(FREE_BYTES), &self.memory);
         let grown = timeout(self.context.timeout, growing).await;
         self.excess = self.share.excess();
         grown.map_err(|_| ChannelError::NoMemory(self.context.timeout))
     }
 
+    /// Counts this stream towards the application's memory from now on. Waits if there is none.
+    pub(crate) async fn use_application_memory(&mut self) -> Result<(), ChannelError> {
+        let memory = &self.context.application_memory;
+        if Arc::ptr_eq(&self.memory, memory) {
+            return Ok(());
+        }
+        let moved = timeout(self.context.timeout, self.share.move_to(memory)).await;
+        moved.map_err(|_| ChannelError::NoMemory(self.context.timeout))?;
+        self.memory = Arc::clone(memory);
+        self.excess = self.share.excess();
+        Ok(())
+    }
+
     /// Returns the right to exceed the memory limit, if it is no longer needed. This is called when a message is
     /// complete.
     fn release_excess(&mut self) {
-        self.share.release_excess(&self.context.memory);
+        self.share.release_excess(&self.memory);
         self.excess = self.share.excess();
     }
 
@@ -533,6 +553,10 @@ impl<S: ReadWrite> Channel<S> {
     fn too_late(&self, deadline: Instant) -> ChannelError {
         if Instant::now() < deadline { ChannelError::GaveWay } else { self.stalled() }
     }
+}
+
+fn is_for_application(item: &StreamItem) -> bool {
+    matches!(item, StreamItem::User(_) | StreamItem::Request { topic: topics::REQUEST, .. })
 }
 
 /// Waits for the peer until the deadline. The wait ends earlier if the stream exceeds the memory limit and must give
@@ -574,63 +598,4 @@ fn refusal_in(received: Result<StreamItem, ChannelError>) -> ChannelError {
 }
 
 #[cfg(all(test, feature = "encryption"))]
-mod tests {
-    use memberlist_protocol::wire::WireFormat;
-    use tokio::io::{AsyncRead, duplex};
-
-    use super::*;
-    use crate::layers::Layers;
-
-    #[tokio::test(start_paused = true)]
-    async fn an_unopened_frame_must_arrive_within_one_timeout() {
-        use memberlist_security::{KeySize, Keyring, SecretKey, Version};
-
-        let key = SecretKey::generate(KeySize::Bits128).unwrap();
-        let encryption = crate::config::Encryption::new(Keyring::new(key));
-        let sealing = crate::layers::Sealing::new(Some(&encryption), Version::V1);
-        let (format, label) = (WireFormat::Hashicorp, Default::default());
-        let layers = Arc::new(Layers::new(format, label, true, Default::default(), sealing));
-        let context =
-            StreamContext { format, layers, ..StreamContext::testing("own", Default::default()) };
-        let (near, mut far) = duplex(1 << 16);
-        let began = Instant::now();
-        let trickle = async {
-            far.write_all(&[0x0A, 0x01, 0, 0, 0]).await?;
-            for _ in 0..60 {
-                far.write_all(&[7; READ_BYTES]).await?;
-                tokio::time::sleep(context.timeout / 2).await;
-            }
-            Ok::<_, io::Error>(())
-        };
-        let received = async {
-            let received = Channel::accepted(near, context.clone()).receive().await;
-            (received, began.elapsed())
-        };
-        let (_, (received, took)) = tokio::join!(trickle, received);
-        assert!(matches!(received, Err(ChannelError::Stalled(_))), "{received:?}");
-        assert!(took <= 2 * context.timeout, "{took:?}");
-    }
-
-    /// The reading half of a TLS connection whose peer has sent an alert.
-    struct Alert;
-
-    impl AsyncRead for Alert {
-        fn poll_read(
-            self: std::pin::Pin<&mut Self>,
-            _: &mut std::task::Context<'_>,
-            _: &mut tokio::io::ReadBuf<'_>,
-        ) -> std::task::Poll<io::Result<()>> {
-            Err(io::Error::new(io::ErrorKind::InvalidData, "certificate rejected")).into()
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_failed_request_reports_the_alert_of_the_peer() {
-        let (closed, _) = duplex(64);
-        let stream = tokio::io::join(Alert, closed);
-        let context = StreamContext::testing("a", Default::default());
-        let mut channel = Channel::dialled(stream, context, Dialect::Native, None);
-        let error = channel.ask(MessageFrames::user(Dialect::Native, "hello".into())).await;
-        assert_eq!(error.unwrap_err().to_string(), "certificate rejected");
-    }
-}
+mod tests;

@@ -1,0 +1,60 @@
+//! Tests of deadlines and errors on one stream.
+
+use memberlist_protocol::wire::WireFormat;
+use tokio::io::{AsyncRead, duplex};
+
+use super::*;
+use crate::layers::Layers;
+
+#[tokio::test(start_paused = true)]
+async fn an_unopened_frame_must_arrive_within_one_timeout() {
+    use memberlist_security::{KeySize, Keyring, SecretKey, Version};
+
+    let key = SecretKey::generate(KeySize::Bits128).unwrap();
+    let encryption = crate::config::Encryption::new(Keyring::new(key));
+    let sealing = crate::layers::Sealing::new(Some(&encryption), Version::V1);
+    let (format, label) = (WireFormat::Hashicorp, Default::default());
+    let layers = Arc::new(Layers::new(format, label, true, Default::default(), sealing));
+    let context =
+        StreamContext { format, layers, ..StreamContext::testing("own", Default::default()) };
+    let (near, mut far) = duplex(1 << 16);
+    let began = Instant::now();
+    let trickle = async {
+        far.write_all(&[0x0A, 0x01, 0, 0, 0]).await?;
+        for _ in 0..60 {
+            far.write_all(&[7; READ_BYTES]).await?;
+            tokio::time::sleep(context.timeout / 2).await;
+        }
+        Ok::<_, io::Error>(())
+    };
+    let received = async {
+        let received = Channel::accepted(near, context.clone()).receive().await;
+        (received, began.elapsed())
+    };
+    let (_, (received, took)) = tokio::join!(trickle, received);
+    assert!(matches!(received, Err(ChannelError::Stalled(_))), "{received:?}");
+    assert!(took <= 2 * context.timeout, "{took:?}");
+}
+
+/// The reading half of a TLS connection whose peer has sent an alert.
+struct Alert;
+
+impl AsyncRead for Alert {
+    fn poll_read(
+        self: std::pin::Pin<&mut Self>,
+        _: &mut std::task::Context<'_>,
+        _: &mut tokio::io::ReadBuf<'_>,
+    ) -> std::task::Poll<io::Result<()>> {
+        Err(io::Error::new(io::ErrorKind::InvalidData, "certificate rejected")).into()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_request_reports_the_alert_of_the_peer() {
+    let (closed, _) = duplex(64);
+    let stream = tokio::io::join(Alert, closed);
+    let context = StreamContext::testing("a", Default::default());
+    let mut channel = Channel::dialled(stream, context, Dialect::Native, None);
+    let error = channel.ask(MessageFrames::user(Dialect::Native, "hello".into())).await;
+    assert_eq!(error.unwrap_err().to_string(), "certificate rejected");
+}
