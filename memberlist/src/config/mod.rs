@@ -73,7 +73,7 @@ pub struct Config {
     /// waits up to 50 ms for another one to end. If none ends, the stream is closed and counted.
     ///
     /// Streams with reliable messages have a limit of the same size for themselves, since they can wait for the
-    /// application. So have streams with requests. One such stream carries all waiting requests of its sender.
+    /// application. Streams with requests have a third such limit, and each carries many requests.
     pub max_inbound_streams: usize,
     /// The bytes of stream messages that are held at the same time, over all streams. Default: 64 MiB.
     ///

@@ -105,7 +105,8 @@ impl<T: Transport> Memberlist<T> {
     /// node still answers other members, but no node can join the cluster through it. The node itself may join again.
     ///
     /// It also waits until each answer that was passed to [`respond`](crate::IncomingRequest::respond) has reached its
-    /// sender. It does not wait for requests that the application has not answered yet.
+    /// sender. It does not wait for requests that the application has not answered yet. An answer whose request expires
+    /// or whose stream breaks is lost, and only its sender gets an error.
     ///
     /// # Errors
     /// [`LeaveError`] names the part that was not sent within the timeout. The node has left in spite of that.

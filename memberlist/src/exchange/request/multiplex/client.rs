@@ -30,7 +30,7 @@ use crate::stream::lanes::{MAX_AGE, MAX_IDLE};
 use crate::stream::open::{DONE, catch_panic, unexpected};
 use crate::stream::refused::Refused;
 
-/// The result of a request that the server has not accepted, and for whose delay the caller's backoff suffices.
+/// The server has not accepted the request. The caller repeats it after its own backoff.
 const RETRY: Failure = Failure::Retry(Duration::ZERO);
 
 pub(super) struct ClientStream {
@@ -211,7 +211,7 @@ impl ClientStream {
             },
             () = abandoned => return None,
         };
-        // The cause may have been gone when a later request began, and an extra stream is not needed.
+        // A request that began during the dial gets a dial of its own. Requests on an extra stream move to another one.
         let is_affected = |id| id < first_later_id && !opening.is_extra;
         let failure = |id, _: &Request| if is_affected(id) { failure.clone() } else { RETRY };
         self.end(&mut lock(&self.state), 0, failure);

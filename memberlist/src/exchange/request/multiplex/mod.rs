@@ -1,7 +1,7 @@
 //! Streams that carry many requests at the same time (`docs/WIRE.md`).
 //!
-//! A request that waits for its answer holds no stream, so it holds up no other request. Three rules keep that true
-//! under load:
+//! A request that waits for its answer needs no stream of its own, so it holds up no other request. Three rules keep
+//! that true under load:
 //!
 //! - Both sides always read. A payload for which the server has no memory waits at the client, until the server asks
 //!   for it.
