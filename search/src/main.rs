@@ -4,7 +4,7 @@
 //! |---|---|
 //! | [`scenario`] | the settings and steps that a seed draws |
 //! | [`run`](mod@run) | the processes of one run, their applications, and the operator |
-//! | [`check`] | the promises, and the list of known bugs |
+//! | [`check`] | the promises |
 //! | [`search`], [`shrink`](mod@shrink) | many seeds; the shortest form of one failure |
 
 mod check;
@@ -23,7 +23,6 @@ use clap::Parser;
 use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
 
 use crate::check::Violation;
-use crate::check::known::KNOWN_BUGS;
 use crate::run::{Detail, Options, Plant, run};
 use crate::scenario::Scenario;
 
@@ -39,7 +38,7 @@ static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
 /// Searches for broken promises in clusters of real nodes, in virtual time.
 ///
-/// The exit status is 1 if a promise is broken and no known bug explains it.
+/// The exit status is 1 if a promise is broken.
 #[derive(Parser)]
 #[command(version)]
 enum Command {
@@ -55,13 +54,8 @@ enum Command {
         #[arg(long)]
         calls: bool,
     },
-    /// Drop the steps of a seed that its failure, or else its first known bug, does not need
-    Shrink {
-        seed: u64,
-        /// Keep the violation of this known bug instead
-        #[arg(long, value_name = "NAME", value_parser = KNOWN_BUGS.iter().map(|it| it.name).collect::<Vec<_>>())]
-        known: Option<String>,
-    },
+    /// Drop the steps of a seed that its failure does not need
+    Shrink { seed: u64 },
     /// Plant bugs on purpose, and fail unless the checks find each of them
     Plant,
     /// Print the outcome of one seed as JSON, for `run`
@@ -78,7 +72,7 @@ fn main() -> ExitCode {
     let passed = match command {
         Command::Run(search) => search.run(),
         Command::Show { seed, steps, calls } => show(seed, steps, calls),
-        Command::Shrink { seed, known } => shrink(seed, known),
+        Command::Shrink { seed } => shrink(seed),
         Command::Plant => Ok(plant()),
         Command::Outcome { seed } => outcome(seed),
     };
@@ -106,12 +100,7 @@ fn fail(error: impl Display) -> ! {
 }
 
 fn print_violation(violation: &Violation) {
-    match KNOWN_BUGS.iter().find(|bug| violation.known.as_deref() == Some(bug.name)) {
-        Some(bug) => {
-            print(format_args!("known bug {}: {}\n  {}", bug.name, bug.description, violation.text))
-        }
-        None => print(format_args!("FAILED: {}", violation.text)),
-    }
+    print(format_args!("FAILED: {}", violation.text));
 }
 
 fn show(seed: u64, steps: Option<Vec<usize>>, calls: bool) -> Result<bool> {
@@ -130,24 +119,20 @@ fn show(seed: u64, steps: Option<Vec<usize>>, calls: bool) -> Result<bool> {
     let outcome = run(&scenario, Options { printed, plant: None });
     print(format_args!("\ndigest {:016x}", outcome.digest));
     outcome.violations.iter().for_each(print_violation);
-    Ok(outcome.violations.iter().all(|violation| violation.known.is_some()))
+    Ok(outcome.violations.is_empty())
 }
 
-fn shrink(seed: u64, known: Option<String>) -> Result<bool> {
+fn shrink(seed: u64) -> Result<bool> {
     let scenario = Scenario::draw(seed);
     let violations = run(&scenario, Options::default()).violations;
-    let wanted = violations.iter().find(|violation| violation.known == known);
-    let violation = match known {
-        Some(name) => wanted.ok_or(format!("seed {seed} does not show the known bug {name}")),
-        None => wanted.or(violations.first()).ok_or(format!("seed {seed} breaks no promise")),
-    }?;
+    let violation = violations.first().ok_or(format!("seed {seed} breaks no promise"))?;
     let (shortest, violation) = shrink::shrink(scenario, violation.clone());
     print(shortest.to_string().trim_end());
     print_violation(&violation);
     let steps: Vec<String> = shortest.steps.iter().map(|step| step.number.to_string()).collect();
     let command = "cargo run --release -p memberlist-search -- show";
     print(format_args!("its events: {command} {seed} --steps {}", steps.join(",")));
-    Ok(violation.known.is_some())
+    Ok(false)
 }
 
 fn plant() -> bool {
@@ -159,7 +144,7 @@ fn plant() -> bool {
     for (plant, promises) in Plant::ALL {
         let violations = violations(plant, Some(plant));
         for promise in promises {
-            let is_found = violations.iter().any(|it| it.promise == *promise && it.known.is_none());
+            let is_found = violations.iter().any(|it| it.promise == *promise);
             print(format_args!(
                 "{:6} {plant:?} breaks {promise:?}",
                 if is_found { "found" } else { "MISSED" }

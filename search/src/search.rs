@@ -2,14 +2,12 @@
 //!
 //! Each seed runs in a process of its own. So its memory can be measured, and a hang or an abort ends only that seed.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::process::Command;
 use std::time::Instant;
 
 use futures::StreamExt;
 
-use crate::check::known::{KNOWN_BUGS, KnownBug};
 use crate::run::Outcome;
 use crate::{Result, print};
 
@@ -69,8 +67,6 @@ struct Summary {
     failed: usize,
     /// The failed seeds that have a violation, and so can be shrunk.
     violating: Vec<u64>,
-    /// The seeds that show each known bug.
-    known: BTreeMap<String, Vec<u64>>,
 }
 
 impl Summary {
@@ -83,27 +79,12 @@ impl Summary {
                 return print(format_args!("seed {seed}: {error}"));
             }
         };
-        if violations.iter().any(|violation| violation.known.is_none()) {
+        if !violations.is_empty() {
             self.failed += 1;
             self.violating.push(seed);
         }
         for violation in violations {
-            match violation.known.map(|name| self.known.entry(name).or_default()) {
-                Some(seeds) if seeds.last() == Some(&seed) => {}
-                Some(seeds) => seeds.push(seed),
-                None => print(format_args!("seed {seed}: {}", violation.text)),
-            }
-        }
-    }
-
-    fn print_known_bugs(&self) {
-        if !self.known.is_empty() {
-            print(format_args!("\n{:24} {:>5} {:>6}  description", "known bug", "seeds", "first"));
-        }
-        for KnownBug { name, description, .. } in KNOWN_BUGS {
-            if let Some(seeds) = self.known.get(*name) {
-                print(format_args!("{name:24} {:5} {:6}  {description}", seeds.len(), seeds[0]));
-            }
+            print(format_args!("seed {seed}: {}", violation.text));
         }
     }
 }
@@ -136,7 +117,6 @@ impl Search {
                 String::from_utf8_lossy(&child("shrink", seed)?).trim_end()
             ));
         }
-        summary.print_known_bugs();
         let Summary { failed, seeds, .. } = summary;
         let repeated = if repeat { "; the others had equal digests in two processes" } else { "" };
         print(format_args!("\n{failed} of {seeds} seeds failed{repeated} ({seconds:.0} s)"));

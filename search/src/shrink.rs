@@ -16,7 +16,7 @@ pub(crate) fn shrink(mut scenario: Scenario, mut violation: Violation) -> (Scena
             let mut shorter = scenario.clone();
             shorter.steps.drain(position..scenario.steps.len().min(position + count));
             let violations = run(&shorter, Options::default()).violations;
-            match violations.into_iter().find(|other| other.is_like(&violation)) {
+            match violations.into_iter().find(|other| other.promise == violation.promise) {
                 Some(kept) => {
                     scenario = shorter;
                     violation = kept;

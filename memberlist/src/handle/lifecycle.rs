@@ -20,7 +20,7 @@ use crate::error::{
 use crate::seeds::Seeds;
 
 /// The interval at which a leaving node checks whether its broadcasts and answers have been sent.
-const LEAVE_CHECK_INTERVAL: Duration = Duration::from_millis(5);
+pub(super) const LEAVE_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
 /// # Start on UDP and TCP
 #[cfg(feature = "net")]
@@ -108,13 +108,17 @@ impl<T: Transport> Memberlist<T> {
     /// sender. It does not wait for requests that the application has not answered yet. An answer whose request expires
     /// or whose stream breaks is lost, and only its sender gets an error.
     ///
+    /// After a recent change of its [member state](crate::guide::applications#member-state), the node first waits until
+    /// the members have that change, for at most half of the timeout.
+    ///
     /// # Errors
     /// [`LeaveError`] names the part that was not sent within the timeout. The node has left in spite of that.
     pub async fn leave(&self, timeout: Duration) -> Result<(), LeaveError> {
         // `None` means that the sum is too large for an `Instant`. There is no deadline then.
         let deadline = Instant::now().checked_add(timeout);
+        let rest = timeout.saturating_sub(self.deliver_last_change(timeout / 2).await);
         let leaving = self.commands().ask(Command::Leave);
-        match tokio::time::timeout(timeout, leaving).await {
+        match tokio::time::timeout(rest, leaving).await {
             Ok(done) => done?,
             Err(_) => return Err(LeaveError::Timeout(timeout)),
         }

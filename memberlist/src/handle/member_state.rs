@@ -3,10 +3,14 @@
 //! The rules are in the state machine. The driver copies each new version of a map to the published view, which shares
 //! its memory with the state machine.
 
+use std::time::Duration;
+
 use memberlist_protocol::{Member, MemberState, StateBatch, StateError};
 use memberlist_transport::Transport;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::Memberlist;
+use super::lifecycle::LEAVE_CHECK_INTERVAL;
 use crate::command::Command;
 use crate::events::placement::{Placement, weight};
 use crate::events::placement_watch::PlacementWatch;
@@ -54,6 +58,27 @@ impl<T: Transport> Memberlist<T> {
     pub async fn update_state(&self, batch: StateBatch) -> Result<(), StateError> {
         let updating = self.commands().ask(|reply| Command::UpdateState(batch, reply));
         updating.await.unwrap_or(Err(StateError::Closed))
+    }
+
+    /// Waits until the members have this node's last change, but at most for `limit`. Returns the time of the wait.
+    pub(super) async fn deliver_last_change(&self, limit: Duration) -> Duration {
+        if self.member_state(self.name()).version() == 0 {
+            return Duration::ZERO;
+        }
+        let began = Instant::now();
+        let confirming = async {
+            // After a shutdown, the next call fails too, and ends the loop.
+            let _ =
+                self.commands().call(|machine, now| machine.begin_state_confirmation(now)).await;
+            while self.commands().call(|machine, now| machine.check_state_confirmed(now)).await
+                == Ok(false)
+            {
+                sleep(LEAVE_CHECK_INTERVAL).await;
+            }
+        };
+        // The node must leave even if a member never gets the change.
+        let _ = timeout(limit, confirming).await;
+        began.elapsed()
     }
 
     /// Returns the current state of a live member, or of this node.

@@ -67,7 +67,7 @@ impl Member {
 
     /// Returns `false` if the member is suspected again and again, as on a lossy or flapping link.
     ///
-    /// A member marks itself at its third refutation within five minutes. It clears the mark after five minutes without
+    /// A member marks itself at its third refutation within ten minutes. It clears the mark after five minutes without
     /// a refutation. The mark is part of its announcement, so all members agree on it. Go nodes and releases up to 0.1.2
     /// are always steady.
     pub fn is_steady(&self) -> bool {

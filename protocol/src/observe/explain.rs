@@ -204,7 +204,7 @@ pub struct Health {
 }
 
 impl Health {
-    /// Returns whether the score is 0, and this node has a stable contact with its members.
+    /// Returns whether the score is 0, and this node has a stable contact with its members and has their member state.
     ///
     /// The score alone can be 0 at a node that has lost all members, or that the others keep declaring dead.
     pub fn is_healthy(&self) -> bool {
@@ -217,6 +217,8 @@ impl Health {
                     | NothingArrives { .. }
                     | OftenSuspected { .. }
                     | Finding::NameLost { .. }
+                    | Finding::MemberStateFull { .. }
+                    | Finding::MemberStateMissing { .. }
                     | Finding::WrongKey(_)
                     | Finding::Certificate(_)
             )
@@ -296,6 +298,7 @@ impl Membership {
         findings.extend(self.own_address_fault());
         findings.extend(self.other_address_faults(now));
         findings.extend(self.blocked_findings(now));
+        findings.extend(self.map_findings(now));
         findings.extend(self.zone_finding());
         Health {
             asked_at: now,

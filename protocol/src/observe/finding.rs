@@ -121,6 +121,23 @@ pub enum Finding {
         /// The address of that process.
         owner: SocketAddr,
     },
+    /// This node has dropped member state, because the maps of all members exceed twice
+    /// [`max_member_state_bytes`](crate::Config::max_member_state_bytes).
+    MemberStateFull {
+        /// A member whose map is missing or outdated here.
+        node: NodeId,
+        /// The number of such members.
+        count: usize,
+    },
+    /// Members have announced changes of their member state, but no pull has brought the changes for 30 s.
+    MemberStateMissing {
+        /// A member whose map is missing or outdated here.
+        node: NodeId,
+        /// The number of such members.
+        count: usize,
+        /// For how long this node has lacked that member's change.
+        lasted: Duration,
+    },
 }
 
 impl Finding {
@@ -276,6 +293,19 @@ impl fmt::Display for Finding {
                 "another process with this name is a member, at {owner}. This node is silent until that process is \
                  gone: stop one of them, or choose another name"
             ),
+            Self::MemberStateFull { node, count } => write!(
+                f,
+                "this node has no room for {}, so its member state is incomplete: remove keys, or raise \
+                 `max_member_state_bytes` on all members",
+                maps_of(node, *count)
+            ),
+            Self::MemberStateMissing { node, count, lasted } => write!(
+                f,
+                "this node has failed to load {} for {}, so its member state is outdated: check the streams (TCP) \
+                 and the bandwidth between the hosts",
+                maps_of(node, *count),
+                Span(*lasted)
+            ),
             Self::OftenSuspected { times, within } => write!(
                 f,
                 "other members have reported this node as suspect or dead at least {times} time{} in {}, so it is not steady: \
@@ -284,6 +314,13 @@ impl fmt::Display for Finding {
                 Span(*within)
             ),
         }
+    }
+}
+
+fn maps_of(node: &NodeId, count: usize) -> String {
+    match count {
+        1 => format!("the map of {}", Shown(node.as_str())),
+        _ => format!("the maps of {count} members (such as {})", Shown(node.as_str())),
     }
 }
 

@@ -55,7 +55,7 @@ impl Call {
     fn report(&self, world: &World, promise: Promise, number: usize, what: &str) {
         let Self { from, to, kind, .. } = self;
         let detail = format!("call {number} of {from} to {to} ({kind}) {what}");
-        report(world, promise, self.began, Some((from, to)), &detail);
+        report(world, promise, self.began, &detail);
     }
 
     /// Returns whether the call has a receipt. Go's format has none, and a mixed cluster may send messages in it.

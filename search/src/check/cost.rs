@@ -53,7 +53,7 @@ pub(crate) fn check_remains(world: &World) {
         (Promise::IdleStreams, "streams", world.meter.open_streams()),
     ];
     for (promise, unit, count) in remains.into_iter().filter(|(_, _, count)| *count > 0) {
-        report(world, promise, world.now(), None, &format!("{count} {unit} outlive the nodes"));
+        report(world, promise, world.now(), &format!("{count} {unit} outlive the nodes"));
     }
 }
 
@@ -71,7 +71,7 @@ pub(crate) fn compare(world: &World, used: Cost, fresh: Cost, members: usize) {
     for (promise, unit, used, fresh, allowance) in limits {
         if used > fresh + allowance {
             let detail = format!("{members} idle nodes need {used} {unit}, and fresh ones {fresh}");
-            report(world, promise, world.scenario.end(), None, &detail);
+            report(world, promise, world.scenario.end(), &detail);
         }
     }
 }

@@ -8,7 +8,7 @@ use super::sample::{Sample, View};
 use crate::run::Process;
 use crate::scenario::Slots;
 
-/// How long a fault can affect the health of a node. Refutations count for five minutes.
+/// How long a fault can affect the health of a node. The mark of a node that is not steady lasts five minutes.
 pub(crate) const FAULT_EFFECT_TIME: Duration = Duration::from_secs(330);
 /// The number of probe intervals for which the failures of other members may degrade a node.
 const DEGRADED_INTERVALS: u32 = 40;

@@ -95,7 +95,7 @@ impl Commands {
             self.commands.borrow().iter().filter(|it| it.ended.is_none())
         {
             let detail = format!("{kind:?} of {by} has never ended");
-            report(world, Promise::KeyCommandEnds, *began, Some((by, by)), &detail);
+            report(world, Promise::KeyCommandEnds, *began, &detail);
         }
     }
 
@@ -125,7 +125,7 @@ fn check_failure(world: &World, command: &Command, error: &KeysError) {
     if is_undisturbed && !is_blocked {
         let by = &*command.by;
         let detail = format!("the rotation of {by} failed: {error}");
-        report(world, Promise::RotationSucceeds, command.began, Some((by, by)), &detail);
+        report(world, Promise::RotationSucceeds, command.began, &detail);
     }
 }
 

@@ -52,8 +52,7 @@ fn check_removal(sample: &Sample<'_>, observer: &Process, member: &Member, at: D
     let since = at.saturating_sub(sample.limits.longest_suspicion() + sample.round_trip(at));
     if !has_twin && sample.reach_since(observer, &removed.process, since) >= Reach::Half {
         let detail = format!("{observer} lists {} as {}", removed.process, member.state);
-        let parties = Some((observer, &*removed.process));
-        report(sample.world, Promise::NoWrongDeath, since, parties, &detail);
+        report(sample.world, Promise::NoWrongDeath, since, &detail);
     }
 }
 

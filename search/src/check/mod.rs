@@ -10,7 +10,6 @@ pub(crate) mod calls;
 pub(crate) mod cost;
 pub(crate) mod health;
 pub(crate) mod keys;
-pub(crate) mod known;
 mod limits;
 mod members;
 mod sample;
@@ -72,15 +71,7 @@ type Parties<'a> = (&'a Process, &'a Process);
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Violation {
     pub(crate) promise: Promise,
-    /// The name of the known bug that explains the violation.
-    pub(crate) known: Option<String>,
     pub(crate) text: String,
-}
-
-impl Violation {
-    pub(crate) fn is_like(&self, other: &Self) -> bool {
-        self.promise == other.promise && self.known == other.known
-    }
 }
 
 /// The state of all checks of one run.
@@ -115,7 +106,7 @@ impl Checks {
 
     pub(crate) fn finish(&self, world: &World) -> Vec<Violation> {
         if let Some(detail) = lock(&PANIC).take() {
-            report(world, Promise::NoPanic, world.now(), None, &detail);
+            report(world, Promise::NoPanic, world.now(), &detail);
         }
         self.violations.take()
     }
@@ -133,20 +124,12 @@ pub(crate) fn catch_panics(is_printed: bool) {
 }
 
 /// Records a broken promise. `since` is the start of the wrong view or of the call.
-fn report(
-    world: &World,
-    promise: Promise,
-    since: Duration,
-    parties: Option<Parties<'_>>,
-    detail: &str,
-) {
-    let case = known::Case { world, since, parties, detail };
-    let known = known::explaining(promise, &case).map(|bug| bug.name.to_owned());
+fn report(world: &World, promise: Promise, since: Duration, detail: &str) {
     let (since, now) = (since.as_secs_f64(), world.now().as_secs_f64());
     let text = format!("{promise:?} from {since:.3} to {now:.3} s: {detail}");
-    let violation = Violation { promise, known, text };
+    let violation = Violation { promise, text };
     let mut violations = world.checks.violations.borrow_mut();
-    if !violations.iter().any(|other| other.is_like(&violation)) {
+    if !violations.iter().any(|other| other.promise == promise) {
         world.log(format_args!("VIOLATION {}", violation.text));
         violations.push(violation);
     }

@@ -227,7 +227,7 @@ impl<'a> Sample<'a> {
         let mut condition = earlier.unwrap_or(Condition { since: self.now, is_reported: false });
         if !condition.is_reported && self.now - condition.since > limit(condition.since) {
             condition.is_reported = true;
-            report(self.world, promise, condition.since, Some(parties), &detail());
+            report(self.world, promise, condition.since, &detail());
         }
         self.conditions.borrow_mut().insert(key, condition);
     }

@@ -14,6 +14,8 @@ use crate::scenario::{Reach, SMALL_BYTES};
 /// The key under which each process publishes its id. It shows whose map a copy is, in any wire format.
 pub(crate) const PROCESS_KEY: &str = "process";
 const SMALL_CHANGE_LIMIT: Duration = Duration::from_secs(1);
+/// The size of a map that fits a packet with all settings.
+const PACKET_BYTES: usize = 1200;
 
 /// For each outdated copy: the version that it lacks, and since when.
 #[derive(Default)]
@@ -50,7 +52,7 @@ pub(super) fn check(sample: &Sample<'_>) {
 fn check_lag(sample: &Sample<'_>, reader: &View, owner: &View, lacked: u64, since: Duration) {
     let pair = (&*reader.process, &*owner.process);
     let detail = || format!("{} lacks version {lacked} of the map of {}", pair.0, pair.1);
-    let breach = |promise| report(sample.world, promise, since, Some(pair), &detail());
+    let breach = |promise| report(sample.world, promise, since, &detail());
     let (age, round_trip) = (sample.now - since, sample.round_trip(since));
     if age > SMALL_CHANGE_LIMIT
         && small_change_limit(sample, pair, since).is_some_and(|it| age > it)
@@ -60,10 +62,21 @@ fn check_lag(sample: &Sample<'_>, reader: &View, owner: &View, lacked: u64, sinc
     let bytes =
         sample.views.iter().map(|view| view.node.member_state(view.node.name()).size()).sum();
     let limit = sample.limits.map(bytes, round_trip);
-    if age > limit && sample.members_since(pair.0, pair.1, sample.now - limit) >= Reach::Half {
+    if age > limit && can_travel(sample, reader, owner, sample.now - limit) {
         breach(Promise::MapsAgree);
     }
     health::note_wrong_view(sample, reader, pair.1, |_| limit, detail);
+}
+
+/// Returns whether the owner's map has had a way to the reader. A map that exceeds a packet needs streams.
+fn can_travel(sample: &Sample<'_>, reader: &View, owner: &View, since: Duration) -> bool {
+    let (from, to) = (&*owner.process, &*reader.process);
+    let running = sample.views.iter().map(|view| view.process.slot).collect();
+    let fits_packet = owner.node.member_state(&from.name).size() <= PACKET_BYTES;
+    let period = since..=sample.now;
+    sample.members_since(to, from, since) >= Reach::Half
+        && (fits_packet
+            || sample.world.scenario.has_stream_path(from.slot, to.slot, running, &period))
 }
 
 /// Returns the limit for a small change between two members whose link has no fault, or `None` for any other change.
@@ -115,7 +128,7 @@ pub(crate) fn check_settled(world: &World, new: &Process, common_maps: &[(Rc<Pro
         {
             let detail =
                 format!("{new} has settled without version {version} of the map of {owner}");
-            report(world, Promise::SettledHasMaps, since, Some((new, owner)), &detail);
+            report(world, Promise::SettledHasMaps, since, &detail);
         }
     }
 }

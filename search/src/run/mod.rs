@@ -48,7 +48,7 @@ const LAST_KEY: u8 = 9;
 pub(crate) struct Outcome {
     /// A hash of all events and packets, with their times.
     pub(crate) digest: u64,
-    /// The first violation of each promise, and the first one of each known bug.
+    /// The first violation of each promise.
     pub(crate) violations: Vec<Violation>,
 }
 

@@ -181,6 +181,25 @@ impl Scenario {
         }
     }
 
+    /// Returns whether streams could connect two slots in the period, directly or through some of the `others`.
+    pub(crate) fn has_stream_path(
+        &self,
+        a: usize,
+        b: usize,
+        others: Slots,
+        period: &Period,
+    ) -> bool {
+        let passes = |from, to| self.worst_link(from, to, period).streams_ok;
+        let mut reached = vec![a];
+        while let Some(next) = others.iter().chain([b]).find(|slot| {
+            !reached.contains(slot)
+                && reached.iter().any(|&it| passes(it, *slot) || passes(*slot, it))
+        }) {
+            reached.push(next);
+        }
+        reached.contains(&b)
+    }
+
     /// Returns a bound for the round trips of all links in the period.
     pub(crate) fn round_trip(&self, period: &Period) -> Duration {
         let delays = self.during(period).filter_map(|step| match step.action {

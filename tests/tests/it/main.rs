@@ -17,6 +17,7 @@ mod key_schedule;
 mod key_search;
 mod keyring_file;
 mod member_state;
+mod member_state_load;
 mod metrics;
 mod packet_limits;
 mod pause;

@@ -156,16 +156,12 @@ async fn moves_in_ten_minutes(down: u32, up: u32) -> usize {
 
 #[tokio::test(start_paused = true)]
 async fn the_keys_of_a_flapping_member_move_at_most_six_times_in_ten_minutes() {
-    for (down, up) in [(3, 10), (15, 15), (20, 40), (60, 60), (20, 120)] {
+    let rhythms =
+        [(3, 10), (15, 15), (20, 40), (60, 60), (20, 120), (20, 140), (20, 170), (20, 260)];
+    for (down, up) in rhythms {
         let moves = moves_in_ten_minutes(down, up).await;
         assert!((1..=6).contains(&moves), "{moves} moves with {down} s down and {up} s up");
     }
-}
-
-/// The manual states this limit: the mark needs three refutations within five minutes.
-#[tokio::test(start_paused = true)]
-async fn a_member_that_fails_every_160_seconds_stays_steady_and_its_keys_move_each_time() {
-    assert_eq!(moves_in_ten_minutes(20, 140).await, 8);
 }
 
 #[tokio::test(start_paused = true)]

@@ -10,9 +10,11 @@ use crate::membership::Membership;
 use crate::membership::probe::isolation::SMALL_CLUSTER;
 use crate::observe::Finding;
 
-/// This number of refutations within [`PERIOD`] marks a node. A whole period without a refutation clears the mark.
+/// This number of refutations within [`PERIOD`] marks a node. So its keys move at most six times in that period.
 const REFUTATIONS: usize = 3;
-const PERIOD: Duration = Duration::from_secs(300);
+const PERIOD: Duration = Duration::from_secs(600);
+/// This time without a refutation clears the mark.
+const MARK_TIME: Duration = Duration::from_secs(300);
 /// Refutations within this time count once, since the end of one partition can cause several.
 const ONE_INCIDENT: Duration = Duration::from_secs(10);
 const MAX_COUNTED: usize = 16;
@@ -45,7 +47,7 @@ impl Steadiness {
         }
         let was_steady = self.is_steady();
         if !was_steady || self.recent(now) >= REFUTATIONS {
-            self.marked_until = Some(now + PERIOD);
+            self.marked_until = Some(now + MARK_TIME);
         }
         was_steady && !self.is_steady()
     }

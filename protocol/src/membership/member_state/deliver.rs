@@ -7,24 +7,18 @@ use std::time::{Duration, Instant};
 
 use super::{MAX_ENTRIES, shares_state};
 use crate::membership::io::exchange::Purpose;
-use crate::membership::io::outgoing::Outgoing;
 use crate::membership::scale::gossip_time;
 use crate::membership::{Membership, StreamRequestKind};
 use crate::node::NodeId;
-use crate::wire::member_state::{self, Compare, Delta, Pull, Span};
+use crate::wire::member_state::{self, Compare, Delta, Head, LargeChanges, Pull};
 
 impl Membership {
     /// Asks a member to deliver the changes of its own map.
     pub(super) fn request_delivery(&mut self, owner: &NodeId) {
-        let Some(position) = self.members.position(owner) else { return };
-        let record = self.members.at(position);
-        let Some(run) = record.node.run_id().filter(|_| shares_state(record)) else { return };
-        let version = self.member_state(owner).version();
-        let notice = (Span { since: version, version, floor: 0 }, std::iter::empty());
-        let mut deltas = Vec::new();
-        Delta::write((owner, run), notice, usize::MAX, &mut deltas);
-        let body = self.push_body(Compare::Deliver, &deltas);
-        self.send_later(Outgoing::MemberState { to: self.peer_at(position), body });
+        let record = self.members.get(owner).filter(|record| shares_state(record));
+        let Some(run) = record.and_then(|record| record.node.run_id()) else { return };
+        let head = Head { member: owner, run, version: self.member_state(owner).version() };
+        self.send_push(owner, Compare::Deliver, &head.notice());
     }
 
     /// Answers such a request. Deliveries have a limited rate, since the request can be forged.
@@ -48,11 +42,14 @@ impl Membership {
         };
         let mut deltas = Vec::new();
         if write(self.max_push_bytes(), &mut deltas) {
-            let body = self.push_body(Compare::No, &deltas);
-            self.send_later(Outgoing::MemberState { to: self.peer_at(position), body });
-        } else if !self.io.is_exchanging(Purpose::Delivery) {
-            let mut body =
-                Pull { wants_all: false, delivers: true, server: to }.encode(std::iter::empty());
+            return self.send_push(to, Compare::No, &deltas);
+        }
+        // If the stream fails too, the notice lets the member report the missing map.
+        self.send_push(to, Compare::No, &Head { version: state.version(), ..head }.notice());
+        if !self.io.is_exchanging(Purpose::Delivery) {
+            let large = LargeChanges::Always;
+            let mut body = Pull { wants_all: false, delivers: true, large, server: to }
+                .encode(std::iter::empty());
             write(usize::MAX, &mut body);
             let kind = StreamRequestKind::MemberState { body: body.into() };
             self.start_exchange(self.peer_at(position), kind, Purpose::Delivery);

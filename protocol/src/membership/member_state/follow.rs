@@ -42,7 +42,7 @@ impl Membership {
     fn retire_map(&mut self, member: NodeId, may_return: bool, now: Instant) {
         self.maps.store.retire(&member, may_return, MAX_RETIRED + self.members.len(), now);
         self.maps.pushes.cancel(&member);
-        self.maps.pulls.note_digest(self.maps.store.digest());
+        self.note_own_digest();
         self.io.push_event(Event::MemberState { member, state: MemberState::default() });
         if may_return {
             self.arm_map_expiry(now + KEPT_FOR);

@@ -9,31 +9,42 @@
 //! 2. A node that has a notice, or has missed an earlier change, *pulls* from the sender over a stream.
 //! 3. Each ping has a short digest of all versions. A difference that lasts causes a pull in both directions.
 //!
-//! A node without maps sends nothing. Member state has its own packets and streams, and changes no incarnation.
+//! A small change waits for no other map. A node without maps sends nothing. Member state has its own packets and streams,
+//! and changes no incarnation.
 //!
 //! | module | content |
 //! |---|---|
 //! | `store` | the copies, their digest and their limit; the maps of members that are gone |
 //! | `follow` | how the copies follow the member table |
 //! | `push` | pushes and digests in packets |
-//! | `hints`, `pull` | the reasons to pull; when a pull starts, and its result |
+//! | `wants`, `hints` | the reasons to pull: missing versions, and different digests |
+//! | `schedule`, `pull` | when a pull starts; its request and its result |
+//! | `missing` | the effects of missing maps on settling and on health |
 //! | `serve` | the answer to a pull |
 //! | `deliver` | the way around an owner that accepts no streams |
+//! | `confirm` | the last change before a leave |
 
+mod confirm;
 mod deliver;
 mod follow;
 mod hints;
+mod missing;
 mod pull;
 mod push;
+mod schedule;
 mod serve;
 mod store;
+mod wants;
 
 use std::collections::BTreeSet;
 use std::time::Instant;
 
+use self::confirm::Confirming;
+use self::missing::Loading;
 use self::pull::Pulls;
 use self::push::Pushes;
 use self::store::Store;
+use self::wants::Size;
 use super::rate::{Budget, Rate};
 use super::table::members::Record;
 use super::timer::TimerKey;
@@ -58,6 +69,8 @@ pub(crate) struct MemberStates {
     expiry_timer: Option<TimerKey>,
     pushes: Pushes,
     pulls: Pulls,
+    loading: Loading,
+    confirming: Option<Box<Confirming>>,
     /// The work for the pulls of other nodes.
     served: Rate,
     deliveries: Budget,
@@ -70,6 +83,8 @@ impl MemberStates {
             expiry_timer: None,
             pushes: Pushes::default(),
             pulls: Pulls::default(),
+            loading: Loading::default(),
+            confirming: None,
             served: Rate::new(serve::PERIOD, now),
             deliveries: Budget::default(),
         }
@@ -135,7 +150,7 @@ impl Membership {
         let own = self.local.id().clone();
         let state = self.member_state(&own);
         if state.version() > 0 {
-            self.maps.store.put(&own, self.local.run(), state);
+            self.maps.store.put(&own, self.local.run(), state, Some(now));
             self.maps.pushes.cancel(&own);
             self.queue_push(&own, 0, now);
         }
@@ -143,10 +158,10 @@ impl Membership {
 
     /// Stores a later version of a map, reports it, and forwards the change.
     fn advance_map(&mut self, member: NodeId, run: RunId, state: MemberState, now: Instant) {
-        let since = self.maps.store.put(&member, run, state.clone());
+        let since = self.maps.store.put(&member, run, state.clone(), Some(now));
         self.queue_push(&member, since, now);
+        self.note_version((member.clone(), run), state.version(), now);
         self.io.push_event(Event::MemberState { member, state });
-        self.maps.pulls.note_digest(self.maps.store.digest());
     }
 
     /// Applies received deltas in order, and passes each head with its effect to `note`. Malformed bytes end the list.
@@ -193,6 +208,10 @@ impl Membership {
         if new.size() > MemberState::MAX_BYTES || !self.maps.store.make_room(growth, limit) {
             self.count_drop(DropReason::MemberStateLimit);
             self.io.push_event(Event::MemberStateRejected(member));
+            if let Some(want) = self.want(delta.head, now) {
+                want.size = Size::Rejected;
+                want.lacked_since = now;
+            }
             return Effect::Rejected;
         }
         self.advance_map(member, run, new, now);

@@ -1,120 +1,139 @@
 //! Pulls: this node lists its versions on a stream, and a member answers with the later changes.
 //!
-//! Let `w` be the time that gossip may take: 300 ms with the defaults for a LAN. A notice causes a pull at once, and a
-//! different digest after `w`. After a burst, pulls start `w`/3 apart. While they bring nothing, this time doubles.
-//!
-//! One pull runs at a time, so that large maps are not loaded twice. A pull that takes longer than `w` may be behind a
-//! partition, so another one can start beside it.
+//! A notice causes a pull of its map. A different digest causes a *comparison*, which is a pull of all maps, once gossip
+//! has had its time. An answer has only notices for the large changes that it leaves out, and a further pull gets them.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use super::hints::{Comparison, Hint, Hints, Wanted};
-use super::store::Digest;
-use super::{Effect, MAX_RETIRED, shares_state};
+use super::hints::{Comparison, Hints};
+use super::wants::{Size, Want, Wants};
+use super::{Effect, MAX_RETIRED, MemberStates, shares_state};
 use crate::error::ExchangeError;
 use crate::membership::io::exchange::Purpose;
 use crate::membership::rate::{Budget, Doubling};
-use crate::membership::scale::gossip_time;
-use crate::membership::timer::{Timer, TimerKey};
+use crate::membership::timer::TimerKey;
 use crate::membership::{Event, Membership, OperationId, StreamRequestKind, StreamResponse};
 use crate::node::{NodeId, Peer};
-use crate::wire::member_state::{self, Compare, Head, Pull, ShortDigest};
+use crate::run_id::RunId;
+use crate::wire::member_state::{self, Compare, Head, LargeChanges, Pull, ShortDigest};
 
-/// The maximum number of running pulls.
-const MAX_RUNNING: usize = 4;
-/// The number of pulls that may follow each other at once, after a quiet time.
-const BURST: u32 = 8;
-/// The number of pulls in a row without effect before the backoff starts. A few are normal while changes spread.
+/// The number of comparisons in a row without effect before the backoff starts. A few are normal while changes spread.
 const FREE_ATTEMPTS: u32 = 3;
 const BACKOFF: Doubling = Doubling(6);
-/// How long a hint waits for the records of its members, in multiples of `w`.
-const HINT_GOSSIP_TIMES: u32 = 4;
-/// After a join, this many comparisons start without a delay. Afterwards the node counts as up to date even if digests
-/// differ, since members may write all the time.
-const FIRST_COMPARISONS: u32 = 3;
+/// The maximum number of wants, beside one for each member.
+const MAX_WANTS: usize = 256;
+
+/// Why a pull starts.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Reason {
+    /// An answer has left out large changes. The parts of one answer count as one pull, so this one needs no budget.
+    Large,
+    Notice,
+    Digest,
+}
 
 #[derive(Debug)]
-struct Running {
-    id: OperationId,
-    source: NodeId,
-    began: Instant,
-    comparison: Option<Comparison>,
+pub(super) struct Running {
+    pub(super) id: OperationId,
+    pub(super) source: NodeId,
+    pub(super) began: Instant,
+    pub(super) reason: Reason,
+    pub(super) allows_large: bool,
+    pub(super) comparison: Option<Comparison>,
 }
 
 /// The running pulls, and the reasons for further ones.
 #[derive(Debug, Default)]
 pub(super) struct Pulls {
-    hints: Hints,
-    running: Vec<Running>,
-    timer: Option<TimerKey>,
-    budget: Budget,
-    /// No pull starts before this time, because the last ones had no effect.
-    backoff_until: Option<Instant>,
-    /// The number of pulls in a row without effect.
+    pub(super) wants: Wants,
+    pub(super) hints: Hints,
+    /// The oldest is first.
+    pub(super) running: Vec<Running>,
+    pub(super) timer: Option<TimerKey>,
+    pub(super) budget: Budget,
+    /// When the last comparison began.
+    pub(super) compared_at: Option<Instant>,
+    /// No comparison starts before this time, because the last ones had no effect.
+    pub(super) backoff_until: Option<Instant>,
+    /// The number of comparisons since a map last changed.
     ineffective: u32,
-    /// Whether the last answer exceeded a limit of this node. An equal digest then does not end the backoff.
-    is_full: bool,
-    /// The number of finished comparisons since the last join, up to [`FIRST_COMPARISONS`].
-    comparisons: u32,
+    /// No pull for rejected changes starts before this time.
+    pub(super) retry_rejected_at: Option<Instant>,
 }
 
 impl Pulls {
-    pub(super) fn note_digest(&mut self, own: Digest) {
-        self.hints.note_digest(own);
+    /// Returns the running and the planned comparisons.
+    pub(super) fn comparisons(&self) -> impl Iterator<Item = (&NodeId, Comparison)> {
+        let running = self.running.iter().filter_map(|it| Some((&it.source, it.comparison?)));
+        running.chain(self.hints.iter().map(|hint| (&hint.source, hint.comparison)))
     }
 
-    /// Returns the earliest start of the next pull, or `None` if a running one must end first.
-    fn next_start(&self, gossip_time: Duration, now: Instant) -> Option<Instant> {
-        let paid = Some(self.budget.available_at(gossip_time / 3 * BURST, now));
-        let beside = self.running.last().map(|running| running.began + gossip_time);
-        let start = paid.max(beside).max(self.backoff_until);
-        (self.running.len() < MAX_RUNNING).then(|| start.unwrap_or(now))
+    pub(super) fn is_full(&self) -> bool {
+        self.wants.values().any(|want| want.size == Size::Rejected)
     }
 
     fn end_backoff(&mut self) {
         self.ineffective = 0;
         self.backoff_until = None;
     }
-
-    /// Counts a pull that has ended with these effects.
-    fn count(&mut self, effects: &[Effect], gossip_time: Duration, now: Instant) {
-        self.is_full = effects.contains(&Effect::Rejected);
-        if effects.contains(&Effect::Applied) && !self.is_full {
-            return self.end_backoff();
-        }
-        self.ineffective = self.ineffective.saturating_add(1);
-        let doublings = self.ineffective.checked_sub(FREE_ATTEMPTS);
-        self.backoff_until =
-            doublings.map(|doublings| now + BACKOFF.delay(gossip_time / 3, doublings));
-    }
 }
 
 impl Membership {
-    /// Returns whether this node has recently joined, and still loads the maps of the members.
-    pub(crate) fn is_loading_maps(&self) -> bool {
-        let pulls = &self.maps.pulls;
-        let running = pulls.running.iter().map(|running| running.comparison);
-        let mut comparisons =
-            running.chain(pulls.hints.iter().map(|hint| hint.comparison)).flatten();
-        pulls.comparisons < FIRST_COMPARISONS
-            && comparisons.any(|comparison| !comparison.is_reached(self.maps.store.digest()))
+    /// Ends the comparisons with members that have shown this node's new digest.
+    pub(super) fn note_own_digest(&mut self) {
+        let own = self.maps.store.digest();
+        self.maps.pulls.hints.retain(|hint| !hint.comparison.is_reached(own));
     }
 
-    /// Records a join, after which this node may lack all maps.
-    pub(crate) fn begin_loading_maps(&mut self) {
-        self.maps.pulls.comparisons = 0;
+    /// Records that a copy has advanced.
+    pub(super) fn note_version(&mut self, map: (NodeId, RunId), version: u64, now: Instant) {
+        self.note_own_digest();
+        let urgent_at = now + self.maps_gossip_time();
+        let pulls = &mut self.maps.pulls;
+        // While members write, digests differ anyway, and hide a missed change. So the comparisons must continue.
+        if pulls.backoff_until.is_some() && pulls.hints.iter().next().is_some() {
+            self.arm_pull(now);
+        }
+        let pulls = &mut self.maps.pulls;
+        pulls.end_backoff();
+        let Some(want) = pulls.wants.get_mut(&map) else { return };
+        if want.awaited > 0 {
+            self.maps.loading.progress_at = Some(now);
+        }
+        match want.version > version {
+            true => want.note_progress(version, urgent_at, now),
+            false => drop(pulls.wants.remove(&map)),
+        }
+    }
+
+    /// Records that this node lacks a version. Returns `None` if there are too many wants.
+    pub(super) fn want(&mut self, head: Head<'_>, now: Instant) -> Option<&mut Want> {
+        let map = (NodeId::new(head.member).ok()?, head.run);
+        let changed_at = self.maps.store.get(head.member).and_then(|copy| copy.changed_at);
+        let urgent_at = changed_at.map_or(now, |at| now.max(at + self.maps_gossip_time()));
+        let wants = &mut self.maps.pulls.wants;
+        if wants.len() >= MAX_WANTS + self.members.len() && !wants.contains_key(&map) {
+            return None;
+        }
+        let want = wants.entry(map).or_insert_with(|| Want::new(urgent_at, now));
+        want.version = want.version.max(head.version);
+        want.noted_at = now;
+        Some(want)
     }
 
     /// Plans a pull of the versions that a member has.
     pub(super) fn want_maps(&mut self, source: &NodeId, heads: &[Head<'_>], now: Instant) {
+        for head in heads {
+            if let Some(want) = self.want(*head, now) {
+                want.add_source(source, head.version);
+            }
+        }
         if !heads.is_empty() {
-            let hint = self.maps.pulls.hints.of(source, now, now);
-            heads.iter().for_each(|head| hint.want(*head));
-            self.arm_pull(now);
+            self.arm_pull(self.maps.pulls.next_start(now, self.maps_gossip_time(), now));
         }
     }
 
-    /// Returns whether a member's digest differs from this node's. If so, plans a pull of all changes.
+    /// Returns whether a member's digest differs from this node's. If so, plans a comparison.
     pub(super) fn compare_maps(
         &mut self,
         source: &NodeId,
@@ -122,68 +141,40 @@ impl Membership {
         compare: Compare,
         now: Instant,
     ) -> bool {
-        if self.maps.store.digest().matches(digest) {
-            if !self.maps.pulls.is_full {
-                self.maps.pulls.end_backoff();
+        let gossip_time = self.maps_gossip_time();
+        let MemberStates { pulls, loading, store, .. } = &mut self.maps;
+        if store.digest().matches(digest) {
+            // The owner has no later version, so an old notice of one was false.
+            pulls
+                .wants
+                .retain(|(member, _), it| member != source || now < it.noted_at + gossip_time);
+            loading.seed.take_if(|seed| seed == source);
+            if !pulls.is_full() {
+                pulls.end_backoff();
             }
             return false;
         }
-        let due = match compare == Compare::Now || self.maps.pulls.comparisons < FIRST_COMPARISONS {
-            true => now,
-            false => now + gossip_time(&self.config, self.members.len()),
-        };
-        self.maps.pulls.hints.of(source, due, now).comparison = Some(Comparison::Digest(digest));
-        self.arm_pull(due);
+        if loading.has_expired(now) {
+            loading.seed = None;
+        }
+        loading.progress_at.get_or_insert(now);
+        let is_urgent = compare == Compare::Now || loading.awaits(source);
+        let due = if is_urgent { now } else { now + gossip_time };
+        pulls.hints.add(source, Comparison::Digest(digest), due, now);
+        // The cluster has maps, but the seed's digest may have been lost.
+        let is_unplanned = |seed: &NodeId| pulls.comparisons().all(|(member, _)| member != seed);
+        if let Some(seed) = loading.seed.clone().filter(is_unplanned) {
+            self.compare_maps_blindly(&seed, now);
+        }
+        self.arm_pull(due.max(self.maps.pulls.next_start(now, gossip_time, now)));
         true
     }
 
-    /// Plans a pull of all changes from a member whose digest cannot arrive.
+    /// Plans a comparison with a member whose digest does not arrive.
     pub(crate) fn compare_maps_blindly(&mut self, source: &NodeId, now: Instant) {
         if self.replicates_maps() && self.members.get(source).is_some_and(shares_state) {
-            self.maps.pulls.hints.of(source, now, now).comparison = Some(Comparison::Rest);
+            self.maps.pulls.hints.add(source, Comparison::Rest, now, now);
             self.arm_pull(now);
-        }
-    }
-
-    fn arm_pull(&mut self, at: Instant) {
-        self.timers.advance(&mut self.maps.pulls.timer, at, Timer::MapsPull);
-    }
-
-    /// Returns whether the member table allows a pull for this hint. Pushes can overtake the records of their members.
-    fn is_usable(&self, hint: &Hint) -> bool {
-        let is_known = |it: &Wanted| self.running_member(&it.member, it.run).is_some();
-        self.members.get(&hint.source).is_some_and(|record| record.state().is_live())
-            && !self.is_self(&hint.source)
-            && (hint.comparison.is_some() || hint.wanted.iter().any(is_known))
-    }
-
-    /// Starts a pull if one is due, and schedules the next check.
-    pub(crate) fn pull_maps(&mut self, now: Instant) {
-        self.timers.clear(&mut self.maps.pulls.timer);
-        let gossip_time = gossip_time(&self.config, self.members.len());
-        let mut hints = std::mem::take(&mut self.maps.pulls.hints);
-        hints.prune(&self.maps.store, |hint| {
-            let is_old = hint.noted_at + gossip_time * HINT_GOSSIP_TIMES <= now;
-            !self.replicates_maps() || is_old && !self.is_usable(hint)
-        });
-        if self.maps.pulls.next_start(gossip_time, now).is_some_and(|at| at <= now) {
-            let is_running = |source| self.maps.pulls.running.iter().any(|it| it.source == source);
-            let ready = hints.iter().position(|hint| {
-                hint.due <= now && !is_running(hint.source.clone()) && self.is_usable(hint)
-            });
-            if let Some(hint) = ready.and_then(|index| hints.take(index)) {
-                // If several members have changes, this one may have those of the others too.
-                let wants_all =
-                    hint.comparison.is_some() || hints.iter().any(|other| !hint.covers(other));
-                self.start_pull(hint, wants_all, now);
-            }
-        }
-        let due = hints.iter().map(|hint| hint.due).min();
-        self.maps.pulls.hints = hints;
-        if let (Some(due), Some(start)) = (due, self.maps.pulls.next_start(gossip_time, now)) {
-            // A hint that is due but not ready is checked again soon.
-            let soon = now + (gossip_time / 10).max(Duration::from_millis(1));
-            self.arm_pull(Some(due.max(start)).filter(|at| *at > now).unwrap_or(soon));
         }
     }
 
@@ -195,32 +186,69 @@ impl Membership {
         })
     }
 
-    fn start_pull(&mut self, hint: Hint, wants_all: bool, now: Instant) {
-        let Some(position) = self.members.position(&hint.source) else { return };
-        let pull = Pull { wants_all, delivers: false, server: &hint.source };
+    /// Starts a pull from a live member.
+    pub(super) fn start_pull(&mut self, source: NodeId, reason: Reason, now: Instant) {
+        let id = self.next_operation();
+        let gossip_time = self.maps_gossip_time();
+        let allows_large = reason == Reason::Large || self.maps.pulls.has_room_for_large();
+        let mut wants = std::mem::take(&mut self.maps.pulls.wants);
+        let mut listed: Vec<_> = wants.iter_mut().collect();
+        listed.retain(|((member, run), want)| {
+            (want.size == Size::Unknown) != (reason == Reason::Large)
+                && self.due_time(want, now) <= now
+                && self.running_member(member, *run).is_some()
+        });
+        // An answer follows this order, so busy maps cannot keep another one out.
+        listed.sort_by_key(|(_, want)| want.lacked_since);
+        let mut has_other_sources = false;
+        for (_, want) in &mut listed {
+            if want.remove_source(&source) {
+                want.pull = Some(id);
+                want.urgent_at = now + gossip_time;
+            } else {
+                has_other_sources |= !want.sources.is_empty();
+            }
+        }
+        // If several members have changes, this one may have further ones too.
+        let wants_all = reason == Reason::Digest
+            || reason == Reason::Notice && allows_large && has_other_sources;
+        let large = if allows_large { LargeChanges::IfNoSmall } else { LargeChanges::Never };
+        let pull = Pull { wants_all, delivers: false, large, server: &source };
+        let body = self.encode_pull(pull, listed.into_iter().map(|(map, _)| map), now);
+        if let Some(position) = self.members.position(&source) {
+            let kind = StreamRequestKind::MemberState { body: body.into() };
+            self.request_exchange(id, self.peer_at(position), kind, Purpose::MemberState, None);
+        }
+        self.stats.member_state_pulls += 1;
+        let pulls = &mut self.maps.pulls;
+        pulls.wants = wants;
+        if reason != Reason::Large {
+            pulls.budget.spend(gossip_time / 3, now);
+        }
+        let comparison = if reason == Reason::Digest { pulls.hints.take(&source) } else { None };
+        pulls.compared_at = comparison.map(|_| now).or(pulls.compared_at);
+        pulls.running.push(Running { id, source, began: now, reason, allows_large, comparison });
+    }
+
+    fn encode_pull<'a>(
+        &self,
+        pull: Pull<'_>,
+        wanted: impl Iterator<Item = &'a (NodeId, RunId)>,
+        now: Instant,
+    ) -> Vec<u8> {
         let store = &self.maps.store;
-        let body = match wants_all {
+        match pull.wants_all {
             // The version of a retired copy is listed only to keep the map out of the answer.
             true => pull.encode(store.heads(now).filter(|head| {
                 let is_live = store.get(head.member).is_some_and(|copy| copy.run == head.run);
                 is_live || self.is_unwanted(*head)
             })),
-            false => pull.encode(hint.wanted.iter().filter_map(|wanted| {
-                self.running_member(&wanted.member, wanted.run)?;
-                let version = self.member_state(&wanted.member).version();
-                Some(Head { member: &wanted.member, run: wanted.run, version })
+            false => pull.encode(wanted.map(|(member, run)| Head {
+                member,
+                run: *run,
+                version: self.member_state(member).version(),
             })),
-        };
-        let kind = StreamRequestKind::MemberState { body: body.into() };
-        let id = self.start_exchange(self.peer_at(position), kind, Purpose::MemberState);
-        self.stats.member_state_pulls += 1;
-        self.maps.pulls.budget.spend(gossip_time(&self.config, self.members.len()) / 3, now);
-        self.maps.pulls.running.push(Running {
-            id,
-            source: hint.source,
-            began: now,
-            comparison: hint.comparison,
-        });
+        }
     }
 
     /// Processes the result of a pull.
@@ -231,64 +259,120 @@ impl Membership {
         response: StreamResponse,
         now: Instant,
     ) {
-        let running = &mut self.maps.pulls.running;
-        let Some(index) = running.iter().position(|running| running.id == id) else { return };
-        let Running { source, comparison, .. } = running.remove(index);
         let answer = match &response {
             StreamResponse::MemberState(body) => member_state::read_answer(body)
                 .inspect_err(|error| self.count_drop(error.reason()))
                 .ok(),
             _ => None,
         };
-        let effects = self.apply_answer(peer, answer.map_or(&[], |(_, deltas)| deltas), now);
-        let pulls = &mut self.maps.pulls;
-        pulls.count(&effects, gossip_time(&self.config, self.members.len()), now);
-        let is_open = |it: &Comparison| !it.is_reached(self.maps.store.digest());
-        let next = match answer {
-            Some((true, _)) if effects.contains(&Effect::Applied) => {
-                // The parts of one large answer count as one pull.
-                pulls.budget = Budget::default();
-                Some(Comparison::Rest)
-            }
-            Some((true, _)) if !pulls.is_full && pulls.ineffective <= FREE_ATTEMPTS + BACKOFF.0 => {
-                Some(Comparison::Rest)
-            }
-            // After the first comparison, the digest in a later ping replaces a failed pull.
-            None if pulls.comparisons == 0 => comparison.filter(is_open),
+        let running = &mut self.maps.pulls.running;
+        let Some(index) = running.iter().position(|running| running.id == id) else {
+            return self.confirmation_answered(id, answer.map(|(_, deltas)| deltas));
+        };
+        let pull = running.remove(index);
+        let error = match &response {
+            StreamResponse::Failed(error) => Some(error),
             _ => None,
         };
-        if next.is_some() {
-            pulls.hints.of(&source, now, now).comparison = next;
-        } else if comparison.is_some() {
-            pulls.comparisons = FIRST_COMPARISONS.min(pulls.comparisons + 1);
+        // A timeout has waited already, and shows only that one member is lost.
+        if pull.comparison.is_some() && !matches!(error, Some(ExchangeError::Timeout { .. })) {
+            let first = self.maps_gossip_time() / 3;
+            let pulls = &mut self.maps.pulls;
+            pulls.ineffective = pulls.ineffective.saturating_add(1);
+            let doublings = pulls.ineffective.checked_sub(FREE_ATTEMPTS);
+            pulls.backoff_until = doublings.map(|doublings| now + BACKOFF.delay(first, doublings));
+        }
+        let effects = self.apply_answer(&pull, peer, answer.map_or(&[], |(_, deltas)| deltas), now);
+        let is_unreachable =
+            matches!(error, Some(ExchangeError::Timeout { .. } | ExchangeError::Io { .. }));
+        let next = match answer {
+            Some((true, _)) => self.rest_of_old_answer(&pull, &effects, now),
+            Some((false, _)) => None,
+            // After the first comparison, the digest in a later ping replaces a failed pull. A busy seed is retried.
+            None => pull.comparison.filter(|comparison| {
+                let loading = &self.maps.loading;
+                let is_busy_seed = !is_unreachable && loading.seed.as_ref() == Some(&pull.source);
+                let is_awaited =
+                    (loading.comparisons == 0 || is_busy_seed) && !loading.has_expired(now);
+                is_awaited && !comparison.is_reached(self.maps.store.digest())
+            }),
+        };
+        let loading = &mut self.maps.loading;
+        if let Some(next) = next {
+            self.maps.pulls.hints.add(&pull.source, next, now, now);
+        } else if pull.comparison.is_some() {
+            loading.comparisons = loading.comparisons.saturating_add(1);
+            loading.seed.take_if(|seed| *seed == pull.source);
         }
         self.stats.member_state_pulls_failed += u64::from(answer.is_none());
+        if is_unreachable {
+            self.request_delivery(&pull.source);
+        }
         if let StreamResponse::Failed(error) = response {
-            if matches!(error, ExchangeError::Timeout { .. } | ExchangeError::Io { .. }) {
-                self.request_delivery(&source);
-            }
             self.io.push_event(Event::ExchangeFailed(error));
         }
         self.pull_maps(now);
     }
 
-    /// Applies the deltas of an answer. Returns their effects.
+    /// Returns the comparison that continues an answer of a release up to 0.1.2, which has no notices for its rest.
+    fn rest_of_old_answer(
+        &mut self,
+        pull: &Running,
+        effects: &[Effect],
+        now: Instant,
+    ) -> Option<Comparison> {
+        let pulls = &mut self.maps.pulls;
+        if effects.contains(&Effect::Applied) {
+            // The parts of one large answer count as one pull.
+            pulls.budget = Budget::default();
+            if self.maps.loading.awaits(&pull.source) {
+                self.maps.loading.progress_at = Some(now);
+            }
+        }
+        let is_useful =
+            !effects.contains(&Effect::Rejected) && pulls.ineffective <= FREE_ATTEMPTS + BACKOFF.0;
+        is_useful.then_some(Comparison::Rest)
+    }
+
+    /// Applies the deltas of an answer, and plans the pulls for its notices. Returns the effects.
     ///
     /// The peer has a map only if it has the member's run id. If this node's record lacks that, a push/pull brings it.
-    fn apply_answer(&mut self, peer: Peer, deltas: &[u8], now: Instant) -> Vec<Effect> {
+    fn apply_answer(
+        &mut self,
+        pull: &Running,
+        peer: Peer,
+        deltas: &[u8],
+        now: Instant,
+    ) -> Vec<Effect> {
         let mut effects = Vec::new();
         let mut missing = Vec::new();
         self.apply_deltas(deltas, now, |head, effect| {
             effects.push(effect);
             missing.extend((effect == Effect::Missing).then_some(head));
         });
+        let is_large = pull.reason == Reason::Large;
+        if is_large && effects.contains(&Effect::Rejected) {
+            let longest_backoff = BACKOFF.delay(self.maps_gossip_time() / 3, BACKOFF.0);
+            self.maps.pulls.retry_rejected_at = Some(now + longest_backoff);
+        }
+        // A member that never sends its large changes must not cause pulls without end.
+        let continues = !is_large || missing.len() < effects.len();
+        let is_awaited = pull.comparison.is_some() && self.maps.loading.awaits(&pull.source);
         let mut is_incomplete = false;
         for head in missing {
             if self.is_unwanted(head) {
                 self.show_other_run(head.member, now);
                 self.maps.store.skip(head, MAX_RETIRED + self.members.len(), now);
-            } else {
-                is_incomplete |= self.running_member(head.member, head.run).is_none();
+                continue;
+            }
+            is_incomplete |= self.running_member(head.member, head.run).is_none();
+            let Some(want) = self.want(head, now).filter(|_| continues) else { continue };
+            want.add_source(&pull.source, head.version);
+            if want.size == Size::Unknown {
+                want.size = Size::Large;
+            }
+            if is_awaited {
+                want.awaited = want.awaited.max(head.version);
             }
         }
         if is_incomplete && self.replicates_maps() && !self.io.is_exchanging(Purpose::Periodic) {

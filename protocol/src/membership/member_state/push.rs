@@ -18,11 +18,13 @@ use crate::membership::timer::{Timer, TimerKey};
 use crate::message::{Message, MessageKind};
 use crate::node::{NodeId, Peer};
 use crate::stats::DropReason;
-use crate::wire::member_state::{Compare, Delta, Push, ShortDigest, Span};
+use crate::wire::member_state::{Compare, Delta, Head, Push, ShortDigest};
 use crate::wire::{Dialect, PacketWriter};
 
 /// The rate that a node's rounds do not exceed.
 const BYTES_PER_SECOND: u32 = 256 * 1024;
+/// How often a round draws its random receivers while several members are silent.
+const DRAWS_BESIDE_SILENT: usize = 4;
 /// After this many pings without a digest, the digest goes to a random member that can read it.
 const MAX_SKIPPED_DIGESTS: u32 = 4;
 /// The bytes of a push beside its deltas and the sender's name: kind, length, digest, flags, and the name's length.
@@ -83,24 +85,39 @@ impl Membership {
         self.io.safe_part_bytes().saturating_sub(OVERHEAD_BYTES + self.local.id().len())
     }
 
-    /// Returns the deltas and notices that fit one packet, and whether each changed map has one.
+    /// Returns the deltas and notices that fit one packet, and whether each changed map has one. The shortest go first.
     fn fitting_deltas(&self, changed: &BTreeMap<NodeId, u64>) -> (Vec<u8>, bool) {
         let limit = self.max_push_bytes();
-        let mut out = Vec::new();
-        let is_complete = changed.iter().all(|(member, since)| {
-            let Some(copy) = self.maps.store.get(member) else { return true };
-            let owner = (member.as_str(), copy.run);
-            let version = copy.state.version();
-            let notice = (Span { since: version, version, floor: 0 }, std::iter::empty());
-            Delta::write(owner, copy.state.changes_since(*since), limit, &mut out)
-                || Delta::write(owner, notice, limit, &mut out)
+        let forms = changed.iter().filter_map(|(member, since)| {
+            let copy = self.maps.store.get(member)?;
+            let head = Head { member, run: copy.run, version: copy.state.version() };
+            let mut delta = Vec::new();
+            let changes = copy.state.changes_since(*since);
+            let fits = Delta::write((member, copy.run), changes, limit, &mut delta);
+            Some((if fits { delta } else { head.notice() }, head))
         });
+        let mut forms: Vec<_> = forms.collect();
+        forms.sort_by_key(|(delta, _)| delta.len());
+        let mut out = Vec::new();
+        let mut append = |bytes: &[u8]| {
+            let fits = out.len() + bytes.len() <= limit;
+            out.extend_from_slice(if fits { bytes } else { &[] });
+            fits
+        };
+        let is_complete = forms.iter().all(|(delta, head)| append(delta) || append(&head.notice()));
         (out, is_complete)
     }
 
     /// Chooses the receivers of a round. Random members replace those without member state.
     fn push_receivers(&mut self, is_author: bool, now: Instant) -> Vec<usize> {
-        let mut chosen = self.select(now).broadcast();
+        // A round reaches each member through the two members before it. If both may be lost, only the random receivers
+        // remain, and many of those are lost too.
+        let silent =
+            self.members.suspects() + self.prober.overdue_probes() + self.stalled_pulls(now);
+        let draws = if silent >= 2 { DRAWS_BESIDE_SILENT } else { 1 };
+        let mut chosen: Vec<_> = (0..draws).flat_map(|_| self.select(now).broadcast()).collect();
+        chosen.sort_unstable();
+        chosen.dedup();
         chosen.extend(self.select(now).broadcast_across_zones(is_author, 1));
         let wanted = chosen.len().max(self.config.gossip_nodes).min(self.members.live() - 1);
         chosen.retain(|position| shares_state(self.members.at(*position)));
@@ -117,7 +134,7 @@ impl Membership {
         self.maps.store.digest().short(self.maps.pushes.salt)
     }
 
-    pub(super) fn push_body(&mut self, compare: Compare, deltas: &[u8]) -> Bytes {
+    fn push_body(&mut self, compare: Compare, deltas: &[u8]) -> Bytes {
         Push { digest: self.short_digest(), compare, sender: self.local.id() }.encode(deltas).into()
     }
 
@@ -158,9 +175,14 @@ impl Membership {
     }
 
     fn send_maps_digest(&mut self, member: Option<&NodeId>, compare: Compare) {
-        let member = member.filter(|_| self.shows_maps_to(member));
-        if let Some(position) = member.and_then(|member| self.members.position(member)) {
-            let body = self.push_body(compare, &[]);
+        if let Some(member) = member.filter(|_| self.shows_maps_to(member)) {
+            self.send_push(member, compare, &[]);
+        }
+    }
+
+    pub(super) fn send_push(&mut self, member: &NodeId, compare: Compare, deltas: &[u8]) {
+        if let Some(position) = self.members.position(member) {
+            let body = self.push_body(compare, deltas);
             self.send_later(Outgoing::MemberState { to: self.peer_at(position), body });
         }
     }

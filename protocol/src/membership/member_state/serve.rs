@@ -1,26 +1,50 @@
 //! The answer to a pull. Any member can answer for any map, so an owner does not serve the whole cluster.
+//!
+//! Small changes do not share an answer with large ones, which would delay them. The large ones then get a notice.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
+use super::store::Replica;
 use super::{MAX_ENTRIES, MAX_RETIRED};
 use crate::error::ExchangeError;
 use crate::field_error::BodyError;
 use crate::membership::Membership;
 use crate::node::Peer;
 use crate::stats::DropReason;
-use crate::wire::member_state::{self, Delta, Head, Pull};
+use crate::wire::member_state::{self, Delta, Head, LargeChanges, Pull};
 
 /// An answer gets no further map once it has this many bytes. So no pull occupies a node for long.
 const ANSWER_BYTES: usize = 1 << 20;
+/// The changes of one map are large if they have more bytes than this.
+const SMALL_BYTES: usize = 8 << 10;
 /// The period of [`MAX_WORK`].
 pub(super) const PERIOD: Duration = Duration::from_secs(1);
 /// The bytes that a node serves in one period. Further pulls are rejected.
 const MAX_WORK: u32 = 64 << 20;
 /// The bytes that each pull counts beside its request and its answer.
 const WORK_PER_PULL: usize = 64 << 10;
+
+/// A map with changes that the client lacks.
+struct Changed<'a> {
+    member: &'a str,
+    copy: &'a Replica,
+    since: u64,
+    is_large: bool,
+}
+
+impl<'a> Changed<'a> {
+    /// Returns `None` if the copy has no changes since this version.
+    fn new(member: &'a str, copy: &'a Replica, since: u64) -> Option<Self> {
+        (copy.state.version() > since).then(|| {
+            let mut sizes = copy.state.changes_since(since).1.map(|entry| entry.encoded_len());
+            let is_large = sizes.try_fold(SMALL_BYTES, usize::checked_sub).is_none();
+            Self { member, copy, since, is_large }
+        })
+    }
+}
 
 impl Membership {
     /// Answers a request with [`topics::MEMBER_STATE`](crate::wire::topics::MEMBER_STATE).
@@ -78,39 +102,46 @@ impl Membership {
             self.apply_deltas(rest, now, |_, _| {});
             return Ok(Some(vec![member_state::answer_flags(false)]));
         }
-        let store = &self.maps.store;
-        let listed = self.listed_versions(member_state::read_heads(rest))?;
-        // Changes of maps that the client has come first, since it may have no room for further maps.
-        let known =
-            listed.iter().filter_map(|(member, since)| Some((*member, store.get(member)?, *since)));
-        let others = store
-            .iter()
-            .filter(|(member, _)| pull.wants_all && !listed.contains_key(member.as_str()));
-        let all = known.chain(others.map(|(member, copy)| (member.as_str(), copy, 0)));
+        let mut changed = self.changed_maps(member_state::read_heads(rest), pull.wants_all)?;
+        let has_notices = pull.large != LargeChanges::Always;
+        if has_notices {
+            changed.sort_by_key(|it| it.is_large);
+        }
+        let omits_large = pull.large == LargeChanges::Never
+            || has_notices && changed.first().is_some_and(|it| !it.is_large);
         let mut out = vec![member_state::answer_flags(false)];
-        for (member, copy, since) in all.filter(|(_, copy, since)| copy.state.version() > *since) {
-            if out.len() >= ANSWER_BYTES {
+        for Changed { member, copy, since, is_large } in changed {
+            if out.len() < ANSWER_BYTES && !(is_large && omits_large) {
+                let changes = copy.state.changes_since(since);
+                Delta::write((member, copy.run), changes, usize::MAX, &mut out);
+            } else if has_notices {
+                out.extend(Head { member, run: copy.run, version: copy.state.version() }.notice());
+            } else {
                 out[0] = member_state::answer_flags(true);
                 break;
             }
-            Delta::write((member, copy.run), copy.state.changes_since(since), usize::MAX, &mut out);
         }
         Ok(Some(out))
     }
 
-    /// Returns the client's versions of those maps that this node has in the same run.
-    fn listed_versions<'a>(
-        &self,
+    /// Returns the maps that are ahead of the client's: the listed ones in the client's order, and then the others.
+    fn changed_maps<'a>(
+        &'a self,
         heads: impl Iterator<Item = Result<Head<'a>, BodyError>>,
-    ) -> Result<BTreeMap<&'a str, u64>, BodyError> {
+        wants_all: bool,
+    ) -> Result<Vec<Changed<'a>>, BodyError> {
         let max_heads = self.config.max_members.saturating_mul(2).saturating_add(MAX_RETIRED);
-        let mut listed = BTreeMap::new();
+        let store = &self.maps.store;
+        let mut listed = BTreeSet::new();
+        let mut changed = Vec::new();
         for head in heads.take(max_heads) {
             let Head { member, run, version } = head?;
-            if self.maps.store.get(member).is_some_and(|copy| copy.run == run) {
-                listed.insert(member, version);
-            }
+            let copy = store.get(member).filter(|copy| copy.run == run && listed.insert(member));
+            changed.extend(copy.and_then(|copy| Changed::new(member, copy, version)));
         }
-        Ok(listed)
+        let others =
+            store.iter().filter(|(member, _)| wants_all && !listed.contains(member.as_str()));
+        changed.extend(others.filter_map(|(member, copy)| Changed::new(member, copy, 0)));
+        Ok(changed)
     }
 }

@@ -24,6 +24,8 @@ const KEY: (u64, u64) = (0x696c_7265_626d_656d, 0x3173_7061_6d20_7473);
 pub(super) struct Replica {
     pub(super) run: RunId,
     pub(super) state: MemberState,
+    /// When the copy last advanced. `None` for a restored copy.
+    pub(super) changed_at: Option<Instant>,
     /// Since when the member's record has no extensions, and so does not confirm the run.
     pub(super) unconfirmed_since: Option<Instant>,
 }
@@ -118,11 +120,17 @@ impl Store {
     }
 
     /// Stores a copy. Returns the version that it replaces.
-    pub(super) fn put(&mut self, member: &NodeId, run: RunId, state: MemberState) -> u64 {
+    pub(super) fn put(
+        &mut self,
+        member: &NodeId,
+        run: RunId,
+        state: MemberState,
+        changed_at: Option<Instant>,
+    ) -> u64 {
         self.take_retired(member, run);
         let old = self.remove(member);
         let unconfirmed_since = old.as_ref().and_then(|old| old.unconfirmed_since);
-        let copy = Replica { run, state, unconfirmed_since };
+        let copy = Replica { run, state, changed_at, unconfirmed_since };
         self.digest.0 = self.digest.0.wrapping_add(copy.hash(member));
         self.live_bytes += copy.state.size();
         self.live.insert(member.clone(), copy);
@@ -177,7 +185,7 @@ impl Store {
     /// Makes a retired copy live again and returns it, if it has kept its entries.
     pub(super) fn restore(&mut self, member: &NodeId, run: RunId) -> Option<MemberState> {
         let state = self.retired.get(&(member.clone(), run))?.state.clone()?;
-        self.put(member, run, state.clone());
+        self.put(member, run, state.clone(), None);
         Some(state)
     }
 
@@ -231,7 +239,7 @@ mod tests {
         };
         let mut store = Store::default();
         for member in members {
-            store.put(&id(member), RUN, [1, 2].into_iter().fold(MemberState::default(), set));
+            store.put(&id(member), RUN, [1, 2].into_iter().fold(MemberState::default(), set), None);
         }
         store
     }

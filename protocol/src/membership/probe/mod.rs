@@ -81,6 +81,11 @@ impl Prober {
         self.awareness.score()
     }
 
+    /// Returns the number of running probes whose direct ping has timed out.
+    pub(crate) fn overdue_probes(&self) -> usize {
+        self.running.iter().filter(|probe| probe.timeout.is_none()).count()
+    }
+
     /// Returns the interval that this node uses instead of `base`, at its health score.
     pub(crate) fn scaled_interval(&self, base: Duration) -> Duration {
         self.awareness.scale(base)

@@ -51,7 +51,7 @@ pub(super) struct Probe {
     /// Whether the timeout of the direct ping follows the round trips to the member.
     is_quick: bool,
     /// The timeout of the direct ping. `None` once relays were asked.
-    timeout: Option<TimerKey>,
+    pub(super) timeout: Option<TimerKey>,
     deadline: TimerKey,
     /// By how much the deadline was moved, because this host is overloaded.
     extension: Duration,

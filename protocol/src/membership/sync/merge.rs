@@ -138,7 +138,6 @@ impl Membership {
         let joined = matches!(merge.origin, Origin::Joined(_));
         if joined {
             self.start_greeting();
-            self.begin_loading_maps();
         }
         if (joined || merge.origin == Origin::Met) && self.local.incarnation() != merge.incarnation
         {
@@ -152,6 +151,7 @@ impl Membership {
         let is_own = answered.as_ref() == Some(self.local.id());
         if joined && !is_own {
             self.sync.last_seed = answered.clone().map(|seed| (seed, self.clock));
+            self.begin_loading_maps(answered.clone());
         }
         if !merge.user_state.is_empty() && !is_own {
             let join = joined || merge.origin == Origin::Joining;

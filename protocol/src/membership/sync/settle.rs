@@ -75,7 +75,7 @@ impl Membership {
         if self.has_left()
             || self.members.live() <= 1
             || is_joining
-            || self.is_loading_maps()
+            || self.is_loading_maps(now)
             || self.sync.merge_due.is_some()
         {
             return false;

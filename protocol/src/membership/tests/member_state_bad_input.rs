@@ -4,7 +4,7 @@ use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
 use super::*;
-use crate::wire::member_state::{Compare, Delta, Entry, Pull, Push, Span};
+use crate::wire::member_state::{Compare, Delta, Entry, LargeChanges, Pull, Push, Span};
 use crate::{Extensions, RunId, StateBatch};
 
 const RUN: RunId = RunId([0, 0, 0, 1]);
@@ -99,7 +99,9 @@ fn a_push_of_an_unknown_sender_or_with_a_false_name_changes_nothing() {
 fn pulls_for_another_node_and_above_the_rate_are_rejected() {
     let mut one = with_map();
     let mut serve = |server, now| {
-        let body = Pull { wants_all: true, delivers: false, server }.encode(std::iter::empty());
+        let body =
+            Pull { wants_all: true, delivers: false, large: LargeChanges::IfNoSmall, server }
+                .encode(std::iter::empty());
         one.machine.serve_member_state(&peer(2), &body, now).is_ok()
     };
     let now = Instant::now();
@@ -130,7 +132,7 @@ proptest! {
         one.machine.update_state(&StateBatch::new().set("own", "v"), one.now).unwrap();
         one.receive(2, &[Message::MemberState(&damage(push_of("n1", RUN, 5, u64::MAX)))]);
         let head = crate::wire::member_state::Head { member: "n1", run: RUN, version: 3 };
-        let pull = Pull { wants_all: true, delivers: false, server: "n0" }.encode([head].into_iter());
+        let pull = Pull { wants_all: true, delivers: false, large: LargeChanges::IfNoSmall, server: "n0" }.encode([head].into_iter());
         let before = one.machine.stats().drops_total();
         let answer = one.machine.serve_member_state(&peer(2), &damage(pull), one.now);
         prop_assert_eq!(one.machine.stats().drops_total() - before, u64::from(answer.is_err()));

@@ -16,6 +16,10 @@ const AT_ONCE: u8 = 2;
 const DELIVER: u8 = 4;
 /// Bit 1 of the flags of a pull: deltas for the server follow, instead of versions.
 const DELIVERS: u8 = 2;
+/// Bit 2 of the flags of a pull: the client accepts notices in place of changes.
+const ACCEPTS_NOTICES: u8 = 4;
+/// Bit 3 of the flags of a pull: the client wants notices in place of all large changes.
+const ONLY_SMALL: u8 = 8;
 /// Bit 0 of the flags of a pull: the client also wants the maps that it does not list.
 const WANTS_ALL: u8 = 1;
 /// Bit 0 of the flags of an answer: the server has further changes.
@@ -73,6 +77,14 @@ pub(crate) struct Head<'a> {
 }
 
 impl<'a> Head<'a> {
+    /// Returns the bytes of a delta that only shows this version.
+    pub(crate) fn notice(&self) -> Vec<u8> {
+        let span = Span { since: self.version, version: self.version, floor: 0 };
+        let mut out = Vec::new();
+        Delta::write((self.member, self.run), (span, std::iter::empty()), usize::MAX, &mut out);
+        out
+    }
+
     fn write(&self, out: &mut Vec<u8>) {
         self.member.write(out);
         out.extend_from_slice(&self.run.0);
@@ -213,18 +225,36 @@ impl<'a> Push<'a> {
     }
 }
 
+/// Whether the answer to a pull has large changes. Servers of releases up to 0.1.2 treat all values as `Always`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum LargeChanges {
+    /// The answer has no notices. Clients of releases up to 0.1.2 ask for this.
+    Always,
+    /// The answer has notices for large changes if it has a small change.
+    IfNoSmall,
+    /// The answer has notices for all large changes.
+    Never,
+}
+
 /// The fields of a pull before the versions that the client has.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Pull<'a> {
     pub(crate) wants_all: bool,
     pub(crate) delivers: bool,
+    pub(crate) large: LargeChanges,
     pub(crate) server: &'a str,
 }
 
 impl<'a> Pull<'a> {
     pub(crate) fn encode<'h>(&self, heads: impl Iterator<Item = Head<'h>>) -> Vec<u8> {
-        let mut out =
-            vec![(u8::from(self.wants_all) * WANTS_ALL) | (u8::from(self.delivers) * DELIVERS)];
+        let large = match self.large {
+            LargeChanges::Always => 0,
+            LargeChanges::IfNoSmall => ACCEPTS_NOTICES,
+            LargeChanges::Never => ACCEPTS_NOTICES | ONLY_SMALL,
+        };
+        let mut out = vec![
+            (u8::from(self.wants_all) * WANTS_ALL) | (u8::from(self.delivers) * DELIVERS) | large,
+        ];
         self.server.write(&mut out);
         heads.for_each(|head| head.write(&mut out));
         out
@@ -235,8 +265,18 @@ impl<'a> Pull<'a> {
         let from = &mut Fields(body);
         let flags = u8::read(from)?;
         let server = check::name(Field::read(from)?)?;
+        let large = match flags {
+            _ if flags & ACCEPTS_NOTICES == 0 => LargeChanges::Always,
+            _ if flags & ONLY_SMALL == 0 => LargeChanges::IfNoSmall,
+            _ => LargeChanges::Never,
+        };
         Ok((
-            Self { wants_all: flags & WANTS_ALL != 0, delivers: flags & DELIVERS != 0, server },
+            Self {
+                wants_all: flags & WANTS_ALL != 0,
+                delivers: flags & DELIVERS != 0,
+                large,
+                server,
+            },
             from.0,
         ))
     }
@@ -294,11 +334,16 @@ mod tests {
             entries: ENTRIES.into()
         })]));
 
-        let pull = Pull { wants_all: true, delivers: false, server: "s" };
+        let pull =
+            Pull { wants_all: true, delivers: false, large: LargeChanges::Always, server: "s" };
         let body = pull.encode([head].into_iter());
         assert_eq!(body, b"\x01\x01s\x01m\x01\x02\x03\x04\x07");
         let (read, heads) = Pull::read(&body).unwrap();
         assert_eq!((read, read_heads(heads).collect()), (pull, vec![Ok(head)]));
+        for (large, flags) in [(LargeChanges::IfNoSmall, 5), (LargeChanges::Never, 13)] {
+            let body = Pull { large, ..pull }.encode(std::iter::empty());
+            assert_eq!((body[0], Pull::read(&body).unwrap().0.large), (flags, large));
+        }
     }
 
     #[test]

@@ -1,0 +1,105 @@
+//! Before a leave, members confirm this node's last change. The leave message removes the map, and could overtake it.
+//!
+//! The node pulls its own map from the members, from the version before that change. A member that answers with nothing
+//! gets a notice, and is asked again.
+
+use std::time::Instant;
+
+use super::shares_state;
+use crate::membership::io::exchange::Purpose;
+use crate::membership::{Membership, OperationId, StreamRequestKind};
+use crate::node::NodeId;
+use crate::wire::member_state::{Compare, Head, LargeChanges, Pull};
+
+/// The maximum number of members that are asked. In a larger cluster, the others get one more gossip time.
+const MAX_ASKED: usize = 32;
+
+/// The members that have not confirmed a version of this node's map.
+#[derive(Debug)]
+pub(super) struct Confirming {
+    version: u64,
+    waiting: Vec<Asked>,
+    ends_at: Instant,
+}
+
+#[derive(Debug)]
+struct Asked {
+    member: NodeId,
+    pull: Option<OperationId>,
+    /// When the last pull began.
+    at: Option<Instant>,
+}
+
+impl Membership {
+    /// Begins to check whether the members have this node's current member state. Call it before [`leave`](Self::leave).
+    ///
+    /// Nothing is checked if the last change is older than [`stream_timeout`](crate::Config::stream_timeout).
+    pub fn begin_state_confirmation(&mut self, now: Instant) {
+        let timeout = self.config.stream_timeout;
+        let own = self.maps.store.get(self.local.id());
+        let recent = own.filter(|copy| copy.changed_at.is_some_and(|at| now < at + timeout));
+        self.maps.confirming = recent.map(|copy| copy.state.version()).map(|version| {
+            let members = self.select(now).any_alive(MAX_ASKED, shares_state).into_iter();
+            let ask = |at| Asked { member: self.members.at(at).id.clone(), pull: None, at: None };
+            Box::new(Confirming {
+                version,
+                waiting: members.map(ask).collect(),
+                ends_at: now + timeout,
+            })
+        });
+    }
+
+    /// Returns whether the [confirmation](Self::begin_state_confirmation) has ended. If not, asks the members.
+    ///
+    /// Call it repeatedly until it returns `true`, which takes at most `stream_timeout`. A member that does not answer
+    /// within a probe interval is skipped.
+    pub fn check_state_confirmed(&mut self, now: Instant) -> bool {
+        let confirming = self.maps.confirming.take().filter(|_| self.replicates_maps());
+        let Some(mut confirming) = confirming else { return true };
+        let gossip_time = self.maps_gossip_time();
+        let max_wait = self.config.probe_interval.max(gossip_time);
+        confirming.waiting.retain_mut(|asked| {
+            let has_waited = |time| asked.at.is_none_or(|at| at + time <= now);
+            if asked.pull.is_some() {
+                return !has_waited(max_wait);
+            }
+            if has_waited(gossip_time / 3) {
+                asked.pull = self.ask_for_confirmation(&asked.member, confirming.version);
+                asked.at = Some(now);
+                return asked.pull.is_some();
+            }
+            true
+        });
+        if confirming.waiting.is_empty() {
+            let has_others = self.members.live() - 1 > MAX_ASKED;
+            confirming.ends_at = confirming.ends_at.min(now + gossip_time * has_others.into());
+        }
+        self.maps.confirming = Some(confirming).filter(|it| now < it.ends_at);
+        self.maps.confirming.is_none()
+    }
+
+    fn ask_for_confirmation(&mut self, member: &NodeId, version: u64) -> Option<OperationId> {
+        let position = self.members.position(member)?;
+        let head = Head { member: self.local.id(), run: self.local.run(), version: version - 1 };
+        let pull =
+            Pull { wants_all: false, delivers: false, large: LargeChanges::Never, server: member };
+        let kind = StreamRequestKind::MemberState { body: pull.encode([head].into_iter()).into() };
+        Some(self.start_exchange(self.peer_at(position), kind, Purpose::MemberState))
+    }
+
+    /// Processes the deltas of a member's answer. `None` means that the pull has failed.
+    pub(super) fn confirmation_answered(&mut self, id: OperationId, deltas: Option<&[u8]>) {
+        let Some(Confirming { version, waiting, .. }) = self.maps.confirming.as_deref_mut() else {
+            return;
+        };
+        let Some(index) = waiting.iter().position(|asked| asked.pull == Some(id)) else { return };
+        if deltas.is_none_or(|deltas| !deltas.is_empty()) {
+            return drop(waiting.swap_remove(index));
+        }
+        waiting[index].pull = None;
+        let member = waiting[index].member.clone();
+        let version = *version;
+        let notice = Head { member: self.local.id(), run: self.local.run(), version }.notice();
+        self.send_push(&member, Compare::No, &notice);
+    }
+}

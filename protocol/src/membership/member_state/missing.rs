@@ -1,0 +1,89 @@
+//! The effects of missing maps: a joiner does not settle yet, and a node that lacks them for long is not healthy.
+//!
+//! A joiner waits for the versions that its first comparisons show, and not for later ones. So it settles although
+//! members write all the time.
+
+use std::time::{Duration, Instant};
+
+use super::wants::{Size, Want};
+use crate::membership::Membership;
+use crate::node::{NodeId, NodeState};
+use crate::observe::Finding;
+
+/// A joiner waits for this many comparisons beside the one with its seed. They start without a delay.
+const FIRST_COMPARISONS: u32 = 3;
+/// After this time without progress, a node settles without the missing maps, and reports them. The time is half of a
+/// minute, because a node may find a difference only with a later ping.
+const MAX_WAIT: Duration = Duration::from_secs(30);
+
+/// The progress of the loading after the last join.
+#[derive(Debug, Default)]
+pub(super) struct Loading {
+    /// The seed, until this node has compared its maps with it. Other members may be joiners that lack the same maps.
+    pub(super) seed: Option<NodeId>,
+    /// The number of finished comparisons.
+    pub(super) comparisons: u32,
+    /// The time of the join or of the first difference, or when awaited changes last arrived.
+    pub(super) progress_at: Option<Instant>,
+}
+
+impl Loading {
+    /// Returns whether a joiner waits for a comparison with this member.
+    pub(super) fn awaits(&self, member: &NodeId) -> bool {
+        self.comparisons < FIRST_COMPARISONS || self.seed.as_ref() == Some(member)
+    }
+
+    pub(super) fn has_expired(&self, now: Instant) -> bool {
+        self.progress_at.is_some_and(|at| at + MAX_WAIT <= now)
+    }
+}
+
+impl Membership {
+    /// Records a join, after which this node may lack all maps.
+    pub(crate) fn begin_loading_maps(&mut self, seed: Option<NodeId>) {
+        self.maps.loading = Loading { seed, comparisons: 0, progress_at: Some(self.clock) };
+    }
+
+    /// Returns whether this node has recently joined, and still loads the maps of the members.
+    pub(crate) fn is_loading_maps(&self, now: Instant) -> bool {
+        let loading = &self.maps.loading;
+        let is_comparing = self.maps.pulls.comparisons().any(|(member, comparison)| {
+            loading.awaits(member) && !comparison.is_reached(self.maps.store.digest())
+        });
+        let is_awaited = |want: &Want| want.awaited > 0 && want.size != Size::Rejected;
+        !loading.has_expired(now)
+            && (is_comparing || self.missing_maps().any(|(_, want)| is_awaited(want)))
+    }
+
+    /// Returns the wants for the maps of live members.
+    fn missing_maps(&self) -> impl Iterator<Item = (&NodeId, &Want)> {
+        let wants = self.maps.pulls.wants.iter().filter(|((member, run), want)| {
+            self.replicates_maps()
+                && self.running_member(member, *run).is_some()
+                && want.version > self.maps.store.last_version(member, *run)
+        });
+        wants.map(|((member, _), want)| (member, want))
+    }
+
+    /// Returns the findings about maps that exceed the limit, and about maps that do not arrive.
+    pub(crate) fn map_findings(&self, now: Instant) -> impl Iterator<Item = Finding> {
+        let (rejected, mut late): (Vec<_>, Vec<_>) =
+            self.missing_maps().partition(|(_, want)| want.size == Size::Rejected);
+        late.retain(|(member, want)| {
+            // A joiner's map may wait behind others. The map of a suspect may be lost with its owner.
+            let since = self.maps.loading.progress_at.filter(|_| want.awaited > 0);
+            since.unwrap_or(want.lacked_since) + MAX_WAIT <= now
+                && self.members.get(member).is_some_and(|it| it.state() == NodeState::Alive)
+        });
+        let full = rejected.first().map(|(node, _)| Finding::MemberStateFull {
+            node: NodeId::clone(node),
+            count: rejected.len(),
+        });
+        let missing = late.first().map(|(node, want)| Finding::MemberStateMissing {
+            node: NodeId::clone(node),
+            count: late.len(),
+            lasted: now.saturating_duration_since(want.lacked_since),
+        });
+        full.into_iter().chain(missing)
+    }
+}

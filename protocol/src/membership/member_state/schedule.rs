@@ -1,0 +1,181 @@
+//! When a pull starts. The rule: a small change waits for no other map, and for no member but its source.
+//!
+//! Let `w` be the time that gossip may take: 300 ms with the defaults for a LAN.
+//!
+//! - After a burst, pulls start `w`/3 apart. A second burst is in reserve for maps that have not changed for `w`, so a
+//!   busy writer cannot use it up.
+//! - A pull that starts beside others asks only for small changes, so it waits only `w`/10 for them.
+//! - One pull at a time may bring large changes, so that they are not loaded twice. A pull that takes longer than `w`
+//!   may be behind a partition, so another one can start beside it. The same holds for comparisons, and for each map.
+//! - While no map changes, the time between comparisons doubles. Notices have no backoff.
+
+use std::time::{Duration, Instant};
+
+use super::pull::{Pulls, Reason, Running};
+use super::wants::{Size, Want};
+use crate::membership::Membership;
+use crate::membership::scale::gossip_time;
+use crate::membership::timer::Timer;
+use crate::node::NodeId;
+
+/// The maximum number of running pulls. Comparisons may be half of them.
+const MAX_RUNNING: usize = 16;
+/// The maximum number of running pulls that may bring large changes.
+const MAX_LARGE: usize = 4;
+/// The number of pulls that may follow each other at once, after a quiet time.
+const BURST: u32 = 8;
+/// How long a hint or a want waits for the records of its members, in multiples of `w`. Pushes can overtake records.
+const RECORD_GOSSIP_TIMES: u32 = 4;
+
+/// A pull that can start.
+#[derive(Debug)]
+struct Plan<'a> {
+    at: Instant,
+    /// `None` for large changes and for the seed, which go first.
+    urgent_at: Option<Instant>,
+    reason: Reason,
+    source: &'a NodeId,
+}
+
+impl Pulls {
+    /// Returns when a pull may start beside the running ones that `counts` accepts. `None` if `most` of them run.
+    fn start_beside(
+        &self,
+        counts: impl Fn(&Running) -> bool,
+        most: usize,
+        spacing: Duration,
+        now: Instant,
+    ) -> Option<Instant> {
+        let others = self.running.iter().filter(|running| counts(running));
+        let start = others.clone().map(|running| running.began + spacing).fold(now, Instant::max);
+        (others.count() < most).then_some(start)
+    }
+
+    /// Returns the earliest start of a pull that is not for large changes.
+    pub(super) fn next_start(&self, urgent_at: Instant, w: Duration, now: Instant) -> Instant {
+        let paid_at = |bursts: u32| self.budget.available_at(w / 3 * BURST * bursts, now);
+        let last = self.running.iter().rfind(|running| running.reason != Reason::Large);
+        let beside = last.map_or(now, |running| running.began + w / 10);
+        paid_at(1).min(paid_at(2).max(urgent_at)).max(beside)
+    }
+
+    /// Returns whether a pull that is not for large changes may bring them too.
+    pub(super) fn has_room_for_large(&self) -> bool {
+        !self.running.iter().any(|running| running.allows_large) && !self.is_full()
+    }
+}
+
+impl Membership {
+    pub(super) fn maps_gossip_time(&self) -> Duration {
+        gossip_time(&self.config, self.members.len())
+    }
+
+    pub(super) fn arm_pull(&mut self, at: Instant) {
+        self.timers.advance(&mut self.maps.pulls.timer, at, Timer::MapsPull);
+    }
+
+    /// Starts the pulls that are due, and schedules the next check.
+    pub(crate) fn pull_maps(&mut self, now: Instant) {
+        self.timers.clear(&mut self.maps.pulls.timer);
+        if self.prune_pulls(now) {
+            self.arm_pull(now + (self.maps_gossip_time() / 10).max(Duration::from_millis(1)));
+        }
+        while let Some(Plan { at, reason, source, .. }) = self.next_pull(now) {
+            if at > now {
+                return self.arm_pull(at);
+            }
+            self.start_pull(source.clone(), reason, now);
+        }
+    }
+
+    fn can_serve_maps(&self, member: &NodeId) -> bool {
+        !self.is_self(member) && self.members.get(member).is_some_and(|it| it.state().is_live())
+    }
+
+    /// Removes the hints and wants that cannot be used. Returns whether some of them still wait for a member's record.
+    fn prune_pulls(&mut self, now: Instant) -> bool {
+        let mut hints = std::mem::take(&mut self.maps.pulls.hints);
+        let mut wants = std::mem::take(&mut self.maps.pulls.wants);
+        if !self.replicates_maps() {
+            return false;
+        }
+        let max_age = self.maps_gossip_time() * RECORD_GOSSIP_TIMES;
+        hints.retain(|hint| now < hint.noted_at + max_age || self.can_serve_maps(&hint.source));
+        let mut is_waiting = hints.iter().any(|hint| !self.can_serve_maps(&hint.source));
+        wants.retain(|(member, run), want| {
+            let is_known = self.running_member(member, *run).is_some();
+            let is_new = now < want.noted_at + max_age;
+            want.sources.retain(|(source, _)| is_new || self.can_serve_maps(source));
+            is_waiting |= is_new
+                && !(is_known
+                    && want.sources.iter().all(|(source, _)| self.can_serve_maps(source)));
+            (is_known || is_new) && want.version > self.maps.store.last_version(member, *run)
+        });
+        self.maps.pulls.hints = hints;
+        self.maps.pulls.wants = wants;
+        is_waiting
+    }
+
+    fn next_pull(&self, now: Instant) -> Option<Plan<'_>> {
+        let pulls = &self.maps.pulls;
+        if pulls.running.len() >= MAX_RUNNING {
+            return None;
+        }
+        let w = self.maps_gossip_time();
+        let has_room = pulls.has_room_for_large();
+        // A member can serve a small change beside a large one. A lost host gets no more than these two pulls.
+        let is_free = |source: &NodeId, allows_large: bool| {
+            let is_same = |it: &Running| it.source == *source && it.allows_large == allows_large;
+            self.can_serve_maps(source) && !pulls.running.iter().any(is_same)
+        };
+        let large_at = pulls.start_beside(|it| it.allows_large, MAX_LARGE, w, now);
+        let wanted = pulls.wants.iter().filter_map(|((member, run), want)| {
+            let is_large = want.size != Size::Unknown;
+            let mut sources = want.sources.iter().rev().map(|(source, _)| source);
+            let source = sources.find(|source| is_free(source, is_large || has_room))?;
+            self.running_member(member, *run)?;
+            let due = self.due_time(want, now);
+            Some(match is_large {
+                true => {
+                    Plan { at: large_at?.max(due), urgent_at: None, reason: Reason::Large, source }
+                }
+                false => Plan {
+                    at: pulls.next_start(want.urgent_at, w, now).max(due),
+                    urgent_at: Some(want.urgent_at),
+                    reason: Reason::Notice,
+                    source,
+                },
+            })
+        });
+        let compare_at = pulls.start_beside(|it| it.comparison.is_some(), MAX_RUNNING / 2, w, now);
+        let hints = pulls.hints.iter().filter(|hint| is_free(&hint.source, has_room));
+        let compared = hints.filter_map(|hint| {
+            let due = pulls.backoff_until.map_or(hint.due, |until| until.max(hint.due));
+            let urgent_at = pulls.compared_at.map_or(due, |at| at.max(due)) + w;
+            let is_seed = self.maps.loading.seed.as_ref() == Some(&hint.source);
+            Some(Plan {
+                at: pulls.next_start(urgent_at, w, now).max(due).max(compare_at?),
+                urgent_at: (!is_seed).then_some(urgent_at),
+                reason: Reason::Digest,
+                source: &hint.source,
+            })
+        });
+        // Of equal plans, the oldest hint wins. So each member gets its turn.
+        wanted.chain(compared).min_by_key(|plan| (plan.at, plan.urgent_at, plan.reason))
+    }
+
+    /// Returns the number of pulls that have taken longer than `w`.
+    pub(super) fn stalled_pulls(&self, now: Instant) -> usize {
+        let w = self.maps_gossip_time();
+        self.maps.pulls.running.iter().filter(|running| running.began + w <= now).count()
+    }
+
+    /// Returns the earliest time for a further pull of one map.
+    pub(super) fn due_time(&self, want: &Want, now: Instant) -> Instant {
+        let pulls = &self.maps.pulls;
+        let running = pulls.running.iter().find(|running| Some(running.id) == want.pull);
+        let stalled_at = running.map(|running| running.began + self.maps_gossip_time());
+        let retry_at = pulls.retry_rejected_at.filter(|_| want.size == Size::Rejected);
+        stalled_at.into_iter().chain(retry_at).fold(now, Instant::max)
+    }
+}

@@ -1,0 +1,275 @@
+//! Member state beside busy writers, lost hosts and limits, in virtual time.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use memberlist::memory::{LinkConfig, MemoryNetwork, MemoryTransport};
+use memberlist::security::{KeySize, Keyring, SecretKey};
+use memberlist::{Builder, Config, Encryption, Memberlist, StateBatch, StateWatch};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::applications::{addr, builder, start};
+
+type Node = Memberlist<MemoryTransport>;
+
+const MILLISECOND: Duration = Duration::from_millis(1);
+const SECOND: Duration = Duration::from_secs(1);
+
+fn link(delay_millis: u32) -> LinkConfig {
+    LinkConfig { delay: MILLISECOND * delay_millis, ..LinkConfig::default() }
+}
+
+/// Returns a quiet cluster whose links have a delay of 1 ms. A cluster with zones also has a key and a label.
+async fn cluster(seed: u64, size: u8, zones: u8) -> (MemoryNetwork, Vec<Node>) {
+    let network = MemoryNetwork::new(seed);
+    network.set_default_link(link(1));
+    let key = SecretKey::generate(KeySize::Bits256).unwrap();
+    let mut nodes = Vec::new();
+    for number in 0..size {
+        let mut config = Config::lan(format!("n{number}"));
+        if zones > 0 {
+            config.protocol.zone = format!("z{}", number % zones);
+            config.label = "prod".to_owned();
+            config.encryption = Some(Encryption::new(Keyring::new(key.clone())));
+        }
+        nodes.push(start(&network, number, Builder::new(config)).await);
+    }
+    sleep(5 * SECOND).await;
+    (network, nodes)
+}
+
+/// Returns bytes that cannot be compressed.
+fn noise(seed: usize, len: usize) -> Vec<u8> {
+    let mut state = seed as u64;
+    let next = |_| {
+        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        (state >> 56) as u8
+    };
+    (0..len).map(next).collect()
+}
+
+/// Returns a batch of this size, in values of up to 32,000 bytes.
+fn batch(seed: usize, bytes: usize) -> StateBatch {
+    let bytes = noise(seed, bytes);
+    let values = bytes.chunks(32_000).enumerate();
+    values.fold(StateBatch::new(), |batch, (key, value)| batch.set(format!("k{key}"), value))
+}
+
+/// Rewrites this many bytes in each interval, until the node is shut down.
+fn keep_writing(node: &Node, bytes: usize, interval: Duration) {
+    let node = node.clone();
+    tokio::spawn(async move {
+        for batch in [batch(1, bytes), batch(2, bytes), batch(3, bytes)].iter().cycle() {
+            let Ok(()) = node.update_state(batch.clone()).await else { return };
+            sleep(interval).await;
+        }
+    });
+}
+
+/// Returns the time until all readers have the owner's current version.
+async fn spread(owner: &Node, readers: &[Node]) -> Duration {
+    let began = Instant::now();
+    let version = owner.member_state(owner.name()).version();
+    while readers.iter().any(|reader| reader.member_state(owner.name()).version() < version) {
+        assert!(began.elapsed() < 60 * SECOND, "the map of {} does not spread", owner.name());
+        sleep(MILLISECOND).await;
+    }
+    began.elapsed()
+}
+
+/// Lets the last node change a value several times. Returns the longest time until all nodes have it.
+async fn slowest_change(nodes: &[Node], bytes: usize, rounds: usize, pause: Duration) -> Duration {
+    let owner = &nodes[nodes.len() - 1];
+    let mut slowest = Duration::ZERO;
+    for round in 0..rounds {
+        sleep(pause).await;
+        owner.set_state("routes", noise(round, bytes)).await.unwrap();
+        slowest = slowest.max(spread(owner, nodes).await);
+    }
+    slowest
+}
+
+#[tokio::test(start_paused = true)]
+async fn busy_writers_do_not_delay_the_small_change_of_another_member() {
+    let cases = [
+        (5, 0, 1, 8, 1, 10),
+        (12, 3, 3, 8, 1, 1),
+        (5, 0, 2, 2000, 1, 1),
+        (4, 0, 2, 512_000, 300, 1),
+    ];
+    let mut delays = Vec::new();
+    for (size, zones, writers, bytes, interval, pause) in cases {
+        let (_network, nodes) = cluster(1, size, zones).await;
+        nodes[..writers].iter().for_each(|node| keep_writing(node, bytes, MILLISECOND * interval));
+        delays.push(slowest_change(&nodes, 2000, 5, SECOND * pause).await);
+        join_all(nodes.iter().map(Node::shutdown)).await;
+    }
+    assert!(delays.iter().all(|delay| *delay <= 100 * MILLISECOND), "{delays:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn lost_hosts_do_not_delay_a_change_among_the_survivors() {
+    let mut delays = Vec::new();
+    for (size, lost, bytes) in [(12, 5, 2000), (12, 5, 60_000), (24, 10, 2000)] {
+        for seed in 0..8 {
+            let (network, nodes) = cluster(seed, size, 0).await;
+            let (gone, rest) = nodes.split_at(lost);
+            for node in gone {
+                node.set_state("routes", noise(1, 2000)).await.unwrap();
+            }
+            // The notices are on their way, and the pulls will get no answer.
+            sleep(MILLISECOND).await;
+            let addrs = |nodes: &[Node]| nodes.iter().map(Node::addr).collect::<Vec<_>>();
+            network.partition(&addrs(gone), &addrs(rest));
+            sleep(SECOND).await;
+            delays.push(slowest_change(rest, bytes, 12, SECOND).await);
+            join_all(nodes.iter().map(Node::shutdown)).await;
+        }
+    }
+    assert!(delays.iter().all(|delay| *delay <= SECOND), "{delays:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_joiner_beside_busy_writers_gets_small_maps_first_and_settles_with_all() {
+    let (network, nodes) = cluster(1, 4, 0).await;
+    nodes[..2].iter().for_each(|node| keep_writing(node, 576_000, 500 * MILLISECOND));
+    nodes[2].update_state(batch(1, 960_000)).await.unwrap();
+    nodes[3].set_state("ready", "").await.unwrap();
+    sleep(SECOND).await;
+    for number in 0..4 {
+        network.set_link(addr(number), addr(4), link(20));
+        network.set_link(addr(4), addr(number), link(20));
+    }
+    let joiner = [start(&network, 4, builder(4)).await];
+    let delay = spread(&nodes[3], &joiner).await;
+    assert!(delay < 300 * MILLISECOND, "{delay:?}");
+    joiner[0].wait_until_settled(20 * SECOND).await.unwrap();
+    assert!(nodes.iter().all(|owner| !joiner[0].member_state(owner.name()).is_empty()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn concurrent_joiners_settle_only_with_the_maps_of_their_seed() {
+    let mut early = 0;
+    for seed in 0..3 {
+        let (network, nodes) = cluster(seed, 10, 0).await;
+        for node in &nodes {
+            node.update_state(batch(1, 960_000)).await.unwrap();
+        }
+        sleep(5 * SECOND).await;
+        network.set_default_link(link(20));
+        sleep(10 * SECOND).await;
+        let join = async |number: u8| {
+            sleep(50 * MILLISECOND * u32::from(number - 10)).await;
+            let node = builder(number).start(network.bind(addr(number)).unwrap()).await.unwrap();
+            node.set_state("phase", "starting").await.unwrap();
+            node.join(addr(0)).await.unwrap();
+            node.wait_until_settled(60 * SECOND).await.unwrap();
+            let is_early = nodes.iter().any(|owner| node.member_state(owner.name()).is_empty());
+            (node, is_early)
+        };
+        early +=
+            join_all((10..20).map(join)).await.iter().filter(|(_, is_early)| *is_early).count();
+    }
+    assert_eq!(early, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_above_the_total_limit_settles_and_is_unhealthy_until_the_maps_fit() {
+    let network = MemoryNetwork::new(1);
+    let mut nodes = Vec::new();
+    for number in 0..6 {
+        let mut config = Config::lan(format!("n{number}"));
+        config.protocol.max_member_state_bytes = 130_000;
+        let node = Memberlist::start(network.bind(addr(number)).unwrap(), config).await.unwrap();
+        node.update_state(batch(1, 64_000)).await.unwrap();
+        node.join(addr(0)).await.unwrap();
+        nodes.push(node);
+    }
+    sleep(20 * SECOND).await;
+    for node in &nodes {
+        node.wait_until_settled(5 * SECOND).await.unwrap();
+        let health = node.health().await.unwrap();
+        assert!(!health.is_healthy(), "{health}");
+        assert!(health.to_string().contains("`max_member_state_bytes`"), "{health}");
+    }
+    sleep(40 * SECOND).await;
+    for node in &nodes {
+        let health = node.health().await.unwrap();
+        assert!(health.to_string().contains("the maps of 2 members"), "{health}");
+    }
+    for node in &nodes[..2] {
+        node.leave(5 * SECOND).await.unwrap();
+    }
+    sleep(20 * SECOND).await;
+    for node in &nodes[2..] {
+        assert_eq!(spread(node, &nodes[2..]).await, Duration::ZERO);
+        assert!(node.health().await.unwrap().is_healthy());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_cannot_get_a_map_is_unhealthy_within_a_minute_and_settles() {
+    let (network, nodes) = cluster(1, 4, 0).await;
+    for number in 0..3 {
+        let blocked = LinkConfig { streams_ok: false, ..link(1) };
+        network.set_link(addr(number), addr(3), blocked);
+        network.set_link(addr(3), addr(number), blocked);
+    }
+    nodes[0].update_state(batch(1, 2000)).await.unwrap();
+    sleep(60 * SECOND).await;
+    let health = nodes[3].health().await.unwrap();
+    assert!(!health.is_healthy() && health.to_string().contains("the map of n0"), "{health}");
+    nodes[3].wait_until_settled(5 * SECOND).await.unwrap();
+    for node in &nodes[..3] {
+        assert!(node.health().await.unwrap().is_healthy());
+    }
+    for number in 0..3 {
+        network.set_link(addr(number), addr(3), link(1));
+        network.set_link(addr(3), addr(number), link(1));
+    }
+    spread(&nodes[0], &nodes).await;
+    assert!(nodes[3].health().await.unwrap().is_healthy());
+}
+
+async fn sees_a_value(mut watch: StateWatch) -> bool {
+    while let Ok(Some(changes)) = timeout(10 * SECOND, watch.next()).await {
+        if changes.iter().any(|change| change.value.is_some()) {
+            return true;
+        }
+    }
+    false
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leave_delivers_the_last_change_to_all_watchers() {
+    let mut missed = Vec::new();
+    let cases = [(5, 0, 1, 1), (12, 3, 2000, 1), (12, 0, 512_000, 20), (40, 0, 2000, 1)];
+    for (size, zones, bytes, delay) in cases {
+        let (network, nodes) = cluster(1, size, zones).await;
+        network.set_default_link(link(delay));
+        let watchers = nodes[1..].iter().map(|node| sees_a_value(node.watch_state("k")));
+        let write = async {
+            nodes[0].set_state("earlier", "").await.unwrap();
+            nodes[0].update_state(batch(1, bytes)).await.unwrap();
+            nodes[0].leave(10 * SECOND).await.unwrap();
+            nodes[0].shutdown().await;
+        };
+        let (seen, ()) = tokio::join!(join_all(watchers), write);
+        missed.push(seen.iter().filter(|has_seen| !**has_seen).count());
+    }
+    assert_eq!(missed, [0; 4]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lost_member_and_further_writes_do_not_make_a_leave_miss_its_timeout() {
+    for limit in [SECOND, 60 * SECOND] {
+        let (network, nodes) = cluster(1, 5, 0).await;
+        network.partition(&[addr(4)], &[0, 1, 2, 3].map(addr));
+        keep_writing(&nodes[0], 8, MILLISECOND);
+        sleep(10 * MILLISECOND).await;
+        let began = Instant::now();
+        nodes[0].leave(limit).await.unwrap();
+        assert!(began.elapsed() < limit.min(2 * SECOND), "{:?}", began.elapsed());
+        nodes[0].shutdown().await;
+    }
+}
