@@ -96,7 +96,7 @@ impl<T: Transport> Sender<'_, T> {
         let mut is_first = true;
         loop {
             let attempt = if multiplexes {
-                streams.begin(transport, shared, call, is_first).await
+                streams.attempt(transport, shared, call, is_first).await
             } else {
                 // The box keeps the larger future of the older form out of each call's future.
                 Box::pin(single::ask(&**transport, &shared.context, lanes, call)).await

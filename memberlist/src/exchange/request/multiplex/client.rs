@@ -15,8 +15,8 @@ use memberlist_transport::{ReadWrite, Transport, lock};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep};
 
+use super::entry::{Entry, Opening, Pieces, Start};
 use super::outbox::Outbox;
-use super::record::{Opening, Pieces, Record, Start};
 use super::write_batches;
 use crate::exchange::request::{
     Call, Failure, RequestError, WRONG_NODE, millis, result_of, wrong_node,
@@ -145,7 +145,7 @@ impl ClientStream {
             state.backlog -= request.payload.len();
         }
         if !state.outbox.withdraw(id) {
-            state.outbox.signal(Record::Done(id));
+            state.outbox.signal(Entry::Done(id));
             self.has_output.notify_one();
         }
         if state.requests.is_empty() {
@@ -283,23 +283,23 @@ impl ClientStream {
             let mut batch = reader.receive(context.timeout).await?;
             let state = &mut *lock(&self.state);
             while !batch.is_empty() {
-                self.handle(state, Record::read(&mut batch, context.limits.max_user_bytes)?)?;
+                self.handle(state, Entry::read(&mut batch, context.limits.max_user_bytes)?)?;
             }
         }
     }
 
-    /// Handles a record of the server. Records for requests whose callers have given up are ignored.
-    fn handle(&self, state: &mut State, record: Record) -> Result<(), StreamError> {
-        match record {
-            Record::Start(Start { id, value, payload: Some(answer), .. }) => {
+    /// Handles an entry of the server. Entries for requests whose callers have given up are ignored.
+    fn handle(&self, state: &mut State, entry: Entry) -> Result<(), StreamError> {
+        match entry {
+            Entry::Start(Start { id, value, payload: Some(answer), .. }) => {
                 self.deliver(state, id, value, answer);
             }
-            Record::Start(Start { id, value, size, payload: None }) => {
+            Entry::Start(Start { id, value, size, payload: None }) => {
                 if let Some(request) = state.requests.get_mut(&id) {
                     request.answer = Some((value, Pieces::new(size)));
                 }
             }
-            Record::Piece(id, piece) => {
+            Entry::Piece(id, piece) => {
                 let answer = state.requests.get_mut(&id).and_then(|it| it.answer.as_mut());
                 let Some((status, pieces)) = answer else { return Ok(()) };
                 let status = *status;
@@ -307,15 +307,15 @@ impl ClientStream {
                     self.deliver(state, id, status, answer);
                 }
             }
-            Record::GoOn(id) => {
+            Entry::GoOn(id) => {
                 if let Some(request) = state.requests.get(&id) {
                     state.outbox.send_in_pieces(id, request.payload.clone());
                     self.has_output.notify_one();
                 }
             }
-            Record::End(first_id) => self.end(state, first_id, |_, _| RETRY),
-            Record::Done(_) => {
-                return Err(StreamError::Malformed("a server sent a client's record"));
+            Entry::End(first_id) => self.end(state, first_id, |_, _| RETRY),
+            Entry::Done(_) => {
+                return Err(StreamError::Malformed("a server sent a client's entry"));
             }
         }
         Ok(())

@@ -9,13 +9,13 @@
 //! - A server that wants to close a stream first *ends* it: it names the first request that it has not accepted. The
 //!   client sends that request and all later ones again, on another stream.
 //!
-//! [`record`] has the bytes, and [`outbox`] their order. [`pool`] chooses a stream for each request, [`client`] runs
+//! [`entry`] has the bytes, and [`outbox`] their order. [`pool`] chooses a stream for each request, [`client`] runs
 //! that stream, and [`server`] answers it.
 
 mod client;
+mod entry;
 mod outbox;
 pub(crate) mod pool;
-mod record;
 pub(crate) mod server;
 #[cfg(test)]
 mod tests;

@@ -1,24 +1,24 @@
-//! The records that one side of a multiplexed stream has still to write, and their order.
+//! The entries that one side of a multiplexed stream has still to write, and their order.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
-use super::record::{PIECE_BYTES, Record, Start};
+use super::entry::{Entry, PIECE_BYTES, Start};
 
 /// Each batch has signals, then starts, then one piece. So a large payload and many small ones share the bandwidth.
 #[derive(Default)]
 pub(super) struct Outbox {
-    /// The records without a payload.
-    signals: VecDeque<Record>,
+    /// The entries without a payload.
+    signals: VecDeque<Entry>,
     starts: BTreeMap<u32, Start>,
     /// The unwritten rest of the payloads that travel in pieces.
     payloads: BTreeMap<u32, Bytes>,
 }
 
 impl Outbox {
-    pub(super) fn signal(&mut self, record: Record) {
-        self.signals.push_back(record);
+    pub(super) fn signal(&mut self, entry: Entry) {
+        self.signals.push_back(entry);
     }
 
     pub(super) fn start(&mut self, start: Start) {
@@ -47,13 +47,13 @@ impl Outbox {
             if start.payload.is_some() {
                 on_complete(id);
             }
-            Record::Start(start).write(&mut batch);
+            Entry::Start(start).write(&mut batch);
         }
         let first = self.payloads.first_entry();
         if let Some(mut rest) = first.filter(|rest| !self.starts.contains_key(rest.key())) {
             let id = *rest.key();
             let len = rest.get().len().min(PIECE_BYTES);
-            Record::Piece(id, rest.get_mut().split_to(len)).write(&mut batch);
+            Entry::Piece(id, rest.get_mut().split_to(len)).write(&mut batch);
             if rest.get().is_empty() {
                 rest.remove();
                 on_complete(id);

@@ -12,7 +12,7 @@ use memberlist_transport::{Transport, lock};
 use tokio::task::JoinSet;
 
 use super::client::ClientStream;
-use super::record::{Opening, PIECE_BYTES};
+use super::entry::{Opening, PIECE_BYTES};
 use crate::exchange::Shared;
 use crate::exchange::request::{Call, Failure};
 
@@ -38,7 +38,7 @@ struct State {
 impl RequestStreams {
     /// Makes one attempt of a call. `may_add_extra` is false for a repetition, since the server rejects extra streams
     /// first.
-    pub(in crate::exchange::request) async fn begin<T: Transport>(
+    pub(in crate::exchange::request) async fn attempt<T: Transport>(
         &self,
         transport: &Arc<T>,
         shared: &Arc<Shared>,

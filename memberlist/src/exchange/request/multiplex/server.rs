@@ -13,8 +13,8 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, SemaphorePermit, ones
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 
+use super::entry::{Entry, Opening, Pieces, Start};
 use super::outbox::Outbox;
-use super::record::{Opening, Pieces, Record, Start};
 use super::{MAX_KEEPALIVE_INTERVAL, write_batches};
 use crate::exchange::request::response_to;
 use crate::exchange::slots::MessageSlots;
@@ -35,7 +35,7 @@ pub(super) const SMALL_PAYLOADS_BYTES: usize = 16 << 20;
 const MAX_RESERVED_AHEAD_BYTES: usize = 2 << 20;
 /// The time without a byte after which the client's host counts as lost.
 const MAX_SILENCE: Duration = MAX_KEEPALIVE_INTERVAL.saturating_mul(3);
-/// How long an ended stream stays open for its last record while the process is out of file descriptors.
+/// How long an ended stream stays open for its last entry while the process is out of file descriptors.
 const SHORTAGE_LINGER: Duration = Duration::from_millis(10);
 
 /// The limits that all multiplexed streams of a node share.
@@ -192,14 +192,12 @@ impl Admitted<'_> {
                 self.stream.end(state);
             }
             while !batch.is_empty() {
-                match Record::read(&mut batch, context.limits.max_user_bytes)? {
-                    Record::Start(start) => self.accept(state, &mut tasks, start)?,
-                    Record::Piece(id, piece) => state.add_piece(id, &piece)?,
-                    Record::Done(id) => self.stream.remove(state, id),
-                    Record::GoOn(_) | Record::End(_) => {
-                        return Err(
-                            StreamError::Malformed("a client sent a server's record").into()
-                        );
+                match Entry::read(&mut batch, context.limits.max_user_bytes)? {
+                    Entry::Start(start) => self.accept(state, &mut tasks, start)?,
+                    Entry::Piece(id, piece) => state.add_piece(id, &piece)?,
+                    Entry::Done(id) => self.stream.remove(state, id),
+                    Entry::GoOn(_) | Entry::End(_) => {
+                        return Err(StreamError::Malformed("a client sent a server's entry").into());
                     }
                 }
             }
@@ -264,7 +262,7 @@ impl ServerStream {
     /// Accepts no further requests on this stream.
     fn end(&self, state: &mut State) {
         if !std::mem::replace(&mut state.has_ended, true) {
-            state.outbox.signal(Record::End(state.next_id));
+            state.outbox.signal(Entry::End(state.next_id));
             self.has_output.notify_one();
         }
     }
@@ -291,7 +289,7 @@ impl ServerStream {
         let (done, payload) = oneshot::channel();
         self.send_if_open(id, |request, outbox| {
             request.payload = Some((Pieces::new(size), done));
-            outbox.signal(Record::GoOn(id));
+            outbox.signal(Entry::GoOn(id));
         });
         match payload.await {
             Ok(payload) => (payload, share),
@@ -314,7 +312,7 @@ impl ServerStream {
         pending().await
     }
 
-    /// Adds records for a request, unless another thread has just removed it.
+    /// Adds entries for a request, unless another thread has just removed it.
     fn send_if_open(&self, id: u32, add: impl FnOnce(&mut Request, &mut Outbox)) {
         let State { requests, outbox, .. } = &mut *lock(&self.state);
         if let Some(request) = requests.get_mut(&id) {

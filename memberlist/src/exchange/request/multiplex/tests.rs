@@ -1,38 +1,35 @@
-//! Tests of the records and their order. `tests/tests/it/request_load.rs` tests whole nodes.
+//! Tests of the entries and their order. `tests/tests/it/request_load.rs` tests whole nodes.
 
 use bytes::Bytes;
 
+use super::entry::{Entry, Opening, PIECE_BYTES, Pieces, Start};
 use super::outbox::Outbox;
-use super::record::{Opening, PIECE_BYTES, Pieces, Record, Start};
 use crate::stream::channel::duplex::MAX_BATCH_BYTES;
 
 const MAX_SIZE: usize = 1 << 20;
 
-fn records(batch: Vec<u8>) -> Vec<Record> {
+fn entries(batch: Vec<u8>) -> Vec<Entry> {
     let mut batch = Bytes::from(batch);
-    let next = || (!batch.is_empty()).then(|| Record::read(&mut batch, MAX_SIZE).unwrap());
+    let next = || (!batch.is_empty()).then(|| Entry::read(&mut batch, MAX_SIZE).unwrap());
     std::iter::from_fn(next).collect()
 }
 
 #[test]
-fn records_have_the_documented_bytes_and_truncated_ones_are_errors() {
-    let cases: [(Record, &[u8]); 5] = [
-        (
-            Record::Start(Start::new(7, 258, &"hi".into())),
-            b"\x01\x07\0\0\0\x02\x01\0\0\x02\0\0\0hi",
-        ),
-        (Record::Piece(7, "hi".into()), b"\x02\x07\0\0\0\x02\0\0\0hi"),
-        (Record::GoOn(7), b"\x03\x07\0\0\0"),
-        (Record::Done(7), b"\x04\x07\0\0\0"),
-        (Record::End(7), b"\x05\x07\0\0\0"),
+fn entries_have_the_documented_bytes_and_truncated_ones_are_errors() {
+    let cases: [(Entry, &[u8]); 5] = [
+        (Entry::Start(Start::new(7, 258, &"hi".into())), b"\x01\x07\0\0\0\x02\x01\0\0\x02\0\0\0hi"),
+        (Entry::Piece(7, "hi".into()), b"\x02\x07\0\0\0\x02\0\0\0hi"),
+        (Entry::GoOn(7), b"\x03\x07\0\0\0"),
+        (Entry::Done(7), b"\x04\x07\0\0\0"),
+        (Entry::End(7), b"\x05\x07\0\0\0"),
     ];
-    for (record, bytes) in cases {
+    for (entry, bytes) in cases {
         let mut written = Vec::new();
-        record.write(&mut written);
+        entry.write(&mut written);
         assert_eq!(written, bytes);
-        assert_eq!(records(written), [record]);
+        assert_eq!(entries(written), [entry]);
         for len in 0..bytes.len() {
-            assert!(Record::read(&mut Bytes::from_static(&bytes[..len]), MAX_SIZE).is_err());
+            assert!(Entry::read(&mut Bytes::from_static(&bytes[..len]), MAX_SIZE).is_err());
         }
     }
 }
@@ -49,8 +46,8 @@ fn an_opening_has_the_documented_bytes() {
 #[test]
 fn sizes_above_the_limit_and_pieces_of_a_wrong_length_are_errors() {
     let mut batch = Vec::new();
-    Record::Start(Start { id: 0, value: 0, size: MAX_SIZE + 1, payload: None }).write(&mut batch);
-    assert!(Record::read(&mut batch.into(), MAX_SIZE).is_err());
+    Entry::Start(Start { id: 0, value: 0, size: MAX_SIZE + 1, payload: None }).write(&mut batch);
+    assert!(Entry::read(&mut batch.into(), MAX_SIZE).is_err());
     assert!(Pieces::new(PIECE_BYTES + 1).add(b"short").is_err());
     assert!(Pieces::new(1).add(b"long").is_err());
 }
@@ -66,8 +63,5 @@ fn small_payloads_and_a_large_one_share_each_batch() {
     let batch = outbox.next_batch(|id| complete.push(id));
     assert!(batch.len() <= MAX_BATCH_BYTES);
     assert_eq!(complete, [1, 2]);
-    assert!(matches!(
-        records(batch)[..],
-        [Record::Start(_), Record::Start(_), Record::Piece(0, _)]
-    ));
+    assert!(matches!(entries(batch)[..], [Entry::Start(_), Entry::Start(_), Entry::Piece(0, _)]));
 }

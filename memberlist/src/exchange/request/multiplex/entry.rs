@@ -1,4 +1,4 @@
-//! The bytes of a multiplexed stream: its opening, and the records in its batches.
+//! The bytes of a multiplexed stream: its opening, and the entries in its batches.
 
 use bytes::{Buf, BufMut, Bytes};
 use memberlist_protocol::NodeId;
@@ -16,7 +16,7 @@ const GO_ON: u8 = 3;
 const DONE: u8 = 4;
 const END: u8 = 5;
 
-const MALFORMED: StreamError = StreamError::Malformed("a record of a multiplexed stream");
+const MALFORMED: StreamError = StreamError::Malformed("an entry of a multiplexed stream");
 
 /// The request that opens a stream.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -47,9 +47,9 @@ impl Opening {
     }
 }
 
-/// One record. The client numbers the requests of a stream in ascending order.
+/// One entry. The client numbers the requests of a stream in ascending order.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Record {
+pub(super) enum Entry {
     /// Begins a request or its answer.
     Start(Start),
     /// The next bytes of a payload that was not in its start.
@@ -80,7 +80,7 @@ impl Start {
     }
 }
 
-impl Record {
+impl Entry {
     pub(super) fn write(&self, out: &mut Vec<u8>) {
         let (kind, id) = match *self {
             Self::Start(Start { id, .. }) => (START, id),
@@ -106,7 +106,7 @@ impl Record {
         }
     }
 
-    /// Takes the first record from a batch. A payload may have `max_size` bytes.
+    /// Takes the first entry from a batch. A payload may have `max_size` bytes.
     pub(super) fn read(batch: &mut Bytes, max_size: usize) -> Result<Self, StreamError> {
         let number = |batch: &mut Bytes| batch.try_get_u32_le().map_err(|_| MALFORMED);
         let take = |batch: &mut Bytes, len: usize| {
