@@ -82,6 +82,11 @@ pub trait Hooks: Send + Sync + 'static {
     fn safe_packet_bytes(&self) -> Option<usize> {
         None
     }
+
+    /// Returns whether [`Transport::needs_connections`] is true for any transport, so that the node uses a mesh.
+    fn needs_connections(&self) -> bool {
+        false
+    }
 }
 
 impl Hooks for () {}
@@ -278,7 +283,7 @@ impl Transport for TestTransport {
     }
 
     fn needs_connections(&self) -> bool {
-        dispatch!(&self.inner, |inner| inner.needs_connections())
+        self.hooks.needs_connections() || dispatch!(&self.inner, |inner| inner.needs_connections())
     }
 
     fn memory_process(&self) -> Option<MemoryProcess> {

@@ -1,6 +1,7 @@
 //! Requests under load and during faults, in virtual time with default settings.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
@@ -10,10 +11,13 @@ use memberlist::{
     Builder, Bytes, Config, Encryption, IncomingRequests, LeaveError, Memberlist, RequestError,
     WireFormat,
 };
-use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use memberlist_tests::keys::keyring;
+use memberlist_tests::transport::{Hooks, Inner};
+use memberlist_tests::{MAX_WAIT, TestTransport, agree};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::scenarios::requests::{copy_each_put, noise};
 
 type Node = Memberlist<MemoryTransport>;
 
@@ -23,13 +27,6 @@ fn secs(seconds: u64) -> Duration {
 
 fn addr(i: u16) -> SocketAddr {
     ([10, 0, 0, 1], 7000 + i).into()
-}
-
-/// Returns bytes that cannot be compressed.
-fn noise(seed: u64, len: usize) -> Bytes {
-    let mut bytes = vec![0; len];
-    StdRng::seed_from_u64(seed).fill_bytes(&mut bytes);
-    bytes.into()
 }
 
 async fn cluster(
@@ -311,4 +308,80 @@ async fn a_leave_reports_an_answer_without_a_receipt() {
     };
     let (_, left) = tokio::join!(nodes[1].request("n0", "stop", secs(60)), handler);
     assert_eq!(left, Err(LeaveError::AnswersUnsent { unsent: 1, timeout: secs(5) }));
+}
+
+#[tokio::test(start_paused = true)]
+async fn callers_wait_above_the_limit_of_open_requests() {
+    const LIMIT: usize = 65_536;
+    const FURTHER: usize = 100;
+    let network = MemoryNetwork::new(1);
+    let (nodes, mut queues) = cluster(&network, 3, |_| {}).await;
+    let requests = &mut queues[0];
+    let mut calls = JoinSet::new();
+    for _ in 0..LIMIT + FURTHER {
+        let node = nodes[1].clone();
+        calls.spawn(async move { node.request("n0", "work", secs(60)).await });
+    }
+    let mut open = Vec::new();
+    while let Ok(request) = timeout(Duration::from_millis(100), requests.next()).await {
+        open.push(request.unwrap());
+    }
+    assert_eq!(open.len(), LIMIT);
+
+    // The limit applies to all senders together.
+    let began = Instant::now();
+    let error = nodes[2].request("n0", "work", secs(1)).await.unwrap_err();
+    assert!(matches!(error, RequestError::NotDelivered(_)), "{error}");
+    assert_eq!(began.elapsed(), secs(1));
+    assert!(calls.try_join_next().is_none());
+
+    open.into_iter().for_each(|request| request.respond("work"));
+    echo_after(Duration::ZERO, queues.remove(0));
+    for answer in calls.join_all().await {
+        assert_eq!(answer.unwrap(), "work");
+    }
+}
+
+/// Makes nodes use the mesh on the in-memory network.
+struct Mesh;
+
+impl Hooks for Mesh {
+    fn needs_connections(&self) -> bool {
+        true
+    }
+}
+
+/// Each zone has more than 16 members, so not all of them are partners.
+#[tokio::test(start_paused = true)]
+async fn nested_requests_succeed_with_keys_label_mesh_zones_and_packet_loss() {
+    const SIZE: u16 = 36;
+    let network = MemoryNetwork::new(1);
+    let delay = Duration::from_millis(2);
+    let link = LinkConfig { delay, jitter: delay, loss: 0.05, ..LinkConfig::default() };
+    network.set_default_link(link);
+    let mut nodes = Vec::new();
+    for i in 0..SIZE {
+        let mut config = Config::lan(format!("n{i}"));
+        config.encryption = Some(Encryption::new(keyring(&[1, 2])));
+        config.label = "store".into();
+        config.protocol.zone = format!("zone-{}", i % 2);
+        let (builder, requests) = Builder::new(config).requests();
+        let transport = Inner::Memory(network.bind(addr(i)).unwrap());
+        let node = builder.start(TestTransport::new(transport, Arc::new(Mesh))).await.unwrap();
+        // Two members of different zones are each other's replicas.
+        tokio::spawn(copy_each_put(node.clone(), format!("n{}", i ^ 1), requests));
+        if i > 0 {
+            node.join(addr(0)).await.unwrap();
+        }
+        nodes.push(node);
+    }
+    agree(&nodes.iter().collect::<Vec<_>>()).await;
+    // Each member calls each one, in waves that span several probe intervals.
+    let puts = (0..SIZE * SIZE).map(async |call| {
+        sleep(secs((call % 5).into())).await;
+        let receiver = format!("n{}", call / SIZE);
+        let answer = nodes[usize::from(call % SIZE)].request(&receiver, "put", MAX_WAIT).await;
+        assert_eq!(answer.unwrap(), "stored");
+    });
+    join_all(puts).await;
 }

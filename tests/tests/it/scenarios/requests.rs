@@ -3,14 +3,66 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use memberlist::{Builder, Bytes, Config, IncomingRequests, RequestError};
-use memberlist_tests::cluster::addrs;
-use memberlist_tests::wait::{MAX_WAIT, agree, within};
+use memberlist::{
+    Builder, Bytes, Config, IncomingRequest, IncomingRequests, NodeState, RequestError,
+};
+use memberlist_tests::cluster::{addrs, until_state};
+use memberlist_tests::wait::{MAX_WAIT, agree, until, within};
 use memberlist_tests::{Cluster, Setup, TestNode, quick};
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+use tokio::task::JoinSet;
+
+/// A timeout that never expires before a test has failed.
+const LONG_TIMEOUT: Duration = MAX_WAIT.saturating_mul(10);
+
+/// Returns bytes that cannot be compressed.
+pub(crate) fn noise(seed: u64, len: usize) -> Bytes {
+    let mut bytes = vec![0; len];
+    StdRng::seed_from_u64(seed).fill_bytes(&mut bytes);
+    bytes.into()
+}
 
 async fn node_with_requests(cluster: &Cluster, config: Config) -> (TestNode, IncomingRequests) {
     let (builder, requests) = Builder::new(config).requests();
     (cluster.start(builder).await, requests)
+}
+
+/// Starts the sender `a` and the receiver `b`, and joins them.
+async fn sender_and_receiver(
+    cluster: &Cluster,
+    config: impl Fn(&str) -> Config,
+) -> (TestNode, TestNode, IncomingRequests) {
+    let a = cluster.start(Builder::new(config("a"))).await;
+    let (b, requests) = node_with_requests(cluster, config("b")).await;
+    a.join(b.addr()).await.unwrap();
+    agree(&[&a, &b]).await;
+    (a, b, requests)
+}
+
+fn lan(name: &str) -> Config {
+    Config::lan(name)
+}
+
+/// Sends each payload to `b`, from a task of its own.
+fn spawn_requests(
+    sender: &TestNode,
+    payloads: impl IntoIterator<Item = Bytes>,
+) -> JoinSet<Result<Bytes, RequestError>> {
+    let call = |payload| {
+        let sender = sender.clone();
+        async move { sender.request("b", payload, LONG_TIMEOUT).await }
+    };
+    payloads.into_iter().map(call).collect()
+}
+
+/// Reads this number of requests, and answers none.
+async fn take(requests: &mut IncomingRequests, count: usize) -> Vec<IncomingRequest> {
+    let mut taken = Vec::new();
+    while taken.len() < count {
+        taken.push(within("the next request", requests.next()).await.unwrap());
+    }
+    taken
 }
 
 /// Answers each request with the sender's name and the payload, from the loop that reads the queue.
@@ -102,24 +154,26 @@ pub(crate) async fn requests_fail_during_a_partition_and_succeed_after_it(setup:
     assert_eq!(a.request("b", "!", MAX_WAIT).await.unwrap(), "a!");
 }
 
-/// Each member copies a `put` to the other one before it answers.
+/// Answers each request with `stored`. Before that, it sends a `put` as a `copy` to the member `replica`.
+pub(crate) async fn copy_each_put(node: TestNode, replica: String, mut requests: IncomingRequests) {
+    while let Some(request) = requests.next().await {
+        let node = node.clone();
+        let replica = replica.clone();
+        tokio::spawn(async move {
+            if request.payload == "put" {
+                node.request(&replica, "copy", MAX_WAIT).await.unwrap();
+            }
+            request.respond("stored");
+        });
+    }
+}
+
 pub(crate) async fn a_thousand_nested_requests_each_way_succeed(setup: Setup) {
     let cluster = Cluster::new(setup);
     let mut nodes = Vec::new();
     for (name, other) in [("a", "b"), ("b", "a")] {
-        let (node, mut requests) = node_with_requests(&cluster, Config::lan(name)).await;
-        let handle = node.clone();
-        tokio::spawn(async move {
-            while let Some(request) = requests.next().await {
-                let node = handle.clone();
-                tokio::spawn(async move {
-                    if request.payload == "put" {
-                        node.request(other, "copy", MAX_WAIT).await.unwrap();
-                    }
-                    request.respond("stored");
-                });
-            }
-        });
+        let (node, requests) = node_with_requests(&cluster, Config::lan(name)).await;
+        tokio::spawn(copy_each_put(node.clone(), other.to_owned(), requests));
         nodes.push(node);
     }
     nodes[0].join(nodes[1].addr()).await.unwrap();
@@ -127,5 +181,127 @@ pub(crate) async fn a_thousand_nested_requests_each_way_succeed(setup: Setup) {
     let put = |call: usize| nodes[call % 2].request(nodes[1 - call % 2].name(), "put", MAX_WAIT);
     for answer in join_all((0..2000).map(put)).await {
         assert_eq!(answer.unwrap(), "stored");
+    }
+}
+
+pub(crate) async fn unanswered_requests_hold_up_no_request_and_no_message(setup: Setup) {
+    let cluster = Cluster::new(setup);
+    let (a, _b, mut requests) = sender_and_receiver(&cluster, lan).await;
+    // Every tenth payload travels in pieces.
+    let payloads = (0..100).map(|call| noise(call, if call % 10 == 0 { 100_000 } else { 4 }));
+    let mut slow = spawn_requests(&a, payloads);
+    let unanswered = take(&mut requests, slow.len()).await;
+
+    tokio::spawn(echo(requests));
+    assert_eq!(a.request("b", "fast", MAX_WAIT).await.unwrap(), "afast");
+    within("the message", a.send_reliable("b", "note")).await.unwrap();
+
+    assert!(slow.try_join_next().is_none());
+    unanswered.into_iter().for_each(|request| request.respond("late"));
+    for answer in within("the late answers", slow.join_all()).await {
+        assert_eq!(answer.unwrap(), "late");
+    }
+}
+
+/// The receiver has streams for half of the senders, and answers only after it has rejected a stream.
+pub(crate) async fn senders_wait_for_a_receiver_at_its_limit_of_streams(setup: Setup) {
+    let cluster = Cluster::new(setup);
+    let mut config = lan("b");
+    config.max_inbound_streams = 4;
+    let (b, requests) = node_with_requests(&cluster, config).await;
+    let mut senders = Vec::new();
+    for number in 0..8 {
+        let sender = cluster.start(Builder::new(lan(&format!("a{number}")))).await;
+        sender.join(b.addr()).await.unwrap();
+        senders.push(sender);
+    }
+    let rejected_before = b.drops().streams;
+    let calls = join_all((0..400).map(async |call: usize| {
+        let sender = &senders[call % senders.len()];
+        let answer = sender.request("b", call.to_string(), MAX_WAIT).await;
+        assert_eq!(answer.unwrap(), format!("{}{call}", sender.name()));
+    }));
+    tokio::join!(calls, async {
+        until("a stream is rejected", || b.drops().streams > rejected_before).await;
+        tokio::spawn(echo(requests));
+    });
+}
+
+/// Repeats a request to `b` with growing timeouts, until it expires after it was sent.
+async fn send_and_let_expire(sender: &TestNode, payload: Bytes) {
+    let mut timeout = Duration::from_millis(250);
+    loop {
+        match sender.request("b", payload.clone(), timeout).await {
+            Err(RequestError::Timeout(_)) => return,
+            Err(RequestError::NotDelivered(_)) if timeout < MAX_WAIT => timeout *= 2,
+            other => panic!("{} bytes with a timeout of {timeout:?}: {other:?}", payload.len()),
+        }
+    }
+}
+
+/// The application never reads its queue. A large payload is only sent when the receiver has memory for it.
+pub(crate) async fn expired_requests_free_their_memory(setup: Setup) {
+    const LIMIT_BYTES: usize = 40 << 20;
+    let cluster = Cluster::new(setup);
+    let config = |name: &str| {
+        let mut config = lan(name);
+        config.max_buffered_stream_bytes = LIMIT_BYTES;
+        config
+    };
+    let (a, b, _unread_queue) = sender_and_receiver(&cluster, config).await;
+    let half = Bytes::from(vec![7; LIMIT_BYTES / 2 - 1024]);
+    tokio::join!(send_and_let_expire(&a, half.clone()), send_and_let_expire(&a, half));
+    send_and_let_expire(&a, noise(0, 100_000)).await;
+
+    for key in 0..16 {
+        a.set_state(key.to_string(), noise(key, 32_000)).await.unwrap();
+    }
+    let version_at = |node: &TestNode| node.member_state("a").version();
+    until("the receiver has the sender's state", || version_at(&b) == version_at(&a)).await;
+}
+
+pub(crate) async fn a_handler_sees_that_its_sender_has_given_up(setup: Setup) {
+    let cluster = Cluster::new(setup);
+    let (a, _b, mut requests) = sender_and_receiver(&cluster, lan).await;
+    let call = spawn_requests(&a, ["work".into()]);
+    let dropped = take(&mut requests, 1).await.remove(0);
+    assert!(dropped.is_awaited());
+    drop(call);
+    until("the dropped request is not awaited", || !dropped.is_awaited()).await;
+
+    // On a busy machine, a request can expire before the handler reads it.
+    tokio::spawn(async move {
+        loop {
+            send_and_let_expire(&a, "work".into()).await;
+        }
+    });
+    let expired = take(&mut requests, 1).await.remove(0);
+    until("the expired request is not awaited", || !expired.is_awaited()).await;
+}
+
+pub(crate) async fn a_leave_delivers_the_last_answer(setup: Setup) {
+    for len in [4, 2 << 20] {
+        let cluster = Cluster::new(setup);
+        let (a, b, mut requests) = sender_and_receiver(&cluster, lan).await;
+        let last = noise(0, len);
+        let (answer, ()) = tokio::join!(a.request("b", "stop", MAX_WAIT), async {
+            take(&mut requests, 1).await.remove(0).respond(last.clone());
+            b.leave(MAX_WAIT).await.unwrap();
+            b.shutdown().await;
+        });
+        assert!(answer.unwrap() == last, "{len} bytes");
+    }
+}
+
+/// The partition leaves open streams intact, so only the member's death can end the accepted requests.
+pub(crate) async fn requests_end_when_their_member_is_declared_dead(setup: Setup) {
+    let cluster = Cluster::new(setup);
+    let (a, b, mut requests) = sender_and_receiver(&cluster, quick).await;
+    let calls = spawn_requests(&a, vec!["work".into(); 100]);
+    let _unanswered = take(&mut requests, calls.len()).await;
+    cluster.rules().partition(&addrs(&[&a]), &addrs(&[&b]));
+    until_state(&[&a], "b", NodeState::Dead).await;
+    for result in within("the end of the requests", calls.join_all()).await {
+        assert!(matches!(result, Err(RequestError::Interrupted(_))), "{result:?}");
     }
 }
