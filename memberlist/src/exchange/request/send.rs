@@ -151,3 +151,97 @@ async fn check_format(shared: &Shared, peer: &Peer) -> Result<(), RequestError> 
         Dialect::Hashicorp => Err(RequestError::NoHandler),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::AtomicUsize;
+
+    use futures_util::future::join_all;
+    use memberlist_protocol::wire::stream::StreamItem;
+    use memberlist_protocol::wire::topics;
+    use memberlist_protocol::{Extensions, Node, Versions};
+    use memberlist_transport::memory::{LinkConfig, MemoryNetwork, MemoryTransport};
+
+    use super::*;
+    use crate::events::view::tests::member;
+    use crate::events::{Event, Notice};
+    use crate::exchange::request::Handler;
+    use crate::stream::channel::Channel;
+    use crate::stream::refused::UNKNOWN_TOPIC;
+
+    /// Serves streams as release 0.1.2 does, and returns each payload. Counts the rejected multiplexed streams.
+    fn spawn_older_member(transport: MemoryTransport) -> Arc<AtomicUsize> {
+        let (handler, mut requests) = Handler::new(1);
+        tokio::spawn(async move {
+            while let Some(request) = requests.next().await {
+                let answer = request.payload.clone();
+                request.respond(answer);
+            }
+        });
+        let shared = Arc::new(Shared { handler, ..Shared::testing("b", ()) });
+        let rejected = Arc::new(AtomicUsize::new(0));
+        let counter = Arc::clone(&rejected);
+        tokio::spawn(async move {
+            while let Ok((stream, source)) = transport.accept_stream().await {
+                let shared = Arc::clone(&shared);
+                let counter = Arc::clone(&counter);
+                tokio::spawn(async move {
+                    let mut channel = Channel::accepted(stream, shared.context.clone());
+                    let Ok(StreamItem::Request { topic, body }) = channel.receive().await else {
+                        return;
+                    };
+                    if topic == topics::REQUEST {
+                        let peer = source.addr.into();
+                        single::serve(&mut channel, &shared, &peer, body, false).await.unwrap();
+                    } else {
+                        counter.fetch_add(1, Relaxed);
+                        channel.send_error(&format!("{UNKNOWN_TOPIC}{topic}")).await.unwrap();
+                        channel.finish().await.unwrap();
+                    }
+                });
+            }
+        });
+        rejected
+    }
+
+    /// Sends a request every 2 ms to an older member with these extensions. Returns the number of rejected streams.
+    async fn ask_older_member(extensions: Extensions) -> usize {
+        let network = MemoryNetwork::new(1);
+        let delay = Duration::from_millis(5);
+        network.set_default_link(LinkConfig { delay, ..LinkConfig::default() });
+        let transport = &Arc::new(network.bind(([10, 0, 0, 1], 7946).into()).unwrap());
+        let addr = ([10, 0, 0, 2], 7946).into();
+        let rejected = spawn_older_member(network.bind(addr).unwrap());
+
+        let mut node = Node::new("b".parse().unwrap(), addr, Bytes::new(), Versions::default());
+        node.extensions = extensions;
+        let mut member = member("b");
+        member.node = Arc::new(node);
+        let shared = &Arc::new(Shared::testing("a", ()));
+        shared.hub.publish(Notice::Event(Event::Joined(member)));
+        let sender =
+            Sender { transport, shared, streams: &RequestStreams::default(), lanes: &Lanes::new() };
+        // This leaves time for a few dials, but not for a long backoff.
+        let timeout = delay * 20;
+        join_all((0..200).map(async |call| {
+            sleep(Duration::from_millis(2) * call).await;
+            let answer = sender.send("b", call.to_string().into(), timeout).await;
+            assert_eq!(answer.unwrap(), call.to_string());
+        }))
+        .await;
+        rejected.load(Relaxed)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_member_without_the_capability_gets_the_older_form_at_once() {
+        // Kind 1 is the set of capabilities.
+        let capabilities = [1 << Capability::KeepsExtensions as u8];
+        let extensions = Extensions::new([(1, &capabilities[..])]).unwrap();
+        assert_eq!(ask_older_member(extensions).await, 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_member_that_rejects_the_topic_gets_the_older_form() {
+        assert!(ask_older_member(Extensions::default()).await > 0);
+    }
+}

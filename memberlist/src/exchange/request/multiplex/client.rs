@@ -212,7 +212,9 @@ impl ClientStream {
             () = abandoned => return None,
         };
         // A request that began during the dial gets a dial of its own. Requests on an extra stream move to another one.
-        let is_affected = |id| id < first_later_id && !opening.is_extra;
+        // But each further dial would find the same release.
+        let is_unsupported = matches!(failure, Failure::Unsupported);
+        let is_affected = |id| is_unsupported || (id < first_later_id && !opening.is_extra);
         let failure = |id, _: &Request| if is_affected(id) { failure.clone() } else { RETRY };
         self.end(&mut lock(&self.state), 0, failure);
         None
