@@ -11,7 +11,7 @@ use memberlist_protocol::{NodeId, Peer};
 use memberlist_transport::{ReadWrite, descriptors, lock};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, SemaphorePermit, oneshot};
 use tokio::task::{AbortHandle, JoinSet};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::entry::{Entry, Opening, Pieces, Start};
 use super::outbox::Outbox;
@@ -78,13 +78,15 @@ struct State {
     has_ended: bool,
     /// A request is open until the client is done with it, or its time is over.
     requests: BTreeMap<u32, Request>,
+    /// The payloads that the server has asked for: their first pieces, and the way to each request's task.
+    incomplete: BTreeMap<u32, (Pieces, oneshot::Sender<Bytes>)>,
+    /// The time since which the server waits for the next piece. It has no meaning while `incomplete` is empty.
+    awaits_piece_since: Option<Instant>,
     outbox: Outbox,
 }
 
 struct Request {
     task: AbortHandle,
-    /// The first pieces of the payload, and the way to the request's task.
-    payload: Option<(Pieces, oneshot::Sender<Bytes>)>,
     _place: OwnedSemaphorePermit,
 }
 
@@ -201,6 +203,10 @@ impl Admitted<'_> {
                     }
                 }
             }
+            // Keepalives alone must not hold reserved memory until the timeout that the client has chosen.
+            if state.is_piece_overdue(context.timeout) {
+                return Err(ChannelError::Stalled(context.timeout));
+            }
         }
     }
 
@@ -238,7 +244,7 @@ impl Admitted<'_> {
             let _expired = timeout(within, answering).await;
             stream.remove(&mut lock(&stream.state), id);
         });
-        state.requests.insert(id, Request { task, payload: None, _place: place });
+        state.requests.insert(id, Request { task, _place: place });
         Ok(())
     }
 }
@@ -246,15 +252,25 @@ impl Admitted<'_> {
 impl State {
     /// Adds a piece to its request. The piece of an expired request is ignored.
     fn add_piece(&mut self, id: u32, piece: &[u8]) -> Result<(), StreamError> {
-        let Some(request) = self.requests.get_mut(&id) else { return Ok(()) };
+        if !self.requests.contains_key(&id) {
+            return Ok(());
+        }
         let unasked = StreamError::Malformed("a piece of a payload came without a request for it");
-        let (mut pieces, done) = request.payload.take().ok_or(unasked)?;
+        let (mut pieces, done) = self.incomplete.remove(&id).ok_or(unasked)?;
+        self.awaits_piece_since = Some(Instant::now());
         match pieces.add(piece)? {
             // An error means that the request has just expired.
             Some(payload) => drop(done.send(payload)),
-            None => request.payload = Some((pieces, done)),
+            None => drop(self.incomplete.insert(id, (pieces, done))),
         }
         Ok(())
+    }
+
+    /// Returns whether the client owes a piece for longer than `limit`. Payloads wait for each other, so a piece of any
+    /// payload is progress.
+    fn is_piece_overdue(&self, limit: Duration) -> bool {
+        !self.incomplete.is_empty()
+            && self.awaits_piece_since.is_some_and(|it| it.elapsed() > limit)
     }
 }
 
@@ -270,6 +286,7 @@ impl ServerStream {
     fn remove(&self, state: &mut State, id: u32) {
         let Some(request) = state.requests.remove(&id) else { return };
         request.task.abort();
+        state.incomplete.remove(&id);
         state.outbox.withdraw(id);
         if state.requests.is_empty() {
             self.is_unused.notify_one();
@@ -287,9 +304,12 @@ impl ServerStream {
             (self.shared.context.application_memory.reserve(size).await, ahead)
         };
         let (done, payload) = oneshot::channel();
-        self.send_if_open(id, |request, outbox| {
-            request.payload = Some((Pieces::new(size), done));
-            outbox.signal(Entry::GoOn(id));
+        self.send_if_open(id, |state| {
+            if state.incomplete.is_empty() {
+                state.awaits_piece_since = Some(Instant::now());
+            }
+            state.incomplete.insert(id, (Pieces::new(size), done));
+            state.outbox.signal(Entry::GoOn(id));
         });
         match payload.await {
             Ok(payload) => (payload, share),
@@ -302,7 +322,7 @@ impl ServerStream {
         let limit = self.shared.context.limits.max_user_bytes;
         let result = self.shared.handler.ask(self.origin.clone(), payload, share, limit).await;
         let (status, body) = response_to(&result);
-        self.send_if_open(id, |_, outbox| {
+        self.send_if_open(id, |State { outbox, .. }| {
             let start = Start::new(id, status.into(), &body);
             if start.payload.is_none() {
                 outbox.send_in_pieces(id, body);
@@ -313,10 +333,10 @@ impl ServerStream {
     }
 
     /// Adds entries for a request, unless another thread has just removed it.
-    fn send_if_open(&self, id: u32, add: impl FnOnce(&mut Request, &mut Outbox)) {
-        let State { requests, outbox, .. } = &mut *lock(&self.state);
-        if let Some(request) = requests.get_mut(&id) {
-            add(request, outbox);
+    fn send_if_open(&self, id: u32, add: impl FnOnce(&mut State)) {
+        let state = &mut *lock(&self.state);
+        if state.requests.contains_key(&id) {
+            add(state);
             self.has_output.notify_one();
         }
     }

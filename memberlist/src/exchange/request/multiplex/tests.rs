@@ -1,10 +1,21 @@
-//! Tests of the entries and their order. `tests/tests/it/request_load.rs` tests whole nodes.
+//! Tests of the entries, their order, and clients that are slow. `tests/tests/it/request_load.rs` tests whole nodes.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
 
 use bytes::Bytes;
+use memberlist_protocol::wire::stream::{MessageFrames, StreamItem};
+use memberlist_protocol::wire::{Dialect, topics};
+use tokio::io::{DuplexStream, duplex};
+use tokio::time::sleep;
 
 use super::entry::{Entry, Opening, PIECE_BYTES, Pieces, Start};
 use super::outbox::Outbox;
-use crate::stream::channel::duplex::MAX_BATCH_BYTES;
+use super::server::RequestServer;
+use crate::exchange::Shared;
+use crate::exchange::request::{Handler, IncomingRequests};
+use crate::stream::channel::Channel;
+use crate::stream::channel::duplex::{BatchWriter, MAX_BATCH_BYTES};
 
 const MAX_SIZE: usize = 1 << 20;
 
@@ -64,4 +75,92 @@ fn small_payloads_and_a_large_one_share_each_batch() {
     assert!(batch.len() <= MAX_BATCH_BYTES);
     assert_eq!(complete, [1, 2]);
     assert!(matches!(entries(batch)[..], [Entry::Start(_), Entry::Start(_), Entry::Piece(0, _)]));
+}
+
+/// A client that writes chosen entries to a server, and ignores the server's entries.
+struct ScriptedClient {
+    server: Arc<Shared>,
+    requests: IncomingRequests,
+    writer: BatchWriter<DuplexStream>,
+}
+
+impl ScriptedClient {
+    async fn connect() -> Self {
+        let (handler, requests) = Handler::new(8);
+        let server = Arc::new(Shared { handler, ..Shared::testing("b", ()) });
+        let (near, far) = duplex(1 << 20);
+        let limits = RequestServer::new(Arc::clone(&server), 4);
+        let mut accepted = Channel::accepted(far, server.context.clone());
+        tokio::spawn(async move {
+            let Ok(StreamItem::Request { body, .. }) = accepted.receive().await else {
+                panic!("the stream does not begin with a request");
+            };
+            let peer = SocketAddr::from(([10, 0, 0, 1], 7946)).into();
+            limits.admit(&body, &peer).ok().unwrap().serve(accepted).await;
+        });
+        let to = server.context.own.clone();
+        let opening = Opening { is_extra: false, from: "a".parse().unwrap(), to };
+        let mut channel = Channel::dialled(near, server.context.clone(), Dialect::Native, None);
+        channel.call(MessageFrames::request(topics::MULTIPLEX, opening.encode())).await.unwrap();
+        Self { server, requests, writer: channel.split().1 }
+    }
+
+    /// Sends a batch, and waits for a third of the stream timeout. Returns whether the stream was open.
+    async fn send(&mut self, entries: &[Entry]) -> bool {
+        let mut batch = Vec::new();
+        entries.iter().for_each(|entry| entry.write(&mut batch));
+        let is_open = self.writer.send(batch.into()).await.is_ok();
+        sleep(self.server.context.timeout / 3).await;
+        is_open
+    }
+
+    fn free_bytes(&self) -> usize {
+        self.server.context.application_memory.available() * 1024
+    }
+}
+
+fn large_start(id: u32, pieces: usize) -> Entry {
+    Entry::Start(Start { id, value: u32::MAX, size: pieces * PIECE_BYTES, payload: None })
+}
+
+fn piece(id: u32) -> Entry {
+    Entry::Piece(id, vec![7; PIECE_BYTES].into())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_that_withholds_a_payload_loses_its_memory() {
+    // A keepalive, and a piece for no request.
+    for filler in [vec![], vec![piece(9)]] {
+        let mut client = ScriptedClient::connect().await;
+        let all = client.free_bytes();
+        client.send(&[large_start(0, 4)]).await;
+        client.send(&[piece(0)]).await;
+        client.send(&filler).await;
+        assert_eq!(client.free_bytes(), all - 4 * PIECE_BYTES);
+        for _ in 0..3 {
+            client.send(&filler).await;
+        }
+        assert_eq!(client.free_bytes(), all);
+        assert!(!client.send(&[]).await);
+    }
+}
+
+/// The second payload waits behind the first one for longer than the stream timeout.
+#[tokio::test(start_paused = true)]
+async fn a_slow_client_keeps_its_stream_while_pieces_arrive() {
+    let mut client = ScriptedClient::connect().await;
+    // The second round shows that the time without an incomplete payload does not count.
+    for ids in [[0, 1], [2, 3]] {
+        client.send(&ids.map(|id| large_start(id, 4))).await;
+        for id in ids {
+            for _ in 0..4 {
+                assert!(client.send(&[]).await);
+                assert!(client.send(&[piece(id)]).await);
+            }
+            assert_eq!(client.requests.next().await.unwrap().payload.len(), 4 * PIECE_BYTES);
+        }
+        for _ in 0..6 {
+            assert!(client.send(&[]).await);
+        }
+    }
 }
