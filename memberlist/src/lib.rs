@@ -96,6 +96,9 @@ pub use events::state_watch::{StateChange, StateWatch};
 pub use events::subscription::Subscription;
 pub use exchange::reliable::MessageId;
 pub use exchange::reliable::inbox::Messages;
+#[cfg(any(test, feature = "fuzzing"))]
+#[doc(hidden)]
+pub use exchange::request::multiplex::fuzzing;
 pub use exchange::request::{IncomingRequest, IncomingRequests, RequestError};
 pub use handle::Memberlist;
 pub use handle::builder::Builder;

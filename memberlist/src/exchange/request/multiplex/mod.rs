@@ -14,6 +14,8 @@
 
 mod client;
 mod entry;
+#[cfg(any(test, feature = "fuzzing"))]
+pub mod fuzzing;
 mod outbox;
 pub(crate) mod pool;
 pub(crate) mod server;
