@@ -275,6 +275,10 @@ impl Diagnostics {
         self.history.last_packet = Some(now);
     }
 
+    pub(crate) fn last_packet(&self) -> Option<Instant> {
+        self.history.last_packet
+    }
+
     /// Stores the time of an ack that no running probe waits for, if it answers a probe that has ended.
     pub(crate) fn note_late_ack(&mut self, from: &Peer, sequence: u32, now: Instant) {
         let mut notes = self.history.probes.iter_mut().rev();

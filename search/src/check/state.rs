@@ -17,9 +17,13 @@ const SMALL_CHANGE_LIMIT: Duration = Duration::from_secs(1);
 /// The size of a map that fits a packet with all settings.
 const PACKET_BYTES: usize = 1200;
 
-/// For each outdated copy: the version that it lacks, and since when.
 #[derive(Default)]
-pub(super) struct Lags(RefCell<BTreeMap<Pair, (u64, Duration)>>);
+pub(super) struct Lags {
+    /// For each outdated copy: the version that it lacks, and since when.
+    copies: RefCell<BTreeMap<Pair, (u64, Duration)>>,
+    /// For each process: when its map last exceeded a packet.
+    large_at: RefCell<BTreeMap<usize, Duration>>,
+}
 
 /// Returns the version of the owner's map at this node. It is 0 for no map, or the map of an earlier process.
 fn version_at(node: &Node, owner: &Process) -> u64 {
@@ -29,10 +33,13 @@ fn version_at(node: &Node, owner: &Process) -> u64 {
 }
 
 pub(super) fn check(sample: &Sample<'_>) {
-    let lags = &sample.world.checks.state.0;
+    let Lags { copies: lags, large_at } = &sample.world.checks.state;
     let earlier = lags.take();
     for owner in sample.views.iter().filter(|view| !view.has_twin) {
         let current = version_at(&owner.node, &owner.process);
+        if owner.node.member_state(&owner.process.name).size() > PACKET_BYTES {
+            large_at.borrow_mut().insert(owner.process.id, sample.now);
+        }
         for reader in sample.views.iter().filter(|view| !view.has_twin && view.lists(owner)) {
             let version = version_at(&reader.node, &owner.process);
             if version >= current {
@@ -72,7 +79,8 @@ fn check_lag(sample: &Sample<'_>, reader: &View, owner: &View, lacked: u64, sinc
 fn can_travel(sample: &Sample<'_>, reader: &View, owner: &View, since: Duration) -> bool {
     let (from, to) = (&*owner.process, &*reader.process);
     let running = sample.views.iter().map(|view| view.process.slot).collect();
-    let fits_packet = owner.node.member_state(&from.name).size() <= PACKET_BYTES;
+    let large_at = sample.world.checks.state.large_at.borrow();
+    let fits_packet = large_at.get(&from.id).is_none_or(|at| *at < since);
     let period = since..=sample.now;
     sample.members_since(to, from, since) >= Reach::Half
         && (fits_packet

@@ -193,7 +193,7 @@ impl Scenario {
         let mut reached = vec![a];
         while let Some(next) = others.iter().chain([b]).find(|slot| {
             !reached.contains(slot)
-                && reached.iter().any(|&it| passes(it, *slot) || passes(*slot, it))
+                && reached.iter().any(|&it| passes(it, *slot) && passes(*slot, it))
         }) {
             reached.push(next);
         }

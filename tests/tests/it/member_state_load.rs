@@ -231,6 +231,38 @@ async fn a_node_that_cannot_get_a_map_is_unhealthy_within_a_minute_and_settles()
     assert!(nodes[3].health().await.unwrap().is_healthy());
 }
 
+#[tokio::test(start_paused = true)]
+async fn all_nodes_behind_a_firewall_for_streams_report_a_missing_map() {
+    let (network, nodes) = cluster(1, 30, 0).await;
+    for (near, far) in (0..4).flat_map(|near| (4..30).map(move |far| (near, far))) {
+        network.set_link(addr(near), addr(far), LinkConfig { streams_ok: false, ..link(1) });
+    }
+    nodes[0].update_state(batch(1, 2000)).await.unwrap();
+    sleep(60 * SECOND).await;
+    for (number, node) in nodes.iter().enumerate() {
+        let health = node.health().await.unwrap();
+        assert_eq!(
+            health.to_string().contains("the map of n0"),
+            number >= 4,
+            "n{number}: {health}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_change_spreads_over_streams_alone_while_half_of_the_members_are_cut_off() {
+    let (network, nodes) = cluster(1, 28, 2).await;
+    let near: Vec<_> = nodes.iter().step_by(2).cloned().collect();
+    near[0].set_state("ready", "").await.unwrap();
+    spread(&near[0], &nodes).await;
+    for (from, to) in (0..28).flat_map(|from| (0..28).map(move |to| (from, to))) {
+        let link = LinkConfig { packets_ok: false, streams_ok: from % 2 == to % 2, ..link(1) };
+        network.set_link(addr(from), addr(to), link);
+    }
+    let delay = slowest_change(&near, 2000, 2, 20 * SECOND).await;
+    assert!(delay < 20 * SECOND, "{delay:?}");
+}
+
 async fn sees_a_value(mut watch: StateWatch) -> bool {
     while let Ok(Some(changes)) = timeout(10 * SECOND, watch.next()).await {
         if changes.iter().any(|change| change.value.is_some()) {

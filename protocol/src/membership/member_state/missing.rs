@@ -9,12 +9,16 @@ use super::wants::{Size, Want};
 use crate::membership::Membership;
 use crate::node::{NodeId, NodeState};
 use crate::observe::Finding;
+use crate::run_id::RunId;
+use crate::wire::member_state::{Compare, Head};
 
 /// A joiner waits for this many comparisons beside the one with its seed. They start without a delay.
 const FIRST_COMPARISONS: u32 = 3;
 /// After this time without progress, a node settles without the missing maps, and reports them. The time is half of a
 /// minute, because a node may find a difference only with a later ping.
 const MAX_WAIT: Duration = Duration::from_secs(30);
+/// After this number of gossip times, a node shows other members which versions it lacks.
+const SHOWN_AFTER: u32 = 10;
 
 /// The progress of the loading after the last join.
 #[derive(Debug, Default)]
@@ -56,30 +60,53 @@ impl Membership {
     }
 
     /// Returns the wants for the maps of live members.
-    fn missing_maps(&self) -> impl Iterator<Item = (&NodeId, &Want)> {
-        let wants = self.maps.pulls.wants.iter().filter(|((member, run), want)| {
+    fn missing_maps(&self) -> impl Iterator<Item = (&(NodeId, RunId), &Want)> {
+        self.maps.pulls.wants.iter().filter(|((member, run), want)| {
             self.replicates_maps()
                 && self.running_member(member, *run).is_some()
                 && want.version > self.maps.store.last_version(member, *run)
-        });
-        wants.map(|((member, _), want)| (member, want))
+        })
+    }
+
+    /// Sends a random member notices of the versions that do not arrive.
+    ///
+    /// Nodes that lack the same map have equal digests, and gossip forwards only what has arrived. So without these
+    /// notices, most nodes behind a firewall would not report the map.
+    pub(super) fn show_missing_maps(&mut self) {
+        if self.maps.pulls.wants.is_empty() {
+            return;
+        }
+        let wait = self.maps_gossip_time() * SHOWN_AFTER;
+        let mut notices = Vec::new();
+        for ((member, run), want) in self.missing_maps() {
+            if want.size == Size::Unknown && want.lacked_since + wait <= self.clock {
+                let notice = Head { member, run: *run, version: want.version }.notice();
+                if notices.len() + notice.len() > self.max_push_bytes() {
+                    break;
+                }
+                notices.extend(notice);
+            }
+        }
+        if let Some(member) = (!notices.is_empty()).then(|| self.any_sharing_member()).flatten() {
+            self.send_push(&member, Compare::No, &notices);
+        }
     }
 
     /// Returns the findings about maps that exceed the limit, and about maps that do not arrive.
     pub(crate) fn map_findings(&self, now: Instant) -> impl Iterator<Item = Finding> {
         let (rejected, mut late): (Vec<_>, Vec<_>) =
             self.missing_maps().partition(|(_, want)| want.size == Size::Rejected);
-        late.retain(|(member, want)| {
+        late.retain(|((member, _), want)| {
             // A joiner's map may wait behind others. The map of a suspect may be lost with its owner.
             let since = self.maps.loading.progress_at.filter(|_| want.awaited > 0);
             since.unwrap_or(want.lacked_since) + MAX_WAIT <= now
                 && self.members.get(member).is_some_and(|it| it.state() == NodeState::Alive)
         });
-        let full = rejected.first().map(|(node, _)| Finding::MemberStateFull {
+        let full = rejected.first().map(|((node, _), _)| Finding::MemberStateFull {
             node: NodeId::clone(node),
             count: rejected.len(),
         });
-        let missing = late.first().map(|(node, want)| Finding::MemberStateMissing {
+        let missing = late.first().map(|((node, _), want)| Finding::MemberStateMissing {
             node: NodeId::clone(node),
             count: late.len(),
             lasted: now.saturating_duration_since(want.lacked_since),

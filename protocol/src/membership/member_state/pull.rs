@@ -228,6 +228,20 @@ impl Membership {
         let comparison = if reason == Reason::Digest { pulls.hints.take(&source) } else { None };
         pulls.compared_at = comparison.map(|_| now).or(pulls.compared_at);
         pulls.running.push(Running { id, source, began: now, reason, allows_large, comparison });
+        // No push and no digest arrives, and the probes of a degraded node are too rare to replace them.
+        let is_last = comparison.is_some() && pulls.hints.iter().next().is_none();
+        if is_last && self.misses_packets(now) {
+            if let Some(other) = self.any_sharing_member() {
+                let due = now + self.config.probe_interval;
+                self.maps.pulls.hints.add(&other, Comparison::Rest, due, now);
+            }
+        }
+    }
+
+    /// Returns whether this node has maps, but has received no packet for two probe intervals.
+    fn misses_packets(&self, now: Instant) -> bool {
+        let is_old = |at: Instant| at + self.config.probe_interval * 2 <= now;
+        !self.maps.store.is_empty() && self.diagnostics.last_packet().is_none_or(is_old)
     }
 
     fn encode_pull<'a>(
@@ -275,7 +289,9 @@ impl Membership {
             _ => None,
         };
         // A timeout has waited already, and shows only that one member is lost.
-        if pull.comparison.is_some() && !matches!(error, Some(ExchangeError::Timeout { .. })) {
+        let has_timed_out = matches!(error, Some(ExchangeError::Timeout { .. }));
+        let replaces_packets = answer.is_some() && self.misses_packets(now);
+        if pull.comparison.is_some() && !has_timed_out && !replaces_packets {
             let first = self.maps_gossip_time() / 3;
             let pulls = &mut self.maps.pulls;
             pulls.ineffective = pulls.ineffective.saturating_add(1);
@@ -307,6 +323,10 @@ impl Membership {
         self.stats.member_state_pulls_failed += u64::from(answer.is_none());
         if is_unreachable {
             self.request_delivery(&pull.source);
+            // All members whose digests arrive may be behind one firewall, as in the own zone.
+            if let Some(other) = pull.comparison.and_then(|_| self.any_sharing_member()) {
+                self.compare_maps_blindly(&other, now);
+            }
         }
         if let StreamResponse::Failed(error) = response {
             self.io.push_event(Event::ExchangeFailed(error));

@@ -151,6 +151,7 @@ impl Membership {
     ///
     /// All members that this node pings may be Go nodes or older releases. So some of their digests go to other members.
     pub(crate) fn write_maps_digest(&mut self, writer: &mut PacketWriter<'_>, to: &Peer) {
+        self.show_missing_maps();
         if self.maps.store.is_empty() {
             return;
         }
@@ -163,10 +164,15 @@ impl Membership {
         self.maps.pushes.skipped_digests =
             (self.maps.pushes.skipped_digests + 1) % MAX_SKIPPED_DIGESTS;
         if self.maps.pushes.skipped_digests == 0 {
-            let other = self.select(self.clock).any_alive(1, shares_state).pop();
-            let other = other.map(|position| self.members.at(position).id.clone());
+            let other = self.any_sharing_member();
             self.send_maps_digest(other.as_ref(), Compare::Later);
         }
+    }
+
+    /// Returns a random member of any zone that shares member state.
+    pub(super) fn any_sharing_member(&mut self) -> Option<NodeId> {
+        let position = self.select(self.clock).any_alive(1, shares_state).pop()?;
+        Some(self.members.at(position).id.clone())
     }
 
     /// Asks a member to compare its maps at once, after both nodes have exchanged member records.
@@ -201,11 +207,25 @@ impl Membership {
         let Ok(digest) = ShortDigest::try_from(body) else {
             return self.handle_push(from, body, now);
         };
-        let Some(sender) = received.sender.clone() else { return };
+        let Some(sender) = received.sender.clone() else {
+            return self.show_own_map(from, digest, received);
+        };
         let differs = self.compare_maps(&sender, digest, Compare::Later, now);
         // The sender may be the node that is behind.
         if differs && self.take_answer(received) {
             self.send_maps_digest(Some(&sender), Compare::Later);
+        }
+    }
+
+    /// Sends a notice to a non-member that pings this node. That peer lists this node, but gets none of its pushes.
+    fn show_own_map(&mut self, to: &Peer, digest: ShortDigest, received: &mut Received) {
+        let Some(own) = self.maps.store.get(self.local.id()) else { return };
+        let notice =
+            Head { member: self.local.id(), run: own.run, version: own.state.version() }.notice();
+        let may_lack_it = received.is_accepted && !self.maps.store.digest().matches(digest);
+        if may_lack_it && self.take_answer(received) {
+            let body = self.push_body(Compare::No, &notice);
+            self.send_later(Outgoing::MemberState { to: to.clone(), body });
         }
     }
 

@@ -35,10 +35,11 @@ impl<T: Transport> Cache<T> {
         join_all(calls).await.into_iter().flatten().max()?
     }
 
-    /// Returns whether all holders have stored the entry.
+    /// Returns whether the entry has holders, and all of them have stored it.
     pub async fn put(&self, key: &str, entry: Entry) -> bool {
         let put = async |name: String| self.call(&name, Call::Put(key.into(), entry.clone())).await;
-        join_all(self.holders(key).into_iter().map(put)).await.iter().all(Option::<()>::is_some)
+        let stored: Vec<Option<()>> = join_all(self.holders(key).into_iter().map(put)).await;
+        !stored.is_empty() && !stored.contains(&None)
     }
 
     /// Returns three owners, and one more for each member that is still joining.

@@ -91,6 +91,12 @@ async fn the_cache_misses_no_read_while_four_members_join() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_cache_without_holders_confirms_no_write() {
+    let cache = start_cache(&MemoryNetwork::new(1), 0).await;
+    assert!(!cache.put("key", (1, "value".into())).await);
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_cache_restores_three_copies_after_a_crash() {
     let network = MemoryNetwork::new(1);
     let mut caches = filled_caches(&network).await;
