@@ -59,11 +59,19 @@ impl Membership {
         let without_streams = history
             .failed_streams(STREAM_MATTERS, now)
             .filter(is_alive)
-            .filter(|name| self.explain(name, now).as_ref().and_then(packets_only).is_some());
+            .filter(|name| self.has_blocked_streams(name, now));
         let packets = without_packets.take(MAX_BLOCKED).cloned().map(Finding::PacketsBlocked);
         packets
             .chain(without_streams.take(MAX_BLOCKED).cloned().map(Finding::StreamsBlocked))
             .collect()
+    }
+
+    /// Returns whether only packets reach a member. A further failed stream does not end that, but a failed probe does.
+    pub(super) fn has_blocked_streams(&self, name: &NodeId, now: Instant) -> bool {
+        let history = &self.diagnostics.history;
+        let still_answers = history.last_probe(name).is_some_and(|probe| probe.outcome.is_direct());
+        history.were_streams_blocked(name) && still_answers
+            || self.explain(name, now).as_ref().and_then(packets_only).is_some()
     }
 
     fn lost_all_members(&self) -> Option<Finding> {

@@ -201,6 +201,8 @@ pub(crate) struct ProbeNote {
 pub(crate) struct History {
     probes: VecDeque<ProbeNote>,
     streams: VecDeque<(NodeId, StreamRecord)>,
+    /// The members whose streams were already blocked when the last one failed.
+    blocked: VecDeque<NodeId>,
     health: VecDeque<HealthChange>,
     stalls: VecDeque<Stall>,
     /// When the last readable packet arrived, from any sender.
@@ -217,8 +219,14 @@ fn push<T>(to: &mut VecDeque<T>, item: T, max: usize) {
 impl History {
     /// Stores the last stream with a member, instead of an earlier one.
     pub(crate) fn note_stream(&mut self, node: &NodeId, record: StreamRecord) {
+        self.blocked.retain(|other| other != node);
         self.streams.retain(|(other, _)| other != node);
         push(&mut self.streams, (node.clone(), record), STREAMS);
+    }
+
+    /// Returns whether only packets reached the member before its last stream failed too.
+    pub(super) fn were_streams_blocked(&self, node: &NodeId) -> bool {
+        self.blocked.contains(node)
     }
 
     /// Returns the probes of a member, newest first.
@@ -317,6 +325,7 @@ impl Membership {
         let Some(name) = peer.name.as_ref().filter(known) else {
             return;
         };
+        let was_blocked = error.is_some() && self.has_blocked_streams(name, now);
         let refused = error.is_some_and(ExchangeError::is_answer);
         let error = error.map(|error| {
             let mut text = error.to_string();
@@ -327,6 +336,9 @@ impl Membership {
         });
         let record = StreamRecord { at: now, inbound: false, error, refused };
         self.diagnostics.history.note_stream(name, record);
+        if was_blocked {
+            push(&mut self.diagnostics.history.blocked, name.clone(), STREAMS);
+        }
     }
 }
 

@@ -228,13 +228,18 @@ impl Membership {
         let comparison = if reason == Reason::Digest { pulls.hints.take(&source) } else { None };
         pulls.compared_at = comparison.map(|_| now).or(pulls.compared_at);
         pulls.running.push(Running { id, source, began: now, reason, allows_large, comparison });
-        // No push and no digest arrives, and the probes of a degraded node are too rare to replace them.
-        let is_last = comparison.is_some() && pulls.hints.iter().next().is_none();
-        if is_last && self.misses_packets(now) {
-            if let Some(other) = self.any_sharing_member() {
-                let due = now + self.config.probe_interval;
-                self.maps.pulls.hints.add(&other, Comparison::Rest, due, now);
-            }
+        self.compare_without_packets(now);
+    }
+
+    /// Plans the next comparison of a node that gets no pushes and no digests. Its probes can be too rare for that.
+    pub(super) fn compare_without_packets(&mut self, now: Instant) {
+        if !self.misses_packets(now) || self.maps.pulls.hints.iter().next().is_some() {
+            return;
+        }
+        if let Some(other) = self.any_sharing_member() {
+            let due = now + self.config.probe_interval;
+            self.maps.pulls.hints.add(&other, Comparison::Rest, due, now);
+            self.arm_pull(due);
         }
     }
 

@@ -152,6 +152,7 @@ impl Membership {
     /// All members that this node pings may be Go nodes or older releases. So some of their digests go to other members.
     pub(crate) fn write_maps_digest(&mut self, writer: &mut PacketWriter<'_>, to: &Peer) {
         self.show_missing_maps();
+        self.compare_without_packets(self.clock);
         if self.maps.store.is_empty() {
             return;
         }
