@@ -22,6 +22,8 @@ const FREE_ATTEMPTS: u32 = 3;
 const BACKOFF: Doubling = Doubling(6);
 /// The maximum number of wants, beside one for each member.
 const MAX_WANTS: usize = 256;
+/// A comparison with a random member is planned only while fewer comparisons than this run.
+const MAX_RANDOM_COMPARISONS: usize = 4;
 
 /// Why a pull starts.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -233,11 +235,16 @@ impl Membership {
 
     /// Plans the next comparison of a node that gets no pushes and no digests. Its probes can be too rare for that.
     pub(super) fn compare_without_packets(&mut self, now: Instant) {
-        if !self.misses_packets(now) || self.maps.pulls.hints.iter().next().is_some() {
-            return;
+        if self.misses_packets(now) && self.maps.pulls.hints.iter().next().is_none() {
+            self.compare_with_any(now + self.config.probe_interval, now);
         }
-        if let Some(other) = self.any_sharing_member() {
-            let due = now + self.config.probe_interval;
+    }
+
+    /// Plans a comparison with a random member, if few others run. The end of a partition must find room.
+    fn compare_with_any(&mut self, due: Instant, now: Instant) {
+        let has_room = self.maps.pulls.running.iter().filter(|it| it.comparison.is_some()).count()
+            < MAX_RANDOM_COMPARISONS;
+        if let Some(other) = has_room.then(|| self.any_sharing_member()).flatten() {
             self.maps.pulls.hints.add(&other, Comparison::Rest, due, now);
             self.arm_pull(due);
         }
@@ -329,13 +336,14 @@ impl Membership {
         if is_unreachable {
             self.request_delivery(&pull.source);
             // All members whose digests arrive may be behind one firewall, as in the own zone.
-            if let Some(other) = pull.comparison.and_then(|_| self.any_sharing_member()) {
-                self.compare_maps_blindly(&other, now);
+            if pull.comparison.is_some() {
+                self.compare_with_any(now, now);
             }
         }
         if let StreamResponse::Failed(error) = response {
             self.io.push_event(Event::ExchangeFailed(error));
         }
+        self.compare_without_packets(now);
         self.pull_maps(now);
     }
 
