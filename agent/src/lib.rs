@@ -6,7 +6,7 @@
 //! memberlist-agent keygen
 //! ```
 //!
-//! Over QUIC, every node has a certificate. The agent watches the files and reloads them when they change.
+//! Over QUIC, every node has the cluster's key or a certificate. The agent reloads certificate files when they change.
 //! The manual's page `memberlist::guide::transports` has the commands, under "Certificates".
 //!
 //! | flag | effect |

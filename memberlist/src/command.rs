@@ -137,6 +137,15 @@ impl Commands {
         self.queue(move |machine, _| machine.count_drop(reason)).await;
     }
 
+    /// Counts a drop unless the queue of commands is full.
+    #[cfg(feature = "encryption")]
+    pub(crate) fn try_count_drop(&self, reason: DropReason) {
+        let count = Command::Call(Box::new(move |machine, _| machine.count_drop(reason)));
+        if let Some(sender) = self.0.upgrade() {
+            let _ = sender.try_send(Box::new(count));
+        }
+    }
+
     /// Lets the state machine contact these seeds, if they are no members.
     pub(crate) async fn check_seeds(&self, seeds: Vec<Peer>) {
         self.queue(|machine, now| machine.check_seeds(seeds, now)).await;

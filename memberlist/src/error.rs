@@ -86,6 +86,12 @@ pub enum StartError {
         /// The name in the certificate.
         certified: String,
     },
+    /// The transport is QUIC without certificates, and the node has no keys.
+    #[error(
+        "QUIC needs keys or certificates; give this node the cluster's key in `encryption`, or give the transport \
+         certificates in `tls`"
+    )]
+    KeysOrCertificates,
     /// The transport of [`Memberlist::bind`](crate::Memberlist::bind) could not be bound.
     #[cfg(feature = "net")]
     #[error(transparent)]

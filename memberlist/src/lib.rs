@@ -130,7 +130,7 @@ pub use seeds::{Seeds, address};
 #[doc(inline)]
 pub use memberlist_transport_net as net;
 
-/// QUIC datagrams and streams on one port, with mutual TLS.
+/// QUIC datagrams and streams on one port, with the cluster's key or with certificates.
 ///
 #[cfg(any(feature = "quic", feature = "quic-aws-lc-rs"))]
 #[doc(inline)]

@@ -17,6 +17,8 @@ use zeroize::{Zeroize, ZeroizeOnDrop, Zeroizing};
 
 /// Separates fingerprints from all other SHA-256 hashes of the same bytes.
 const FINGERPRINT_DOMAIN: &[u8] = b"memberlist key fingerprint v1\0";
+/// Separates the secrets for transports from fingerprints and all other hashes.
+const TRANSPORT_DOMAIN: &[u8] = b"memberlist transport secret v1\0";
 /// The length in bytes of the longest key in base64.
 const MAX_BASE64_BYTES: usize = 44;
 
@@ -185,6 +187,13 @@ impl SecretKey {
         let mut bytes = [0; 8];
         bytes.copy_from_slice(&hash[..8]);
         Fingerprint(bytes)
+    }
+
+    /// Derives the secret with which a transport proves this key. The secret opens no message.
+    ///
+    /// It is the SHA-256 hash of `"memberlist transport secret v1\0"` and the key.
+    pub fn transport_secret(&self) -> [u8; 32] {
+        Sha256::new().chain_update(TRANSPORT_DOMAIN).chain_update(&self.bytes).finalize().into()
     }
 }
 

@@ -53,6 +53,13 @@ impl Cluster {
         self.wrap(self.bind(self.any_port(), None))
     }
 
+    /// Binds a transport without a node that connects to nodes with key 1, also if the transport needs a key for that.
+    pub fn dialler(&self) -> TestTransport {
+        let transport = self.transport();
+        memberlist::Transport::set_cluster_keys(&transport, Arc::new(crate::keys::FirstKey));
+        transport
+    }
+
     fn wrap(&self, inner: Inner) -> TestTransport {
         TestTransport::new(inner, Arc::new(self.rules.clone()))
     }

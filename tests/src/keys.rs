@@ -38,3 +38,14 @@ pub fn keys(node: &TestNode) -> Keys<'_, TestTransport> {
 pub fn held(node: &TestNode) -> Vec<Fingerprint> {
     keys(node).local().iter().map(|info| info.fingerprint).collect()
 }
+
+/// Key 1, for a transport without a node.
+pub(crate) struct FirstKey;
+
+impl memberlist::transport::ClusterKeys for FirstKey {
+    fn secrets(&self) -> Vec<[u8; 32]> {
+        vec![key(1).transport_secret()]
+    }
+
+    fn report_mismatch(&self, _: std::net::SocketAddr, _: bool) {}
+}

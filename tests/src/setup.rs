@@ -32,6 +32,8 @@ pub enum Setup {
     Quic,
     /// QUIC with the TCP port for crash detection.
     QuicShowingCrashes,
+    /// QUIC without certificates, with a key on each node.
+    QuicWithKeys,
     /// The in-memory network.
     Memory,
     /// The in-memory network, with the format of Go `memberlist`.
@@ -52,7 +54,7 @@ impl Setup {
 
     pub(crate) fn configure(self, config: &mut Config) {
         config.protocol.wire_format = self.wire_format();
-        if self == Self::NetWithKeys {
+        if matches!(self, Self::NetWithKeys | Self::QuicWithKeys) {
             config.encryption.get_or_insert_with(|| Encryption::new(keyring(&[1])));
         }
     }
@@ -82,8 +84,11 @@ impl Setup {
                 config.write_timeout = TRANSPORT_TIMEOUT;
                 Inner::Tcp(TcpTransport::bind(config)?)
             }
-            Self::Quic | Self::QuicShowingCrashes => {
-                let mut config = QuicConfig::new(at, tls());
+            Self::Quic | Self::QuicShowingCrashes | Self::QuicWithKeys => {
+                let mut config = match self {
+                    Self::QuicWithKeys => QuicConfig::without_certificates(at)?,
+                    _ => QuicConfig::new(at, tls()),
+                };
                 config.shows_crashes = self == Self::QuicShowingCrashes;
                 config.advertise_addr = advertise_addr;
                 config.read_timeout = TRANSPORT_TIMEOUT;

@@ -18,7 +18,7 @@ use memberlist::net::NetTransport;
 use memberlist::quic::{QuicTransport, TlsConfig, TlsError};
 use memberlist::tcp::TcpTransport;
 use memberlist::transport::{
-    Destination, EcoString, IdleStream, OpenError, RecvError, SendError, Source, lock,
+    ClusterKeys, Destination, EcoString, IdleStream, OpenError, RecvError, SendError, Source, lock,
 };
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -290,6 +290,10 @@ impl Transport for TestTransport {
         dispatch!(&self.inner, |inner| inner.memory_process())
     }
 
+    fn release_connections(&self, except: &[SocketAddr]) {
+        dispatch!(&self.inner, |inner| inner.release_connections(except));
+    }
+
     fn streams_need_connections(&self) -> bool {
         dispatch!(&self.inner, |inner| inner.streams_need_connections())
     }
@@ -312,6 +316,14 @@ impl Transport for TestTransport {
 
     fn certificate_status(&self) -> Option<memberlist::transport::CertificateStatus> {
         dispatch!(&self.inner, |inner| inner.certificate_status())
+    }
+
+    fn needs_cluster_keys(&self) -> bool {
+        dispatch!(&self.inner, |inner| inner.needs_cluster_keys())
+    }
+
+    fn set_cluster_keys(&self, keys: Arc<dyn ClusterKeys>) {
+        dispatch!(&self.inner, |inner| inner.set_cluster_keys(keys));
     }
 
     fn own_name(&self) -> Option<EcoString> {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use memberlist_transport::canonical_addr;
 
-use crate::{BindError, TlsConfig};
+use crate::{BindError, TlsConfig, TlsError};
 
 /// The limit of [`QuicConfig::max_inbound_streams_per_connection`]. QUIC uses memory for each stream that a peer may
 /// open.
@@ -35,12 +35,12 @@ pub struct QuicConfig {
     /// within half a second. Default `false`: probes find the crash after some seconds.
     ///
     /// QUIC alone cannot show the exit of a process. Only nodes with this setting watch each other. No message uses the TCP
-    /// port, and only peers with a valid certificate can keep a connection to it. Firewalls must let it pass; if they do
+    /// port, and only authenticated peers can keep a connection to it. Firewalls must let it pass; if they do
     /// not, probes find the crashes. On Windows, the setting has no effect.
     pub shows_crashes: bool,
 
     /// This node's certificate and the CAs that it trusts. [`QuicTransport::reload`](crate::QuicTransport::reload)
-    /// changes them while the node runs.
+    /// changes them while the node runs. In settings [without certificates](Self::without_certificates), it has neither.
     pub tls: TlsConfig,
 
     /// The requested size in bytes of the UDP socket's receive buffer. Default 2 MiB.
@@ -152,7 +152,17 @@ pub struct QuicConfig {
 }
 
 impl QuicConfig {
-    /// Creates the default settings.
+    /// Creates the default settings of a transport whose peers prove a key of the cluster instead of a certificate.
+    ///
+    /// The node needs keys, and so do all its peers. Nodes with certificates accept no such node.
+    ///
+    /// # Errors
+    /// Fails if the process has installed a provider for rustls that QUIC cannot use.
+    pub fn without_certificates(bind_addr: SocketAddr) -> Result<Self, TlsError> {
+        Ok(Self::new(bind_addr, TlsConfig::empty()?))
+    }
+
+    /// Creates the default settings of a transport with certificates.
     pub fn new(bind_addr: SocketAddr, tls: TlsConfig) -> Self {
         Self {
             bind_addr,

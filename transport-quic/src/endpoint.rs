@@ -18,9 +18,10 @@ use rand::TryRng;
 use rand::rngs::SysRng;
 use tokio::net::TcpListener;
 
+use crate::key_proof::{KeyProofs, MAX_PROOF_BYTES};
 use crate::socket::{CountingIds, Socket};
 use crate::stats::Counters;
-use crate::{BindError, QuicConfig, TlsConfig, TlsError, hello};
+use crate::{BindError, QuicConfig, TlsConfig, TlsError, hello, raw_keys};
 
 /// Bytes of packets that one connection queues while the path is congested. Further packets replace the oldest ones.
 const DATAGRAM_SEND_BUFFER_BYTES: usize = 64 * 1024;
@@ -34,7 +35,7 @@ const MAX_PACKET_STREAMS: u32 = 16;
 pub(crate) const FIRST_STREAMS: u32 = 8;
 /// The unread bytes that a peer may send on one stream, and on all streams of a connection.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
-const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
+pub(crate) const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 /// The smallest change of the packet size that the search for the path's limit tries.
 ///
 /// The search starts at 1,200 bytes and ends at 1,452, which fits Ethernet. With this step, it tries 1,452 first, and 1,325
@@ -49,44 +50,53 @@ const LISTEN_BACKLOG: i32 = 128;
 const PORT_ATTEMPTS: u32 = 10;
 
 /// The current certificates, in the form that QUIC uses.
+#[derive(Clone)]
 pub(crate) struct Certificates {
     pub(crate) tls: TlsConfig,
     pub(crate) client: ClientConfig,
     pub(crate) server: Arc<ServerConfig>,
-    /// Increases with each reload.
+    /// Increases with each reload, and with each removal of a key that peers have proved.
     pub(crate) generation: u64,
 }
 
 impl Certificates {
     pub(crate) fn new(tls: TlsConfig, config: &QuicConfig) -> Result<Self, TlsError> {
         let transport = Arc::new(transport_config(config));
-        let mut server = ServerConfig::with_crypto(server_crypto(&tls)?);
+        let (server, client) = crypto(&tls)?;
+        let mut server = ServerConfig::with_crypto(server);
         server.transport_config(Arc::clone(&transport)).max_incoming(MAX_INCOMING);
-        let mut client = ClientConfig::new(client_crypto(&tls)?);
+        let mut client = ClientConfig::new(client);
         client.transport_config(transport);
         Ok(Self { tls, client, server: Arc::new(server), generation: 0 })
     }
 
+    /// Returns the next generation with the same certificates.
+    pub(crate) fn renewed(&self) -> Self {
+        Self { generation: self.generation + 1, ..self.clone() }
+    }
+
     /// Returns the next generation. Address confirmations that peers received before the reload stay valid.
     pub(crate) fn replaced_by(&self, tls: TlsConfig) -> Result<Self, TlsError> {
+        let (server_crypto, client) = crypto(&tls)?;
         let mut server = ServerConfig::clone(&self.server);
-        server.crypto = server_crypto(&tls)?;
-        let mut client = ClientConfig::new(client_crypto(&tls)?);
+        server.crypto = server_crypto;
+        let mut client = ClientConfig::new(client);
         client.transport_config(Arc::clone(&server.transport));
         Ok(Self { tls, client, server: Arc::new(server), generation: self.generation + 1 })
     }
 }
 
-fn server_crypto(tls: &TlsConfig) -> Result<Arc<QuicServerConfig>, TlsError> {
-    let mut server = Arc::unwrap_or_clone(Arc::clone(tls.server()));
-    server.alpn_protocols.insert(0, hello::ALPN.to_vec());
-    Ok(Arc::new(server.try_into()?))
-}
-
-fn client_crypto(tls: &TlsConfig) -> Result<Arc<QuicClientConfig>, TlsError> {
-    let mut client = Arc::unwrap_or_clone(Arc::clone(tls.client()));
-    client.alpn_protocols.insert(0, hello::ALPN.to_vec());
-    Ok(Arc::new(client.try_into()?))
+fn crypto(tls: &TlsConfig) -> Result<(Arc<QuicServerConfig>, Arc<QuicClientConfig>), TlsError> {
+    let (server, client) = if tls.is_empty() {
+        raw_keys::configs(tls)?
+    } else {
+        let mut server = rustls::ServerConfig::clone(tls.server());
+        server.alpn_protocols.insert(0, hello::ALPN.to_vec());
+        let mut client = rustls::ClientConfig::clone(tls.client());
+        client.alpn_protocols.insert(0, hello::ALPN.to_vec());
+        (server, client)
+    };
+    Ok((Arc::new(server.try_into()?), Arc::new(client.try_into()?)))
 }
 
 fn transport_config(config: &QuicConfig) -> TransportConfig {
@@ -96,6 +106,8 @@ fn transport_config(config: &QuicConfig) -> TransportConfig {
     // QUIC counts the idle timeout in milliseconds, below 2^62.
     let idle = IdleTimeout::try_from(config.idle_timeout)
         .unwrap_or_else(|_| IdleTimeout::from(VarInt::MAX));
+    // The key proof widens the window.
+    let window = if config.tls.is_empty() { MAX_PROOF_BYTES } else { CONNECTION_WINDOW_BYTES };
     transport
         .max_idle_timeout(Some(idle))
         .keep_alive_interval(None)
@@ -106,7 +118,7 @@ fn transport_config(config: &QuicConfig) -> TransportConfig {
         ))
         .max_concurrent_uni_streams(VarInt::from_u32(MAX_PACKET_STREAMS))
         .stream_receive_window(VarInt::from_u32(STREAM_WINDOW_BYTES))
-        .receive_window(VarInt::from_u32(CONNECTION_WINDOW_BYTES))
+        .receive_window(VarInt::from_u32(window))
         .send_window(u64::from(CONNECTION_WINDOW_BYTES))
         .datagram_receive_buffer_size(Some(DATAGRAM_RECEIVE_BUFFER_BYTES))
         .datagram_send_buffer_size(DATAGRAM_SEND_BUFFER_BYTES);
@@ -128,6 +140,7 @@ pub(crate) struct Opened {
 pub(crate) fn open(
     config: &QuicConfig,
     server: &ServerConfig,
+    proofs: Option<Arc<KeyProofs>>,
     counters: &Arc<Counters>,
 ) -> Result<Opened, BindError> {
     let addr = canonical_addr(config.bind_addr);
@@ -137,7 +150,7 @@ pub(crate) fn open(
         .map_err(BindError::Interfaces)?;
     let socket = Arc::new(Socket::new(socket, Arc::clone(counters)).map_err(failed)?);
     let endpoint = Endpoint::new_with_abstract_socket(
-        endpoint_config(config, advertised.get(), counters).map_err(failed)?,
+        endpoint_config(config, advertised.get(), proofs, counters).map_err(failed)?,
         Some(server.clone()),
         Arc::clone(&socket) as Arc<dyn AsyncUdpSocket>,
         Arc::new(TokioRuntime),
@@ -173,24 +186,27 @@ fn bind(
 
 /// Creates the keys for connection IDs and stateless resets.
 ///
-/// If they can be derived from this node's private key, a restarted node resets the old connections of its peers (RFC
-/// 9000 section 10.3). Otherwise peers detect the restart by missing answers.
+/// If they can be derived from this node's private key or from the cluster's key, a restarted node resets the old
+/// connections of its peers (RFC 9000 section 10.3). Otherwise peers detect the restart by missing answers.
 fn endpoint_config(
     config: &QuicConfig,
     addr: SocketAddr,
+    proofs: Option<Arc<KeyProofs>>,
     counters: &Arc<Counters>,
 ) -> io::Result<EndpointConfig> {
     let secret = config.tls.persistent_secret(addr);
-    let ids = secret.map(|secret| {
-        let tag = hmac_sha256(&secret, b"connection ids");
+    // The key of the IDs need not be secret. It must stay the same during a rotation of the cluster's key.
+    let id_key = secret.or(proofs.is_some().then(|| hmac_sha256(b"", addr.to_string().as_bytes())));
+    let ids = id_key.map(|key| {
+        let tag = hmac_sha256(&key, b"connection ids");
         tag.iter().take(8).fold(0, |key, byte| (key << 8) | u64::from(*byte))
     });
-    let mut reset_key = secret.unwrap_or_default();
+    let mut own = secret.unwrap_or_default();
     if secret.is_none() {
-        let filled = SysRng.try_fill_bytes(&mut reset_key);
+        let filled = SysRng.try_fill_bytes(&mut own);
         filled.map_err(|_| io::Error::other("the operating system returned no random numbers"))?;
     }
-    let mut endpoint = EndpointConfig::new(Arc::new(ResetKey(reset_key)));
+    let mut endpoint = EndpointConfig::new(Arc::new(ResetKey { own, proofs, addr }));
     let counters = Arc::clone(counters);
     endpoint
         .grease_quic_bit(false)
@@ -200,11 +216,25 @@ fn endpoint_config(
 }
 
 /// The key for stateless resets. quinn accepts the keys of only one library, which other crates' features choose.
-struct ResetKey([u8; 32]);
+struct ResetKey {
+    own: [u8; 32],
+    /// Without certificates, the primary key of the cluster and the address replace `own`.
+    proofs: Option<Arc<KeyProofs>>,
+    addr: SocketAddr,
+}
+
+impl ResetKey {
+    fn current(&self) -> [u8; 32] {
+        let primary = self.proofs.as_ref().and_then(|proofs| proofs.secrets().first().copied());
+        let derive =
+            |primary: [u8; 32]| hmac_sha256(&primary, format!("reset {}", self.addr).as_bytes());
+        primary.map_or(self.own, derive)
+    }
+}
 
 impl HmacKey for ResetKey {
     fn sign(&self, data: &[u8], signature: &mut [u8]) {
-        signature.copy_from_slice(&hmac_sha256(&self.0, data));
+        signature.copy_from_slice(&hmac_sha256(&self.current(), data));
     }
 
     fn signature_len(&self) -> usize {
@@ -213,7 +243,8 @@ impl HmacKey for ResetKey {
 
     fn verify(&self, data: &[u8], signature: &[u8]) -> Result<(), CryptoError> {
         // Signs both sides again, so that the time of the comparison reveals nothing.
-        let sign = |data: &[u8]| hmac_sha256(&self.0, data);
+        let key = self.current();
+        let sign = |data: &[u8]| hmac_sha256(&key, data);
         (sign(&sign(data)) == sign(signature)).then_some(()).ok_or(CryptoError)
     }
 }

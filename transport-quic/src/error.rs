@@ -7,7 +7,7 @@ use memberlist_transport_tls::ALPN;
 use memberlist_transport_tls::alerts;
 use quinn::{ConnectError, ConnectionClose, ConnectionError, VarInt};
 
-use crate::TlsError;
+use crate::{TlsError, raw_keys};
 
 /// The reason why [`QuicTransport::bind`](crate::QuicTransport::bind) failed. The socket is closed again.
 #[derive(Debug, thiserror::Error)]
@@ -63,7 +63,7 @@ pub(crate) enum CloseCode {
     Closed = 0,
     /// Another connection with the same peer is used instead.
     Replaced = 1,
-    /// The connection was idle for the longest time, and the limit of connections was reached.
+    /// The connection was unused, and the node has released it or has reached the limit of connections.
     Evicted = 2,
     /// The limit of connections was reached, in total or for this source.
     TooMany = 3,
@@ -73,10 +73,12 @@ pub(crate) enum CloseCode {
     NoDatagrams = 5,
     /// The certificates have changed, and the new ones do not accept the peer.
     Untrusted = 6,
+    /// Without certificates: the peer has proved none of this node's keys.
+    NoCommonKey = 7,
 }
 
 impl CloseCode {
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 8] = [
         Self::Closed,
         Self::Replaced,
         Self::Evicted,
@@ -84,10 +86,15 @@ impl CloseCode {
         Self::WrongName,
         Self::NoDatagrams,
         Self::Untrusted,
+        Self::NoCommonKey,
     ];
 
     pub(crate) fn code(self) -> VarInt {
         VarInt::from_u32(self as u32)
+    }
+
+    pub(crate) fn close(self, quinn: &quinn::Connection) {
+        quinn.close(self.code(), self.reason().as_bytes());
     }
 
     pub(crate) fn of(code: VarInt) -> Option<Self> {
@@ -98,11 +105,12 @@ impl CloseCode {
         match self {
             Self::Closed => "closed",
             Self::Replaced => "replaced by another connection",
-            Self::Evicted => "too many connections; this one was idle for the longest time",
+            Self::Evicted => "unused",
             Self::TooMany => "too many connections",
             Self::WrongName => "certificate name missing or unexpected",
             Self::NoDatagrams => "no support for QUIC datagrams",
             Self::Untrusted => "the certificate is not accepted any more",
+            Self::NoCommonKey => "no common key",
         }
     }
 }
@@ -118,6 +126,13 @@ pub(crate) enum DialError {
     OtherVersion(&'static str),
     #[error("the peer's certificate is for {found:?}, but the expected name is {wanted:?}")]
     WrongName { found: String, wanted: String },
+    #[error("the peer and this node have no common key; compare the keyrings (`keys list`)")]
+    NoCommonKey,
+    #[error(
+        "this transport has neither certificates nor keys; start a node with keys on it, and let each wrapper \
+         forward `Transport::needs_cluster_keys` and `set_cluster_keys`"
+    )]
+    NoKeys,
     #[error("the transport is closed")]
     Closed,
 }
@@ -128,7 +143,9 @@ impl DialError {
             Self::Timeout(_) => io::ErrorKind::TimedOut,
             Self::Refused(_) => io::ErrorKind::ConnectionRefused,
             Self::OtherVersion(_) => io::ErrorKind::AddrNotAvailable,
-            Self::WrongName { .. } => io::ErrorKind::PermissionDenied,
+            Self::WrongName { .. } | Self::NoCommonKey | Self::NoKeys => {
+                io::ErrorKind::PermissionDenied
+            }
             Self::Closed => io::ErrorKind::NotConnected,
         };
         io::Error::new(kind, self.to_string())
@@ -208,9 +225,10 @@ fn describe_alert(code: u64) -> Option<String> {
 }
 
 fn describe_other_service() -> String {
-    let ours = String::from_utf8_lossy(ALPN);
+    let [with, without] = [ALPN, raw_keys::ALPN].map(String::from_utf8_lossy);
     format!(
-        "is another service, or another version of memberlist over QUIC: it does not support {ours}"
+        "is another service, or only one of the two nodes has certificates; either all nodes need certificates \
+         ({with}), or none ({without})"
     )
 }
 

@@ -9,6 +9,8 @@ use quinn::Connection;
 use quinn::crypto::rustls::HandshakeData;
 
 pub(crate) const ALPN: &[u8] = b"memberlist/2";
+/// The length of an encoded address.
+pub(crate) const BYTES: usize = 18;
 /// Later releases may add fields, up to this size.
 const MAX_BYTES: usize = 256;
 
@@ -17,14 +19,10 @@ pub(crate) fn is_agreed(quinn: &Connection) -> bool {
     data.is_some_and(|data| data.protocol.as_deref() == Some(ALPN))
 }
 
-/// Returns `None` if the connection has ended.
-pub(crate) async fn send(quinn: &Connection, addr: SocketAddr) -> Option<()> {
-    let ip = match addr.ip() {
-        IpAddr::V4(v4) => v4.to_ipv6_mapped(),
-        IpAddr::V6(v6) => v6,
-    };
+/// Sends bytes on a unidirectional stream of their own. Returns `None` if the connection has ended.
+pub(crate) async fn send(quinn: &Connection, bytes: &[u8]) -> Option<()> {
     let mut stream = quinn.open_uni().await.ok()?;
-    stream.write_all(&[&ip.octets()[..], &addr.port().to_be_bytes()].concat()).await.ok()?;
+    stream.write_all(bytes).await.ok()?;
     stream.finish().ok()
 }
 
@@ -33,7 +31,15 @@ pub(crate) async fn receive(quinn: &Connection) -> Option<SocketAddr> {
     decode(&quinn.accept_uni().await.ok()?.read_to_end(MAX_BYTES).await.ok()?)
 }
 
-fn decode(bytes: &[u8]) -> Option<SocketAddr> {
+pub(crate) fn encode(addr: SocketAddr) -> Vec<u8> {
+    let ip = match addr.ip() {
+        IpAddr::V4(v4) => v4.to_ipv6_mapped(),
+        IpAddr::V6(v6) => v6,
+    };
+    [&ip.octets()[..], &addr.port().to_be_bytes()].concat()
+}
+
+pub(crate) fn decode(bytes: &[u8]) -> Option<SocketAddr> {
     let (ip, rest) = bytes.split_first_chunk::<16>()?;
     let port = u16::from_be_bytes(*rest.first_chunk()?);
     let addr = canonical_addr(SocketAddr::new(Ipv6Addr::from(*ip).into(), port));

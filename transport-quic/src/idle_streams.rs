@@ -2,8 +2,8 @@
 //!
 //! When a process exits, the kernel closes its TCP connections, but sends nothing for its UDP socket. So a node with
 //! [`shows_crashes`](crate::QuicConfig::shows_crashes) also listens on the TCP port with the number of its UDP port. An
-//! idle stream is a TCP connection to that port. The peers agree on it over QUIC, so only peers with a valid
-//! certificate can open one:
+//! idle stream is a TCP connection to that port. The peers agree on it over QUIC, so only authenticated peers can
+//! open one:
 //!
 //! 1. The dialling side sends a byte on its QUIC stream. The accepting side answers with a random token.
 //! 2. The dialling side connects to the TCP port and sends the token.

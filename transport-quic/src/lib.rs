@@ -1,13 +1,15 @@
 //! A transport for memberlist that sends packets and streams over QUIC, on one UDP port.
 //!
-//! All traffic is encrypted, and every peer must have a certificate of a trusted CA.
+//! All traffic is encrypted. Every peer must prove a key of the cluster, or have a certificate of a trusted CA.
 //!
 //! ```no_run
 //! # async fn run() -> Result<(), Box<dyn std::error::Error>> {
 //! use memberlist_transport_quic::{QuicConfig, QuicTransport, TlsConfig};
 //!
+//! let with_keys = QuicTransport::bind_addr("0.0.0.0:7946".parse()?)?;
+//!
 //! let tls = TlsConfig::from_pem_files("node.pem", "node.key", "ca.pem")?;
-//! let transport = QuicTransport::bind(QuicConfig::new("0.0.0.0:7946".parse()?, tls))?;
+//! let with_certificates = QuicTransport::bind(QuicConfig::new("0.0.0.0:7947".parse()?, tls))?;
 //! # Ok(()) }
 //! ```
 //!
@@ -17,7 +19,8 @@
 //! - With [`shows_crashes`](QuicConfig::shows_crashes), a crash is known within half a second. This needs the TCP port of
 //!   the same number too.
 //! - Two nodes share one connection, whichever side dialled it; see [`QuicTransport`].
-//! - [`TlsConfig`] determines which peers are accepted. [`QuicTransport::reload`] changes it while the node runs.
+//! - With certificates, [`TlsConfig`] determines which peers are accepted. [`QuicTransport::reload`] changes it
+//!   while the node runs.
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
@@ -25,9 +28,14 @@ mod config;
 mod connection;
 mod endpoint;
 mod error;
+#[cfg(any(test, feature = "fuzzing"))]
+#[doc(hidden)]
+pub mod fuzzing;
 mod hello;
 mod idle_streams;
+mod key_proof;
 mod pool;
+mod raw_keys;
 mod socket;
 mod stats;
 mod stream;

@@ -66,8 +66,8 @@ memberlist_transport::counters! {
         dials_delayed,
         /// Connections dialled by peers.
         connections_accepted,
-        /// Failed handshakes of peers: the certificate was missing or rejected, or the peer is not a node of
-        /// memberlist.
+        /// Failed handshakes of peers: the certificate was missing or rejected, no key was proved, or the peer is not a
+        /// node of memberlist.
         handshakes_failed,
         /// Handshakes of peers that exceeded [`handshake_timeout`](crate::QuicConfig::handshake_timeout).
         handshakes_timed_out,

@@ -9,7 +9,7 @@ use memberlist_transport::EcoString;
 use rustls::client::Resumption;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::quic::{ClientConnection, ServerConnection, Version};
-use rustls::server::NoServerSessionStorage;
+use rustls::server::{NoServerSessionStorage, ResolvesServerCertUsingSni};
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 
 use crate::crypto::{hmac_sha256, provider};
@@ -54,6 +54,7 @@ pub struct TlsConfig {
     /// A secret that is derived from the private key.
     secret: Option<[u8; 32]>,
     pub(crate) own: Option<Arc<Own>>,
+    is_empty: bool,
 }
 
 impl TlsConfig {
@@ -196,12 +197,37 @@ impl TlsConfig {
             checks_server_name: true,
             secret: None,
             own: None,
+            is_empty: false,
         };
         // Reports unusable configurations now, instead of at the first connection.
         #[cfg(feature = "quic")]
         tls.check_quic()?;
         tls.check_handshake()?;
         Ok(tls)
+    }
+
+    /// Creates a configuration without a certificate and without a CA, so every handshake with it fails.
+    ///
+    /// The QUIC transport takes it as the choice to use the cluster's keys instead.
+    #[doc(hidden)]
+    pub fn empty() -> Result<Self, TlsError> {
+        let server = ServerConfig::builder_with_provider(provider())
+            .with_protocol_versions(&[&rustls::version::TLS13])
+            .map_err(TlsError::OldTls)?
+            .with_no_client_auth()
+            .with_cert_resolver(Arc::new(ResolvesServerCertUsingSni::new()));
+        let client = ClientConfig::builder_with_provider(provider())
+            .with_protocol_versions(&[&rustls::version::TLS13])
+            .map_err(TlsError::OldTls)?
+            .with_root_certificates(RootCertStore::empty())
+            .with_no_client_auth();
+        Ok(Self { is_empty: true, checks_server_name: false, ..Self::from_rustls(server, client)? })
+    }
+
+    /// Returns whether this configuration comes from [`empty`](Self::empty).
+    #[doc(hidden)]
+    pub fn is_empty(&self) -> bool {
+        self.is_empty
     }
 
     /// Starts a handshake in each direction. QUIC would panic if that failed at a connection.

@@ -15,6 +15,7 @@
 mod addr;
 mod backoff;
 mod certificates;
+mod cluster_keys;
 pub mod conformance;
 mod counters;
 #[doc(hidden)]
@@ -35,6 +36,7 @@ mod rate_limit;
 mod timed_stream;
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 use std::{fmt, io};
@@ -48,6 +50,7 @@ pub use addr::canonical_addr;
 #[doc(hidden)]
 pub use backoff::Backoff;
 pub use certificates::CertificateStatus;
+pub use cluster_keys::ClusterKeys;
 pub use counters::Counter;
 pub use error::{OpenError, RecvError, SendError};
 pub use handshakes::{HandshakeSlot, Handshakes};
@@ -288,7 +291,15 @@ pub trait Transport: Send + Sync + 'static {
         false
     }
 
-    /// Returns whether each stream costs a connection, as it does over TCP.
+    /// Reports that the node no longer needs its present connections, except those to these addresses.
+    ///
+    /// A node calls this once after its join, if it [needs connections](Self::needs_connections) and the cluster is large.
+    /// The transport may close the connections that are unused. The default does nothing.
+    fn release_connections(&self, except: &[SocketAddr]) {
+        let _ = except;
+    }
+
+    /// Returns whether a new stream costs more than a message on an open one, as it does over TCP and QUIC.
     ///
     /// Then a node keeps the stream of a reliable message open for further messages. The default is `false`.
     fn streams_need_connections(&self) -> bool {
@@ -323,6 +334,18 @@ pub trait Transport: Send + Sync + 'static {
     /// Returns whether the transport itself encrypts everything that it sends.
     fn is_encrypted(&self) -> bool {
         false
+    }
+
+    /// Returns whether the transport authenticates its peers with the node's keys. The default is `false`.
+    ///
+    /// Then a node starts only with keys, always rejects plaintext, and calls [`set_cluster_keys`](Self::set_cluster_keys).
+    fn needs_cluster_keys(&self) -> bool {
+        false
+    }
+
+    /// Receives the node's keys once, at its start, if the transport [needs them](Self::needs_cluster_keys).
+    fn set_cluster_keys(&self, keys: Arc<dyn ClusterKeys>) {
+        let _ = keys;
     }
 
     /// Returns this node's authenticated name, if any.

@@ -241,7 +241,7 @@ impl Args {
 
     fn check(&self) -> Result<(), String> {
         self.security.check(self.file.is_some())?;
-        self.tls.check(self.transport)?;
+        self.tls.check(self.transport, self.file.is_some() || !self.security.is_keyless())?;
         self.check_serf()?;
         let missing =
             |what: &str| format!("{what} is missing on the command line and in the settings file");

@@ -93,7 +93,7 @@ impl Security {
     pub(crate) fn check(&self, has_file: bool) -> Result<(), String> {
         let label = self.label.as_deref().unwrap_or_default();
         Label::new(label).map_err(|error| format!("--label: {error}"))?;
-        let keyless = self.keys.is_empty() && self.keyring.is_none() && !has_file;
+        let keyless = self.is_keyless() && !has_file;
         let labelless = label.is_empty() && !has_file;
         let (is_scheduled, has_grace) = (self.rotate_every.is_some(), self.grace_period.is_some());
         let switches = [
@@ -143,6 +143,11 @@ impl Security {
             );
         }
         Ok(())
+    }
+
+    /// Returns whether no flag gives the node keys.
+    pub(crate) fn is_keyless(&self) -> bool {
+        self.keys.is_empty() && self.keyring.is_none()
     }
 
     pub(crate) fn has_key(&self) -> bool {

@@ -7,9 +7,13 @@ use memberlist::quic;
 use crate::node::tls::TlsFiles;
 use crate::node::transport::TransportKind;
 
+/// The error for QUIC without a way to authenticate peers.
+const NO_PROOF: &str = "--transport quic needs a key or certificates; give --key or --keyring, or give \
+                                   --tls-dir, or --tls-cert, --tls-key and --tls-ca";
+
 #[derive(clap::Args, Debug)]
 #[command(
-    next_help_heading = "QUIC, and TCP with TLS; \"memberlist-agent certs\" makes such files"
+    next_help_heading = "Certificates for QUIC and TCP; \"memberlist-agent certs\" makes such files"
 )]
 pub(crate) struct TlsFlags {
     /// A directory with tls.crt, tls.key, ca.crt and optionally ca.crl, instead of the next three flags. The agent reads
@@ -46,7 +50,11 @@ pub(crate) struct TlsFlags {
 
 impl TlsFlags {
     /// Checks that the flags fit each other and the transport. Opens no file.
-    pub(crate) fn check(&self, transport: TransportKind) -> Result<(), String> {
+    pub(crate) fn check(
+        &self,
+        transport: TransportKind,
+        may_have_keys: bool,
+    ) -> Result<(), String> {
         let files = [
             ("--tls-cert", self.tls_cert.is_some()),
             ("--tls-key", self.tls_key.is_some()),
@@ -59,7 +67,10 @@ impl TlsFlags {
         let has_tls =
             self.bind_name || self.tls_crl.is_some() || files.iter().any(|(_, given)| *given);
         match (transport, missing) {
-            (TransportKind::Quic, Some((missing, _))) => {
+            (TransportKind::Quic, Some(_)) if !has_tls && !may_have_keys => {
+                Err(NO_PROOF.to_owned())
+            }
+            (TransportKind::Quic, Some((missing, _))) if has_tls => {
                 Err(format!("--transport quic needs {missing}, or --tls-dir instead of the files"))
             }
             (TransportKind::Tcp, Some((missing, _))) if has_tls => {

@@ -11,7 +11,7 @@ use super::tls::TlsFiles;
 pub(crate) enum TransportKind {
     /// UDP and TCP on one port
     Net,
-    /// QUIC on one UDP port, encrypted; every node needs a certificate
+    /// QUIC on one UDP port, encrypted; every node needs the cluster's key or a certificate
     Quic,
     /// TCP alone, on one port; encrypted if the node has a certificate
     Tcp,

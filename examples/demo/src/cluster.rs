@@ -168,7 +168,7 @@ impl Cluster {
             slots: Vec::new(),
             watch: Arc::new(Watch::default()),
             key: flags.encrypt.then(|| SecretKey::generate(KeySize::Bits256)).transpose()?,
-            network: Network::new(flags.transport, &names)?,
+            network: Network::new(flags.transport, &names, flags.encrypt)?,
             preset: flags.preset,
             wire: flags.wire,
             label: flags.label.clone(),

@@ -9,7 +9,7 @@
 //! | `--encrypt` | The nodes encrypt, and replace the key while they exchange messages. |
 //! | `--wire hashicorp` | The nodes use the format of HashiCorp's Go memberlist. |
 //! | `--wire mixed` | The nodes accept both formats. |
-//! | `--transport quic` | The nodes use QUIC. Each has a certificate for its name, from a new CA. |
+//! | `--transport quic` | The nodes use QUIC. Each has a certificate for its name, from a new CA. With `--encrypt`, the key replaces the certificates. |
 //! | `--transport tcp` | The nodes use TCP with TLS, with such certificates. |
 //!
 //! During a rotation of the key, no message may be lost, and no node suspected. Go's format has no messages to change

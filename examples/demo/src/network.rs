@@ -19,11 +19,15 @@ pub(crate) struct Network {
 }
 
 impl Network {
-    /// Prepares the transports for nodes with these names.
+    /// Prepares the transports for nodes with these names. QUIC needs no certificates if the nodes have keys.
     #[cfg(any(feature = "quic", feature = "tcp"))]
-    pub(crate) fn new(kind: TransportKind, names: &[String]) -> Result<Self, Box<dyn Error>> {
+    pub(crate) fn new(
+        kind: TransportKind,
+        names: &[String],
+        has_keys: bool,
+    ) -> Result<Self, Box<dyn Error>> {
         let mut certificates = HashMap::new();
-        if kind != TransportKind::Net {
+        if kind == TransportKind::Tcp || kind == TransportKind::Quic && !has_keys {
             let ca = TlsConfig::cluster_ca()?;
             for name in names {
                 certificates.insert(name.clone(), ca.tls(name)?.bind_names(true)?);
@@ -33,13 +37,17 @@ impl Network {
     }
 
     #[cfg(not(any(feature = "quic", feature = "tcp")))]
-    pub(crate) fn new(kind: TransportKind, _: &[String]) -> Result<Self, Box<dyn Error>> {
+    pub(crate) fn new(kind: TransportKind, _: &[String], _: bool) -> Result<Self, Box<dyn Error>> {
         Ok(Self { kind })
     }
 
     /// Returns the end of the first line of the demo.
     pub(crate) fn about(&self) -> &'static str {
         match self.kind {
+            #[cfg(any(feature = "quic", feature = "tcp"))]
+            TransportKind::Quic if self.certificates.is_empty() => {
+                " over QUIC, with a key instead of certificates"
+            }
             TransportKind::Quic => " over QUIC, each with a certificate for its name",
             TransportKind::Tcp => " over TCP with TLS, each with a certificate for its name",
             _ => "",

@@ -14,7 +14,8 @@ pub enum BindError {
     /// The program was built without the transport.
     #[error("the transport {0} is not compiled in; enable the cargo feature `{0}` of memberlist")]
     NotCompiled(TransportKind),
-    /// The settings name QUIC, but no certificates.
+    /// Releases up to 0.1.2 returned this for QUIC without certificates.
+    #[doc(hidden)]
     #[error("the transport quic needs certificates; set `dir`, or `cert`, `key` and `ca` in `tls`")]
     MissingTls,
     /// The settings name certificates for the transport over UDP and TCP.
@@ -44,7 +45,7 @@ pub enum BindError {
 impl AnyTransport {
     /// Binds the transport that the settings name. The caller must be within a tokio runtime.
     ///
-    /// The transport reads its certificate files again when they change.
+    /// The transport reads its certificate files again when they change. QUIC without certificates needs a node with keys.
     ///
     /// # Errors
     /// Fails if the transport is not compiled in, or if the settings, the files or the address cannot be used.
@@ -72,7 +73,12 @@ impl AnyTransport {
             }
             #[cfg(feature = "_tcp")]
             TransportKind::Tcp => bind_tcp(config, None),
-            _ => Err(BindError::MissingTls),
+            #[cfg(feature = "_quic")]
+            TransportKind::Quic => {
+                bind_quic(config, crate::quic::QuicConfig::without_certificates(config.bind_addr)?)
+            }
+            #[allow(unreachable_patterns, reason = "all transports may be compiled in")]
+            kind => Err(BindError::NotCompiled(kind)),
         }
     }
 
@@ -88,10 +94,7 @@ impl AnyTransport {
             TransportKind::Tcp => bind_tcp(config, Some(tls)),
             #[cfg(feature = "_quic")]
             TransportKind::Quic => {
-                let mut quic = crate::quic::QuicConfig::new(config.bind_addr, tls);
-                quic.advertise_addr = config.advertise_addr;
-                quic.shows_crashes = config.shows_crashes;
-                Ok(crate::quic::QuicTransport::bind(quic)?.into())
+                bind_quic(config, crate::quic::QuicConfig::new(config.bind_addr, tls))
             }
             _ => Err(BindError::UnusedTls),
         }
@@ -118,4 +121,14 @@ fn bind_tcp(config: &TransportConfig, tls: Option<TlsConfig>) -> Result<AnyTrans
     tcp.advertise_addr = config.advertise_addr;
     tcp.tls = tls;
     Ok(crate::tcp::TcpTransport::bind(tcp)?.into())
+}
+
+#[cfg(feature = "_quic")]
+fn bind_quic(
+    config: &TransportConfig,
+    mut quic: crate::quic::QuicConfig,
+) -> Result<AnyTransport, BindError> {
+    quic.advertise_addr = config.advertise_addr;
+    quic.shows_crashes = config.shows_crashes;
+    Ok(crate::quic::QuicTransport::bind(quic)?.into())
 }

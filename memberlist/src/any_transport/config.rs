@@ -21,7 +21,7 @@ pub enum TransportKind {
     Net,
     /// TCP alone, with TLS if there are certificates.
     Tcp,
-    /// QUIC, which needs certificates.
+    /// QUIC, which needs keys or certificates.
     Quic,
 }
 
@@ -90,7 +90,8 @@ pub struct TransportConfig {
     /// Whether QUIC also listens on the TCP port, for crash detection. Default `false`. The other transports always show
     /// crashes.
     pub shows_crashes: bool,
-    /// The certificate files. `quic` needs them, `tcp` can have them, and `net` rejects them.
+    /// The certificate files. `tcp` and `quic` can have them, and `net` rejects them. Without them, `quic` needs a node
+    /// with keys.
     #[cfg_attr(
         feature = "serde",
         serde(skip_serializing_if = "Option::is_none", deserialize_with = "checked_paths")

@@ -6,12 +6,13 @@ mod config;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use memberlist_transport::{
-    CertificateStatus, Destination, EcoString, IdleStream, OpenError, RecvError, SendError, Source,
-    Transport,
+    CertificateStatus, ClusterKeys, Destination, EcoString, IdleStream, OpenError, RecvError,
+    SendError, Source, Transport,
 };
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
@@ -262,6 +263,10 @@ impl Transport for AnyTransport {
         dispatch!(self, |inner| inner.memory_process())
     }
 
+    fn release_connections(&self, except: &[SocketAddr]) {
+        dispatch!(self, |inner| inner.release_connections(except));
+    }
+
     fn streams_need_connections(&self) -> bool {
         dispatch!(self, |inner| inner.streams_need_connections())
     }
@@ -284,6 +289,14 @@ impl Transport for AnyTransport {
 
     fn is_encrypted(&self) -> bool {
         dispatch!(self, |inner| inner.is_encrypted())
+    }
+
+    fn needs_cluster_keys(&self) -> bool {
+        dispatch!(self, |inner| inner.needs_cluster_keys())
+    }
+
+    fn set_cluster_keys(&self, keys: Arc<dyn ClusterKeys>) {
+        dispatch!(self, |inner| inner.set_cluster_keys(keys));
     }
 
     fn own_name(&self) -> Option<EcoString> {

@@ -108,6 +108,8 @@ pub(crate) struct Driver<T: Transport> {
     first_source: u8,
     log: RateLimitedLog,
     metered_at: Option<Instant>,
+    /// Whether the transport has released the connections of the join.
+    has_partners: bool,
     /// Limits the number of keys that are sent at the same time.
     #[cfg(feature = "encryption")]
     key_transfers: Arc<tokio::sync::Semaphore>,
@@ -146,6 +148,7 @@ impl<T: Transport> Driver<T> {
             first_source: 0,
             log: RateLimitedLog::new(),
             metered_at: None,
+            has_partners: false,
             #[cfg(feature = "encryption")]
             key_transfers: Arc::new(tokio::sync::Semaphore::new(MAX_KEY_TRANSFERS)),
         }
@@ -191,7 +194,17 @@ impl<T: Transport> Driver<T> {
         };
         self.handle_timers(due, is_woken_by_timer).await;
         self.push_pulls.serve(&mut self.machine, now());
+        self.release_join_connections();
         flow
+    }
+
+    /// Releases the connections to all other peers when the node has its first partners. A join needs about as many
+    /// connections as the mesh, and most of them only once.
+    fn release_join_connections(&mut self) {
+        if let Some(partners) = (!self.has_partners).then(|| self.machine.partners()).flatten() {
+            self.has_partners = true;
+            self.transport.release_connections(&partners);
+        }
     }
 
     /// Updates the metrics, if an update is due or the node ends.

@@ -144,6 +144,24 @@ fn three_agents_over_quic_join_and_exchange_messages() {
 }
 
 #[test]
+fn agents_over_quic_need_only_a_key() {
+    let (dir, key) = (TempDir::new("quic-key"), keygen(&[]));
+    let file = dir.file("agent.toml");
+    let settings = format!("[transport]\nkind = \"quic\"\n[encryption]\nkeys = [\"{key}\"]\n");
+    fs::write(&file, settings).unwrap();
+    let mut agents = cluster_with(["a", "b", "c"], |name| {
+        let flags = match name {
+            "b" => vec!["--preset", "local", "--config", &file],
+            _ => vec!["--preset", "local", "--transport", "quic", "--key", &key],
+        };
+        flags.into_iter().map(str::to_owned).collect()
+    });
+    let new = agents[2].ask("keys rotate", "keys")["key"].as_str().unwrap().to_owned();
+    assert_eq!(keys(&mut agents[0]), [(new, 3, 3)]);
+    exchange_messages(&mut agents, "under a new key");
+}
+
+#[test]
 fn a_wrong_ca_is_reported() {
     let dir = TempDir::new("wrong-ca");
     let (ours, theirs) = (dir.file("ours"), dir.file("theirs"));

@@ -69,7 +69,6 @@ async fn wrong_settings_are_errors() {
     assert!(matches!(AnyTransport::bind(&both), Err(BindError::TlsPaths)));
     let unbound = |settings| AnyTransport::bind(&from_value(settings).unwrap()).unwrap_err();
     let tls = json!(TlsPaths::new("missing.pem", "missing.key", "missing.ca"));
-    assert!(matches!(unbound(json!({ "kind": "quic" })), BindError::MissingTls));
     assert!(matches!(unbound(json!({ "tls": tls })), BindError::UnusedTls));
     assert!(unbound(json!({ "kind": "tcp", "tls": tls })).to_string().contains("missing.pem"));
 }

@@ -262,6 +262,42 @@ mod quic {
     every_scenario!(Quic, real);
 }
 
+/// Only the handshake differs from `quic`. So these are the scenarios in which connections or keys change.
+mod quic_with_keys {
+    section!(connections, QuicWithKeys, real, [], {
+        join: [a_node_can_list_itself_as_a_seed, a_join_burst_converges, two_clusters_merge],
+        restart: [
+            a_dead_node_can_return,
+            a_node_can_restart_before_its_failure_is_detected,
+            members_find_a_restarted_node,
+            another_node_at_the_address_of_a_dead_member_stays_apart,
+        ],
+        partition: [a_short_partition_causes_no_deaths, a_long_partition_heals],
+        streams: [reliable_messages_arrive_unchanged],
+        shutdown: [shutdown_frees_the_port, dropping_the_last_handle_ends_the_node],
+    });
+    section!(keys, QuicWithKeys, real, [], {
+        encryption: [
+            clusters_with_different_labels_do_not_mix,
+            key_changes_that_would_cut_off_members_are_rejected,
+            a_key_rotation_loses_no_messages,
+            a_stream_uses_one_key_until_its_end,
+            a_repeated_rotation_continues_with_the_same_key,
+            labels_and_key_rotations_work_together,
+        ],
+        lockouts: [
+            a_region_returns_after_a_rotation_during_its_cut,
+            a_member_whose_older_key_no_peer_has_takes_the_newer_one,
+            a_forced_rotation_locks_out_and_health_names_the_key,
+            a_restart_during_a_rotation_forgets_no_failed_member,
+            edits_of_a_secret_rotate_the_key,
+            a_keyring_file_that_is_broken_or_early_cuts_off_nobody,
+        ],
+        streams: [a_removed_key_ends_the_reuse_of_a_stream],
+        replay: [recorded_traffic_has_no_effect, a_packet_reaches_a_non_member_once],
+    });
+}
+
 mod memory {
     every_scenario!(
         Memory, virtual,

@@ -8,7 +8,7 @@ use tokio::time::{Instant, timeout};
 
 use super::Shared;
 use crate::connection::Conn;
-use crate::error::describe;
+use crate::error::{DialError, describe};
 
 /// Accepts connections until the transport is closed.
 pub(crate) async fn accept_connections(shared: Arc<Shared>) {
@@ -53,21 +53,32 @@ async fn handshake(shared: Arc<Shared>, incoming: Incoming) {
     let certificates = shared.certificates.load_full();
     // By default, the endpoint would use the certificates from the time of the peer's first packet.
     let server = Arc::clone(&certificates.server);
-    let accepting = async { incoming.accept_with(server)?.await };
-    let quinn = match timeout(shared.config.handshake_timeout, accepting).await {
-        Ok(Ok(quinn)) => quinn,
+    let accepting = async {
+        let connecting = async { incoming.accept_with(server)?.await };
+        let quinn = connecting.await.map_err(|error| DialError::Refused(describe(&error)))?;
+        let advertised = match &shared.proofs {
+            Some(proofs) => Some(proofs.answer(&quinn).await?),
+            None => None,
+        };
+        Ok::<_, DialError>((quinn, advertised))
+    };
+    let (quinn, advertised) = match timeout(shared.config.handshake_timeout, accepting).await {
+        Ok(Ok(accepted)) => accepted,
         Ok(Err(error)) => {
             shared.counters.handshakes_failed.add_one();
-            return shared.warn(from, &describe(&error));
+            return shared.warn(from, &error.to_string());
         }
         Err(_) => return shared.counters.handshakes_timed_out.add_one(),
     };
     let conn = Conn::new(quinn.clone(), false, &certificates, began);
+    if let (Ok(conn), Some(addr)) = (&conn, advertised) {
+        conn.advertised.get_or_init(|| addr);
+    }
     match conn.and_then(|conn| shared.admit(&conn)) {
         Ok(()) => shared.counters.connections_accepted.add_one(),
         Err(code) => {
             shared.count_refused(code);
-            quinn.close(code.code(), code.reason().as_bytes());
+            code.close(&quinn);
             shared.warn(from, code.reason());
         }
     }

@@ -29,7 +29,7 @@ impl Shared {
         drop(pool);
         if let Some(evicted) = admitted.evicted {
             self.counters.connections_evicted.add_one();
-            evicted.quinn.close(CloseCode::Evicted.code(), CloseCode::Evicted.reason().as_bytes());
+            CloseCode::Evicted.close(&evicted.quinn);
         }
         if let Some(replaced) = admitted.replaced {
             self.counters.connections_replaced.add_one();

@@ -57,7 +57,7 @@ impl Shared {
         let closes = ClosesSocket(Arc::clone(&self.socket));
         // The datagrams are counted after the close, so that only datagrams with the close frame count.
         let close = |conn: Arc<Conn>| {
-            conn.quinn.close(CloseCode::Closed.code(), CloseCode::Closed.reason().as_bytes());
+            CloseCode::Closed.close(&conn.quinn);
             (conn.quinn.stats().udp_tx.datagrams, conn)
         };
         let conns: Vec<_> = self.conns().into_iter().map(close).collect();

@@ -272,6 +272,9 @@ impl Shared {
         name: Option<&str>,
     ) -> Result<Arc<Conn>, DialError> {
         self.check_version(addr)?;
+        if self.proofs.as_ref().is_some_and(|proofs| proofs.keys.get().is_none()) {
+            return Err(DialError::NoKeys);
+        }
         let certificates = self.certificates.load_full();
         let server_name = certificates.tls.server_name(name, addr.ip());
         let within = self.config.handshake_timeout;
@@ -298,14 +301,7 @@ impl Shared {
         };
         let connected = async {
             let (quinn, began) = connecting.await?;
-            if hello::is_agreed(&quinn) {
-                // If the connection has ended, the steps below report the reason.
-                hello::send(&quinn, self.advertised.get()).await;
-            }
-            // An existing connection is replaced only after the peer has accepted the new one.
-            if lock(&self.pool).get(addr).is_some() {
-                until_confirmed(&quinn).await?;
-            }
+            self.greet(&quinn, addr).await?;
             Ok((quinn, began))
         };
         let connected = timeout(within, connected).await;
@@ -314,12 +310,28 @@ impl Shared {
         let conn = conn.and_then(|conn| self.admit(&conn).map(|()| conn));
         let conn = conn.map_err(|code| {
             self.count_refused(code);
-            quinn.close(code.code(), code.reason().as_bytes());
+            code.close(&quinn);
             DialError::Refused(code.reason().to_owned())
         })?;
         self.counters.connections_dialled.add_one();
         debug_assert_eq!(canonical_addr(conn.quinn.remote_address()), *lock(&conn.peer_addr));
         Ok(conn)
+    }
+
+    /// Sends this node's address, and waits for the peer's acceptance where that is needed.
+    async fn greet(&self, quinn: &quinn::Connection, addr: SocketAddr) -> Result<(), DialError> {
+        if let Some(proofs) = &self.proofs {
+            return proofs.offer(quinn, self.advertised.get()).await;
+        }
+        if hello::is_agreed(quinn) {
+            // If the connection has ended, the next steps report the reason.
+            hello::send(quinn, &hello::encode(self.advertised.get())).await;
+        }
+        // An existing connection is replaced only after the peer has accepted the new one.
+        if lock(&self.pool).get(addr).is_some() {
+            until_confirmed(quinn).await?;
+        }
+        Ok(())
     }
 }
 

@@ -20,8 +20,8 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use memberlist_transport::ip::{AdvertisedAddr, Local};
 use memberlist_transport::{
-    Destination, EcoString, IdleStream, OpenError, PacketQueue, RateLimit, RecvError, SendError,
-    Source, Transport, canonical_addr, lock,
+    ClusterKeys, Destination, EcoString, IdleStream, OpenError, PacketQueue, RateLimit, RecvError,
+    SendError, Source, Transport, canonical_addr, lock,
 };
 use quinn::Endpoint;
 use tokio::runtime::Handle;
@@ -29,10 +29,11 @@ use tokio::sync::{Semaphore, mpsc, watch};
 
 use self::accept::accept_connections;
 use self::dial::DialLimits;
-use self::retire::{close_expired, close_replaced, retire_before};
+use self::retire::{close_expired, close_replaced, follow_keys, release, retire_before};
 use crate::connection::Conn;
 use crate::endpoint::{self, Certificates, Opened};
 use crate::idle_streams::{self, IdleListener};
+use crate::key_proof::KeyProofs;
 use crate::pool::{Limits, Pool};
 use crate::socket::Socket;
 use crate::stats::Counters;
@@ -57,7 +58,7 @@ pub(crate) const MIN_PACKET_BYTES: usize = 1150;
 /// - **Port mappings**: a peer can send from another address than it advertises. If the advertised address does not
 ///   answer within [`unanswered_timeout`](QuicConfig::unanswered_timeout), packets to it use the peer's connection.
 /// - **Restarted peers** are detected in three ways: by a stateless reset, by their own dial, or by missing answers.
-///   A reset needs the same private key and advertised address as before. See
+///   A reset needs the same advertised address as before, and the same private key or primary key. See
 ///   [`unanswered_timeout`](QuicConfig::unanswered_timeout).
 /// - **Packet size**: [`max_packet_bytes`](Transport::max_packet_bytes) is the largest datagram that the path is
 ///   known to carry, 1150 bytes at first. If that limit falls while the caller writes a packet, the packet is sent on
@@ -75,6 +76,15 @@ pub struct QuicTransport {
 }
 
 impl QuicTransport {
+    /// Binds a transport [without certificates](QuicConfig::without_certificates), with the default settings. Its node
+    /// needs keys.
+    ///
+    /// # Errors
+    /// The same as for [`bind`](Self::bind).
+    pub fn bind_addr(addr: SocketAddr) -> Result<Self, BindError> {
+        Self::bind(QuicConfig::without_certificates(addr)?)
+    }
+
     /// Binds the socket and accepts connections. The caller must be within a tokio runtime that has I/O and time
     /// enabled.
     ///
@@ -82,9 +92,12 @@ impl QuicTransport {
     /// Returns [`BindError`] if the configuration is invalid or the system refuses the socket.
     pub fn bind(config: QuicConfig) -> Result<Self, BindError> {
         let transport = Self::open(config)?;
-        transport.shared.reloader.log_warnings();
-        tokio::spawn(accept_connections(Arc::clone(&transport.shared)));
-        tokio::spawn(close_expired(Arc::downgrade(&transport.shared)));
+        // Without certificates, connections wait for `set_cluster_keys`.
+        if !transport.needs_cluster_keys() {
+            transport.shared.reloader.log_warnings();
+            tokio::spawn(accept_connections(Arc::clone(&transport.shared)));
+            tokio::spawn(close_expired(Arc::downgrade(&transport.shared)));
+        }
         if let Some(listener) = transport.shared.idle_listener.clone() {
             let shared = Arc::clone(&transport.shared);
             tokio::spawn(async move {
@@ -103,8 +116,9 @@ impl QuicTransport {
         let Ok(runtime) = Handle::try_current() else { return Err(BindError::NoRuntime) };
         let counters = Arc::new(Counters::default());
         let certificates = Certificates::new(config.tls.clone(), &config)?;
+        let proofs = config.tls.is_empty().then(Arc::default);
         let Opened { endpoint, local, advertised, socket, tcp } =
-            endpoint::open(&config, &certificates.server, &counters)?;
+            endpoint::open(&config, &certificates.server, proofs.clone(), &counters)?;
         let max_streams = config.max_inbound_streams.min(Semaphore::MAX_PERMITS);
         let (streams, accepted) = mpsc::channel(max_streams);
         let idle_listener = tcp.map(|tcp| {
@@ -117,6 +131,7 @@ impl QuicTransport {
             socket,
             endpoint,
             certificates: ArcSwap::from_pointee(certificates),
+            proofs,
             pool: Mutex::new(Pool::new(Limits {
                 connections: config.max_connections,
                 per_source: config.max_connections_per_source,
@@ -171,7 +186,8 @@ impl QuicTransport {
     /// 2. Give every node its new certificate. Wait ten seconds, so that all connections use the new certificates.
     /// 3. Give every node the new CA alone.
     ///
-    /// A certificate that is not valid yet takes effect when it becomes valid.
+    /// A certificate that is not valid yet takes effect when it becomes valid. A transport without certificates ignores
+    /// the call.
     ///
     /// # Errors
     /// The same as for [`Reloader::reload`]. The node then keeps its current certificates.
@@ -311,6 +327,31 @@ impl Transport for QuicTransport {
         true
     }
 
+    fn release_connections(&self, except: &[SocketAddr]) {
+        let mut conns = self.shared.conns();
+        conns.retain(|conn| {
+            let addr = conn.claimed_addr().unwrap_or_else(|| *lock(&conn.peer_addr));
+            !except.contains(&addr)
+        });
+        self.shared.runtime.spawn(release(conns));
+    }
+
+    fn streams_need_connections(&self) -> bool {
+        true
+    }
+
+    fn needs_cluster_keys(&self) -> bool {
+        self.shared.proofs.is_some()
+    }
+
+    fn set_cluster_keys(&self, keys: Arc<dyn ClusterKeys>) {
+        let shared = &self.shared;
+        if shared.proofs.as_ref().is_some_and(|proofs| proofs.keys.set(keys).is_ok()) {
+            shared.runtime.spawn(accept_connections(Arc::clone(shared)));
+            shared.runtime.spawn(follow_keys(Arc::downgrade(shared)));
+        }
+    }
+
     fn shows_crashes(&self) -> bool {
         self.shared.idle_listener.is_some()
     }
@@ -387,6 +428,8 @@ pub(crate) struct Shared {
     /// Accepts the idle streams of peers, if the settings allow them.
     pub(crate) idle_listener: Option<Arc<IdleListener>>,
     pub(crate) certificates: ArcSwap<Certificates>,
+    /// Replaces the certificates if there are none.
+    pub(crate) proofs: Option<Arc<KeyProofs>>,
     pub(crate) pool: Mutex<Pool>,
     pub(crate) packets: PacketQueue,
     pub(crate) streams: mpsc::Sender<Accepted>,
@@ -404,6 +447,13 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
+    /// Uses these certificates for new connections, and starts to replace the existing ones.
+    fn begin_generation(self: &Arc<Self>, certificates: Certificates) {
+        let generation = certificates.generation;
+        self.certificates.store(Arc::new(certificates));
+        self.runtime.spawn(retire_before(Arc::downgrade(self), generation));
+    }
+
     pub(crate) fn warn(&self, peer: SocketAddr, text: &str) {
         self.reloader.note_failure(peer.ip(), text);
         if let Some(more) = self.warnings.allow() {
@@ -414,14 +464,15 @@ impl Shared {
 
 impl memberlist_transport_tls::TlsUser for Shared {
     fn tls(&self) -> Option<TlsConfig> {
-        Some(self.certificates.load().tls.clone())
+        self.proofs.is_none().then(|| self.certificates.load().tls.clone())
     }
 
     fn install(self: Arc<Self>, tls: TlsConfig) -> Result<(), TlsError> {
-        let certificates = self.certificates.load().replaced_by(tls)?;
-        let generation = certificates.generation;
-        self.certificates.store(Arc::new(certificates));
-        self.runtime.spawn(retire_before(Arc::downgrade(&self), generation));
+        if tls.is_empty() {
+            let why = "it has no certificate; only a new transport can use keys instead";
+            return Err(TlsError::Unsupported { what: "the configuration".to_owned(), why });
+        }
+        self.begin_generation(self.certificates.load().replaced_by(tls)?);
         Ok(())
     }
 

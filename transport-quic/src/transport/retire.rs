@@ -1,4 +1,4 @@
-//! Closes connections that were replaced, or whose certificates were replaced.
+//! Closes connections that were replaced, or whose certificates or keys were replaced.
 //!
 //! The two ends may disagree on which of two connections stays. If packets are late, two dials can look simultaneous
 //! to one end only. Each end then sends on its own connection. This works, since both ends receive on both.
@@ -24,6 +24,8 @@ const MIN_REPLACED_TIME: Duration = Duration::from_secs(2);
 const IDLE_TIME: Duration = Duration::from_secs(1);
 /// The maximum time for which a replaced connection without streams stays open.
 const MAX_REPLACED_TIME: Duration = Duration::from_secs(30);
+/// The time for which released connections may still be in use.
+const MAX_RELEASE_TIME: Duration = Duration::from_secs(5);
 /// The time after a reload until this node replaces the older connections that are still in use by either side.
 const RELOAD_REDIAL: Duration = Duration::from_secs(6);
 /// The further time until connections are revoked if only a handshake can judge their peer.
@@ -32,6 +34,8 @@ const RELOAD_GRACE: Duration = Duration::from_secs(4);
 const MAX_STREAM_TIME: Duration = Duration::from_secs(5 * 60);
 /// The interval for checking whether the certificates of peers have expired.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
+/// The interval for checking whether a key that peers have proved was removed.
+const KEYS_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval for checking whether a connection can be closed.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -47,12 +51,44 @@ pub(crate) async fn close_expired(weak: Weak<Shared>) {
     }
 }
 
-/// Closes a replaced connection when neither end uses it any more.
+/// Replaces all connections after the removal of a key, until the transport is dropped. Only a new handshake shows
+/// whether a peer has another key.
+pub(crate) async fn follow_keys(weak: Weak<Shared>) {
+    loop {
+        sleep(KEYS_INTERVAL).await;
+        let Some(shared) = weak.upgrade() else { return };
+        if shared.proofs.as_ref().is_some_and(|proofs| proofs.take_removal()) {
+            shared.begin_generation(shared.certificates.load().renewed());
+        }
+    }
+}
+
+/// Closes each of these connections as soon as it is unused. One that stays in use is left to the idle timeout.
+pub(crate) async fn release(mut conns: Vec<Arc<Conn>>) {
+    let began = Instant::now();
+    while !conns.is_empty() && began.elapsed() < MAX_RELEASE_TIME {
+        conns.retain(|conn| {
+            let is_used = conn.streams() > 0 || conn.last_used().elapsed() < IDLE_TIME;
+            if !is_used {
+                CloseCode::Evicted.close(&conn.quinn);
+            }
+            is_used
+        });
+        sleep(CHECK_INTERVAL).await;
+    }
+}
+
+/// Closes a replaced connection when neither end uses it any more, or if its peer has ended.
 pub(crate) async fn retire(shared: Weak<Shared>, conn: Arc<Conn>) {
     let replaced = Instant::now();
     let mut dialled = replaced;
-    sleep(MIN_REPLACED_TIME).await;
-    while conn.quinn.close_reason().is_none() {
+    let received = || conn.quinn.stats().udp_rx.datagrams;
+    // Streams stay open between messages. After a restart of the peer, the next message would wait for its timeout.
+    let received_before = (conn.streams() > 0).then(received);
+    received_before.inspect(|_| conn.request_answer());
+    sleep(MIN_REPLACED_TIME.max(conn.quinn.rtt() * 3)).await;
+    let is_silent = received_before == Some(received());
+    while !is_silent && conn.quinn.close_reason().is_none() {
         let in_use =
             conn.last_used().elapsed() < IDLE_TIME && replaced.elapsed() < MAX_REPLACED_TIME;
         if !in_use && conn.streams() == 0 {
@@ -96,7 +132,7 @@ pub(crate) async fn retire_before(weak: Weak<Shared>, generation: u64) {
     sleep(RELOAD_GRACE).await;
     let Some(shared) = weak.upgrade() else { return };
     for conn in outdated_and(Verdict::Unknown, &shared, generation).await {
-        tokio::spawn(revoke(conn, shared.config.stream_timeout));
+        tokio::spawn(revoke(weak.clone(), conn));
     }
 }
 
@@ -106,20 +142,29 @@ pub(crate) async fn retire_late(weak: Weak<Shared>, conn: Arc<Conn>) {
     sleep(IDLE_TIME).await;
     let Some(shared) = weak.upgrade() else { return };
     shared.redial(&conn);
-    let stream_timeout = shared.config.stream_timeout;
     if conn.verdict(&shared.certificates.load()) == Verdict::Valid {
         return;
     }
     drop(shared);
     sleep(RELOAD_GRACE).await;
-    revoke(conn, stream_timeout).await;
+    revoke(weak, conn).await;
 }
 
 /// Refuses packets and new streams on a connection, and closes it when its streams have ended.
-async fn revoke(conn: Arc<Conn>, stream_timeout: Option<Duration>) {
+async fn revoke(weak: Weak<Shared>, conn: Arc<Conn>) {
     conn.revoke();
-    let (began, limit) = (Instant::now(), stream_timeout.unwrap_or(MAX_STREAM_TIME));
-    while conn.streams() > 0 && began.elapsed() < limit && conn.quinn.close_reason().is_none() {
+    let began = Instant::now();
+    while conn.streams() > 0 && conn.quinn.close_reason().is_none() {
+        let Some(shared) = weak.upgrade() else { return };
+        if began.elapsed() >= shared.config.stream_timeout.unwrap_or(MAX_STREAM_TIME) {
+            break;
+        }
+        // The peer sends its packets on this connection until it has another one.
+        let addr = *lock(&conn.peer_addr);
+        if lock(&shared.pool).get(addr).is_none() {
+            shared.redial(&conn);
+        }
+        drop(shared);
         sleep(CHECK_INTERVAL).await;
     }
     close_replaced(&conn);
@@ -146,7 +191,7 @@ async fn outdated_and(verdict: Verdict, shared: &Shared, generation: u64) -> Vec
 }
 
 pub(super) fn close_replaced(conn: &Conn) {
-    conn.quinn.close(CloseCode::Replaced.code(), CloseCode::Replaced.reason().as_bytes());
+    CloseCode::Replaced.close(&conn.quinn);
 }
 
 impl Shared {
@@ -155,7 +200,7 @@ impl Shared {
         // Drops packets that have arrived and are unread.
         conn.revoke();
         let code = CloseCode::Untrusted;
-        conn.quinn.close(code.code(), code.reason().as_bytes());
+        code.close(&conn.quinn);
         self.counters.connections_revoked.add_one();
         self.warn(*lock(&conn.peer_addr), code.reason());
     }

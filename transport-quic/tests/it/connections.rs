@@ -422,3 +422,20 @@ async fn a_paused_process_does_not_redial_its_peers() {
     }
     assert_eq!(node.stats().connections_dialled, 5);
 }
+
+#[tokio::test]
+async fn a_release_closes_only_unused_connections_to_other_peers() {
+    let tls = ca().tls("node").unwrap();
+    let [node, partner, streaming, unused] = [(); 4].map(|()| bind(tls.clone()));
+    for peer in [&partner, &streaming, &unused] {
+        exchange(&node, peer, b"hello").await;
+    }
+    let _stream = node.open_stream(&to(&streaming), TIMEOUT).await.unwrap();
+    node.release_connections(&[partner.advertise_addr()]);
+    until("both ends have closed", || {
+        unused.connections().is_empty() && node.connections().len() == 2
+    })
+    .await;
+    assert_eq!((partner.connections().len(), streaming.connections().len()), (1, 1));
+    exchange(&unused, &node, b"again").await;
+}

@@ -8,6 +8,7 @@ mod hostile;
 // Windows does not show crashes.
 #[cfg(not(windows))]
 mod idle_streams;
+mod keys;
 mod mappings;
 mod metrics;
 mod reload;

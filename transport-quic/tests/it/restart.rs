@@ -1,13 +1,14 @@
 //! Peers that stop and start again at the same address.
 
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use memberlist_transport::{Destination, Transport};
 use memberlist_transport_quic::{QuicTransport, TlsConfig};
-use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::runtime::Runtime;
 
-use crate::common::{bind, bind_with, ca, exchange, recv, to, until, within};
+use crate::common::{bind, bind_keyed, bind_with, ca, exchange, recv, to, until, within};
 
 /// Two probe intervals of the LAN preset, with a margin for busy machines.
 const SOON: Duration = Duration::from_secs(5);
@@ -62,10 +63,19 @@ fn met(runtime_a: &Runtime, a: &QuicTransport, runtime_b: &Runtime, b: &QuicTran
 /// Kills a peer without a close and restarts it with other certificates. Checks that packets and streams reach it
 /// soon. Returns the surviving node.
 fn killed(before: TlsConfig, after: TlsConfig) -> (QuicTransport, Runtime) {
+    killed_with(|addr| match addr {
+        None => bind(before.clone()),
+        Some(addr) => bind_with(after.clone(), |config| config.bind_addr = addr),
+    })
+}
+
+/// Works like `killed`. `bind` receives an address only for the restart.
+fn killed_with(bind: impl Fn(Option<SocketAddr>) -> QuicTransport) -> (QuicTransport, Runtime) {
     let (living, dying) = (runtime(), runtime());
-    let a = living.block_on(async { bind(before.clone()) });
-    let b = dying.block_on(async { bind(before) });
+    let a = living.block_on(async { bind(None) });
+    let b = dying.block_on(async { bind(None) });
     met(&living, &a, &dying, &b);
+    let mut kept = living.block_on(a.open_stream(&to(&b), SOON)).unwrap();
     let addr = b.advertise_addr();
     // The runtime stops first, and then the socket closes. So the peer cannot send a close frame.
     dying.shutdown_timeout(Duration::from_secs(5));
@@ -73,14 +83,22 @@ fn killed(before: TlsConfig, after: TlsConfig) -> (QuicTransport, Runtime) {
     living.block_on(async {
         // The surviving node has not detected the end of its peer.
         assert_eq!(a.connections().len(), 1);
-        let b = bind_with(after, |config| config.bind_addr = addr);
+        let b = bind(Some(addr));
         let took = until_received(&a, &b).await;
         assert!(took < SOON, "{took:?}");
         let mut stream = a.open_stream(&to(&b), SOON).await.unwrap();
         stream.write_all(b"hello").await.unwrap();
         within("the stream", b.accept_stream()).await.unwrap();
+        within("the end of the old stream", kept.read_u8()).await.unwrap_err();
     });
     (a, living)
+}
+
+#[test]
+fn a_restarted_peer_without_certificates_resets_old_connections() {
+    let (a, living) = killed_with(|addr| bind_keyed(addr, &[1]).0);
+    living.block_on(until("the reset is counted", || a.stats().peers_restarted == 1));
+    living.block_on(a.close());
 }
 
 /// With the same private key, the new process resets the old connection.

@@ -29,6 +29,7 @@ pub(crate) fn check<T: Transport>(config: &Config, transport: &T) -> Result<Chec
     let layers = Arc::new(layers(config)?);
     config.validate().map_err(memberlist_protocol::StartError::from)?;
     check_name(&id, transport)?;
+    check_keys(&layers.sealing, transport)?;
     #[cfg(feature = "encryption")]
     check_schedule(config)?;
     let assured_packet_bytes = assured(transport)?;
@@ -71,6 +72,22 @@ fn check_name<T: Transport>(id: &NodeId, transport: &T) -> Result<(), StartError
             Err(StartError::CertifiedName { name: id.clone(), certified: certified.to_string() })
         }
         _ => Ok(()),
+    }
+}
+
+/// Checks that the node has keys and enforces them, if the transport has no other way to authenticate peers.
+fn check_keys<T: Transport>(sealing: &Sealing, transport: &T) -> Result<(), StartError> {
+    if !transport.needs_cluster_keys() {
+        return Ok(());
+    }
+    if !sealing.has_keys() {
+        return Err(StartError::KeysOrCertificates);
+    }
+    match sealing.allow_plain() {
+        Ok(()) => Err(StartError::Contradiction(
+            "`verify_incoming` is off, but a transport without certificates accepts only peers with a key; switch it on",
+        )),
+        Err(_) => Ok(()),
     }
 }
 

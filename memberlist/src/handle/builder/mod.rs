@@ -4,6 +4,8 @@
 //! rejects settings that conflict with each other or do not fit the transport.
 
 pub(crate) mod check;
+#[cfg(feature = "encryption")]
+mod cluster_keys;
 
 use std::future::poll_fn;
 #[cfg(feature = "net")]
@@ -163,6 +165,8 @@ impl Builder {
             rng.random(),
         );
         let shared = Arc::new(Shared { handler, ..shared });
+        #[cfg(feature = "encryption")]
+        cluster_keys::share(&*transport, &shared);
         let inbox =
             span.in_scope(|| start_notifying(messages, delegate, observed, &shared, &config));
 

@@ -21,6 +21,7 @@ use crate::keys::change::apply_by_hand;
 use crate::keys::local::LocalKeys;
 use crate::keys::{HeldKey, KeyAnswer, KeyFailure, KeyReport, KeyRequest, KeysError};
 use crate::layers::SealingKeys;
+use crate::log::macros::warn;
 use crate::metrics::sample::KeyringStatus;
 
 /// The maximum number of times that the keys are listed until two lists in a row agree.
@@ -138,7 +139,12 @@ impl<'m, T: Transport> Keys<'m, T> {
     }
 
     /// Changes [`verify_incoming`](crate::Encryption::verify_incoming) on this node.
+    ///
+    /// Over QUIC without certificates, the check stays on, and the node logs a warning.
     pub fn set_verify_incoming(&self, on: bool) {
+        if !on && self.transport.needs_cluster_keys() {
+            return warn!("`verify_incoming` stays on, because the transport has no certificates");
+        }
         self.sealing.verify_incoming.store(on, Ordering::Relaxed);
     }
 

@@ -107,6 +107,11 @@ impl Mesh {
         }
     }
 
+    /// Returns the partners, once they were computed from stable members.
+    pub(super) fn stable_partners(&self) -> Option<&[NodeId]> {
+        self.computed.map(|_| &*self.partners)
+    }
+
     /// Lets the partners be computed again, although the members are the same. Their zones may have changed.
     pub(super) fn compute_again(&mut self) {
         if let Some((view, _)) = &mut self.computed {

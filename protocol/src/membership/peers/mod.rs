@@ -22,6 +22,7 @@ mod ring;
 mod streams;
 mod zones;
 
+use std::net::SocketAddr;
 use std::time::Instant;
 
 use rand::rngs::StdRng;
@@ -152,6 +153,14 @@ impl Membership {
             id: self.local.id(),
             now,
         }
+    }
+
+    /// Returns the addresses of the partners, with which this node exchanges most packets.
+    ///
+    /// Returns `None` until the members have been stable for the first time, and if the node needs no partners.
+    pub fn partners(&self) -> Option<Vec<SocketAddr>> {
+        let addr = |name: &NodeId| Some(self.members.get(name.as_str())?.node.addr);
+        Some(self.topology.mesh.stable_partners()?.iter().filter_map(addr).collect())
     }
 
     pub(crate) fn peer_at(&self, position: usize) -> Peer {

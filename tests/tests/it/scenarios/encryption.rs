@@ -349,8 +349,15 @@ pub(crate) async fn a_key_rotation_loses_no_messages(setup: Setup) {
     let back =
         cluster.start_at(away, Builder::new(with_long_timeouts(encrypted("n3", &[1])))).await;
     let error = back.join([nodes[0].addr().to_string()]).await.unwrap_err();
-    let ExchangeError::Refused { message, .. } = reason(&error) else { panic!("{error}") };
-    assert!(message.contains("no key of the peer"), "{message}");
+    match (setup, reason(&error)) {
+        (Setup::QuicWithKeys, reason) => {
+            assert!(reason.to_string().contains("no common key"), "{reason}")
+        }
+        (_, ExchangeError::Refused { message, .. }) => {
+            assert!(message.contains("no key of the peer"), "{message}")
+        }
+        _ => panic!("{error}"),
+    }
     back.shutdown().await;
     let back =
         cluster.start_at(away, Builder::new(with_long_timeouts(encrypted("n3", &[2])))).await;
@@ -488,7 +495,9 @@ pub(crate) async fn labels_and_key_rotations_work_together(setup: Setup) {
 
     let red = cluster.start(with("red", "red")).await;
     let error = red.join([a.addr().to_string()]).await.unwrap_err();
-    assert!(error.to_string().contains("label"), "{error}");
+    // This node has the old key too, and QUIC checks the key before the label.
+    let cause = if setup == Setup::QuicWithKeys { "no common key" } else { "label" };
+    assert!(error.to_string().contains(cause), "{error}");
     let late = cluster.start(with("late", "blue")).await;
     late.join([a.addr().to_string()]).await.unwrap_err();
     assert_eq!(a.member_count(), 2);

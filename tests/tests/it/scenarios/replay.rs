@@ -30,7 +30,7 @@ async fn assert_no_effect(
     messages: &mut Messages,
 ) {
     let log = EventLog::of(node).await;
-    let player = cluster.transport();
+    let player = cluster.dialler();
     let to = node.addr().into();
     for (traffic, bytes) in tape {
         if *traffic == Traffic::Streams {

@@ -79,7 +79,7 @@ pub(crate) async fn shutdown_ends_waiting_calls(setup: Setup) {
 pub(crate) async fn shutdown_frees_the_port(setup: Setup) {
     let cluster = Cluster::new(setup);
     let nodes = cluster.joined(2).await;
-    let dialler = cluster.transport();
+    let dialler = cluster.dialler();
     let to = nodes[0].addr().into();
     let mut held = Vec::new();
     for _ in 0..4 {

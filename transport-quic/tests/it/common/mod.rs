@@ -3,10 +3,11 @@
 pub(crate) mod relay;
 
 use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 pub(crate) use memberlist_transport::conformance::until;
-use memberlist_transport::{Destination, RecvError, Source, Transport};
+use memberlist_transport::{ClusterKeys, Destination, RecvError, Source, Transport, lock};
 use memberlist_transport_quic::{ClusterCa, QuicConfig, QuicTransport, TlsConfig};
 
 /// The limit for each step. It only ends steps that hang, so it is long enough for a busy machine.
@@ -87,4 +88,29 @@ pub(crate) async fn exchange_at(
         }
     };
     within("the packet", sending).await
+}
+
+/// A keyring whose keys are numbers, and the mismatches that a transport has reported.
+#[derive(Default)]
+pub(crate) struct Keys {
+    pub(crate) numbers: Mutex<Vec<u8>>,
+    pub(crate) mismatches: Mutex<Vec<(SocketAddr, bool)>>,
+}
+
+impl ClusterKeys for Keys {
+    fn secrets(&self) -> Vec<[u8; 32]> {
+        lock(&self.numbers).iter().map(|number| [*number; 32]).collect()
+    }
+
+    fn report_mismatch(&self, peer: SocketAddr, dialled: bool) {
+        lock(&self.mismatches).push((peer, dialled));
+    }
+}
+
+/// Binds a transport without certificates. Without an address, it takes a free port.
+pub(crate) fn bind_keyed(addr: Option<SocketAddr>, numbers: &[u8]) -> (QuicTransport, Arc<Keys>) {
+    let transport = QuicTransport::bind_addr(addr.unwrap_or(([127, 0, 0, 1], 0).into())).unwrap();
+    let keys = Arc::new(Keys { numbers: numbers.to_vec().into(), ..Keys::default() });
+    transport.set_cluster_keys(keys.clone());
+    (transport, keys)
 }

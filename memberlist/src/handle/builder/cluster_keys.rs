@@ -1,0 +1,39 @@
+//! The node's keys, for a transport that authenticates its peers with them.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, Weak};
+
+use memberlist_protocol::DropReason;
+use memberlist_security::SecretKey;
+use memberlist_transport::{ClusterKeys, Transport};
+
+use crate::exchange::shared::Shared;
+use crate::keys::mismatches::Mismatch;
+
+/// Passes the keys to a transport that needs them.
+pub(super) fn share(transport: &impl Transport, shared: &Arc<Shared>) {
+    if transport.needs_cluster_keys() {
+        transport.set_cluster_keys(Arc::new(NodeKeys(Arc::downgrade(shared))));
+    }
+}
+
+/// The reference is weak, because the application may keep the transport after the node has ended.
+struct NodeKeys(Weak<Shared>);
+
+impl ClusterKeys for NodeKeys {
+    fn secrets(&self) -> Vec<[u8; 32]> {
+        let keys = self.0.upgrade().and_then(|shared| Some(shared.keys.as_ref()?.keyring.keys()));
+        keys.iter().flatten().map(SecretKey::transport_secret).collect()
+    }
+
+    fn report_mismatch(&self, peer: SocketAddr, dialled: bool) {
+        let Some(shared) = self.0.upgrade() else { return };
+        let Some(keys) = &shared.keys else { return };
+        if dialled {
+            keys.mismatches.push(Mismatch::Rejected(peer.into()));
+        } else {
+            keys.mismatches.push(Mismatch::Packet(peer));
+            shared.commands.try_count_drop(DropReason::WrongKey);
+        }
+    }
+}

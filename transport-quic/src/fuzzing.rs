@@ -1,0 +1,79 @@
+//! Properties of the parsers, for the fuzz target `quic` and for the tests below. This is not a stable API.
+//!
+//! A check panics if a property is violated. Otherwise it returns whether the parser has accepted the bytes.
+
+use std::net::SocketAddr;
+
+use crate::hello;
+use crate::key_proof::{Binding, Secret};
+
+const BINDING: Binding = Binding([7; 32]);
+const OTHER_BINDING: Binding = Binding([8; 32]);
+const SECRETS: [Secret; 2] = [[1; 32], [2; 32]];
+const OTHER_SECRET: Secret = [3; 32];
+
+/// Checks bytes as a hello, as an offer of keys, and as the answer to an offer.
+pub fn check_greeting(bytes: &[u8]) -> bool {
+    let addr = hello::decode(bytes);
+    assert!(addr.is_none_or(|addr| bytes.starts_with(&hello::encode(addr))));
+    let offer = BINDING.check_offer(bytes, &SECRETS);
+    if let Some((offered, secret)) = offer {
+        let tag = &BINDING.offer(offered, &[secret])[hello::BYTES + 1..];
+        assert_eq!(Some(offered), addr);
+        assert!(bytes.windows(tag.len()).any(|window| window == tag));
+    }
+    // No sample has a tag for another connection.
+    assert_eq!(OTHER_BINDING.check_offer(bytes, &SECRETS), None);
+    assert_eq!(OTHER_BINDING.check_answer(bytes, &SECRETS), None);
+    offer.is_some() || BINDING.check_answer(bytes, &SECRETS).is_some()
+}
+
+/// Returns valid offers and answers.
+pub fn sample_greetings() -> Vec<Vec<u8>> {
+    let v4 = SocketAddr::from(([10, 0, 0, 1], 7946));
+    let v6 = SocketAddr::from(([0xfd00, 0, 0, 0, 0, 0, 0, 1], 7946));
+    vec![
+        BINDING.offer(v4, &SECRETS),
+        BINDING.offer(v6, &[OTHER_SECRET, SECRETS[1]]),
+        BINDING.answer(&SECRETS[1]).to_vec(),
+    ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::key_proof::MAX_PROOF_BYTES;
+
+    const ADDR: SocketAddr =
+        SocketAddr::new(std::net::IpAddr::V6(std::net::Ipv6Addr::LOCALHOST), 1);
+
+    #[test]
+    fn only_whole_proofs_are_accepted() {
+        for sample in sample_greetings() {
+            assert!(check_greeting(&sample));
+            assert!(check_greeting(&[&sample[..], b"a later field"].concat()));
+            assert!((0..sample.len()).all(|len| !check_greeting(&sample[..len])));
+        }
+    }
+
+    #[test]
+    fn a_proof_needs_a_common_key() {
+        assert!(!check_greeting(&BINDING.offer(ADDR, &[OTHER_SECRET])));
+        assert!(!check_greeting(&BINDING.offer(ADDR, &[])));
+        assert!(!check_greeting(&BINDING.answer(&OTHER_SECRET)));
+    }
+
+    #[test]
+    fn a_tag_of_an_offer_is_no_answer() {
+        let offer = BINDING.offer(ADDR, &SECRETS);
+        assert_eq!(BINDING.check_answer(&offer[hello::BYTES + 1..], &SECRETS), None);
+    }
+
+    #[test]
+    fn an_offer_has_room_for_a_full_keyring() {
+        let secrets: Vec<Secret> = (0..64).map(|number| [number; 32]).collect();
+        let offer = BINDING.offer(ADDR, &secrets);
+        assert!(offer.len() < MAX_PROOF_BYTES as usize);
+        assert_eq!(BINDING.check_offer(&offer, &secrets[63..]), Some((ADDR, secrets[63])));
+    }
+}

@@ -1,0 +1,181 @@
+//! The proof of a cluster key, which replaces certificates.
+//!
+//! After the TLS handshake, both ends derive a *binding* from its secrets. A *tag* is an HMAC of the binding and the
+//! sender's role under one key. A peer between two nodes has another binding with each, so it cannot forward a tag.
+//!
+//! 1. The dialling side sends an *offer*: its advertised address, and a tag for each of its keys. So a member that has
+//!    missed a rotation connects as long as it has one common key.
+//! 2. The accepting side answers with its own tag for a common key, or closes the connection. A peer without a key
+//!    therefore receives nothing that depends on a key.
+//!
+//! The proof is part of the handshake, with its timeout and its limits. So the pool has only proved connections.
+
+#[cfg(test)]
+mod tests;
+
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, OnceLock};
+
+use memberlist_transport::{ClusterKeys, canonical_addr, lock};
+use memberlist_transport_tls::hmac_sha256;
+use quinn::{Connection, ConnectionError, ReadError, ReadToEndError};
+
+use crate::endpoint::CONNECTION_WINDOW_BYTES;
+use crate::error::{CloseCode, DialError, describe};
+use crate::hello;
+
+/// The limit of an offer and of an answer. It is also all that an unproved peer can send on streams.
+pub(crate) const MAX_PROOF_BYTES: u32 = 2048;
+/// The size of a keyring.
+const MAX_TAGS: usize = 64;
+const TAG_BYTES: usize = 16;
+
+pub(crate) type Secret = [u8; 32];
+type Tag = [u8; TAG_BYTES];
+
+/// The value that only the two ends of one connection can compute.
+pub(crate) struct Binding(pub(crate) [u8; 32]);
+
+#[derive(Clone, Copy)]
+enum Role {
+    Dialling = 1,
+    Accepting = 2,
+}
+
+impl Binding {
+    fn of(quinn: &Connection) -> Result<Self, DialError> {
+        let mut bytes = [0; 32];
+        let exported = quinn.export_keying_material(&mut bytes, b"EXPORTER-memberlist-key", b"");
+        exported.map_err(|_| DialError::Refused("TLS exported no secret".to_owned()))?;
+        Ok(Self(bytes))
+    }
+
+    /// A peer has one attempt for each binding, so the time that a comparison of tags takes is of no use to it.
+    fn tag(&self, role: Role, secret: &Secret) -> Tag {
+        let hmac = hmac_sha256(secret, &[&[role as u8][..], &self.0].concat());
+        std::array::from_fn(|index| hmac[index])
+    }
+
+    pub(crate) fn offer(&self, advertised: SocketAddr, secrets: &[Secret]) -> Vec<u8> {
+        let secrets = &secrets[..secrets.len().min(MAX_TAGS)];
+        let mut offer = hello::encode(advertised);
+        offer.push(secrets.len() as u8);
+        offer.extend(secrets.iter().flat_map(|secret| self.tag(Role::Dialling, secret)));
+        offer
+    }
+
+    /// Returns the address in an offer, and the first of `secrets` that the offer proves.
+    pub(crate) fn check_offer(
+        &self,
+        offer: &[u8],
+        secrets: &[Secret],
+    ) -> Option<(SocketAddr, Secret)> {
+        let (count, rest) = offer.get(hello::BYTES..)?.split_first()?;
+        let tags = rest.get(..usize::from(*count) * TAG_BYTES)?.chunks_exact(TAG_BYTES);
+        let is_proved = |secret: &&Secret| {
+            let expected = self.tag(Role::Dialling, secret);
+            tags.clone().any(|tag| tag == expected)
+        };
+        Some((hello::decode(offer)?, *secrets.iter().find(is_proved)?))
+    }
+
+    pub(crate) fn answer(&self, secret: &Secret) -> Tag {
+        self.tag(Role::Accepting, secret)
+    }
+
+    /// Returns the one of `secrets` that an answer proves.
+    pub(crate) fn check_answer(&self, answer: &[u8], secrets: &[Secret]) -> Option<Secret> {
+        secrets.iter().find(|secret| answer.starts_with(&self.answer(secret))).copied()
+    }
+}
+
+/// Proves and checks keys for one transport.
+#[derive(Default)]
+pub(crate) struct KeyProofs {
+    /// The node sets them at its start, after the transport is bound.
+    pub(crate) keys: OnceLock<Arc<dyn ClusterKeys>>,
+    /// The secrets that peers have proved since the last removal of such a secret.
+    proved: Mutex<Vec<Secret>>,
+}
+
+impl KeyProofs {
+    pub(crate) fn secrets(&self) -> Vec<Secret> {
+        self.keys.get().map(|keys| keys.secrets()).unwrap_or_default()
+    }
+
+    /// Returns whether a key that a peer has proved was removed. The caller must then replace all connections.
+    pub(crate) fn take_removal(&self) -> bool {
+        let secrets = self.secrets();
+        let mut proved = lock(&self.proved);
+        let has_removal = proved.iter().any(|secret| !secrets.contains(secret));
+        proved.retain(|_| !has_removal);
+        has_removal
+    }
+
+    /// Runs the proof on a connection that this node has dialled.
+    pub(crate) async fn offer(
+        &self,
+        quinn: &Connection,
+        advertised: SocketAddr,
+    ) -> Result<(), DialError> {
+        let binding = Binding::of(quinn)?;
+        let secrets = self.secrets();
+        // If the connection has ended, `receive` reports the reason.
+        hello::send(quinn, &binding.offer(advertised, &secrets)).await;
+        let answer = receive(quinn).await?;
+        let proved = binding.check_answer(&answer, &secrets);
+        self.accept(quinn, proved.ok_or_else(|| self.reject(quinn, true))?);
+        Ok(())
+    }
+
+    /// Runs the proof on a connection that a peer has dialled. Returns the peer's advertised address.
+    pub(crate) async fn answer(&self, quinn: &Connection) -> Result<SocketAddr, DialError> {
+        let binding = Binding::of(quinn)?;
+        let offer = tokio::select! {
+            biased;
+            offer = receive(quinn) => offer?,
+            // A member sends packets only after the answer. Those of other peers would fill the buffer.
+            Ok(_) = quinn.read_datagram() => Vec::new(),
+        };
+        let proved = binding.check_offer(&offer, &self.secrets());
+        let (advertised, secret) = proved.ok_or_else(|| self.reject(quinn, false))?;
+        self.accept(quinn, secret);
+        // If the connection has ended, its task reports the reason.
+        hello::send(quinn, &binding.answer(&secret)).await;
+        Ok(advertised)
+    }
+
+    fn accept(&self, quinn: &Connection, secret: Secret) {
+        quinn.set_receive_window(CONNECTION_WINDOW_BYTES.into());
+        let mut proved = lock(&self.proved);
+        if !proved.contains(&secret) {
+            proved.push(secret);
+        }
+    }
+
+    fn reject(&self, quinn: &Connection, dialled: bool) -> DialError {
+        CloseCode::NoCommonKey.close(quinn);
+        if let Some(keys) = self.keys.get() {
+            keys.report_mismatch(canonical_addr(quinn.remote_address()), dialled);
+        }
+        DialError::NoCommonKey
+    }
+}
+
+/// Reads the peer's proof. It is empty if the peer has rejected this node's proof, or has sent an invalid stream.
+async fn receive(quinn: &Connection) -> Result<Vec<u8>, DialError> {
+    let read = match quinn.accept_uni().await {
+        Ok(mut stream) => stream.read_to_end(MAX_PROOF_BYTES as usize).await,
+        Err(ended) => Err(ReadError::ConnectionLost(ended).into()),
+    };
+    match read {
+        Err(ReadToEndError::Read(ReadError::ConnectionLost(ended))) if !is_rejection(&ended) => {
+            Err(DialError::Refused(describe(&ended)))
+        }
+        read => Ok(read.unwrap_or_default()),
+    }
+}
+
+fn is_rejection(ended: &ConnectionError) -> bool {
+    matches!(ended, ConnectionError::ApplicationClosed(close) if close.error_code == CloseCode::NoCommonKey.code())
+}

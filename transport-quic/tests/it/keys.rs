@@ -1,0 +1,68 @@
+//! Transports without certificates, whose peers prove a key.
+
+use memberlist_transport::{Transport, conformance, lock};
+use memberlist_transport_quic::{QuicConfig, QuicTransport};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use crate::common::{TIMEOUT, bind, bind_keyed, ca, exchange, to, until, within};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_transport_with_keys_passes_the_suite() {
+    let transports = async |addr| bind_keyed(addr, &[1]).0;
+    tokio::join!(conformance::check(transports), conformance::check_middleboxes(transports));
+}
+
+#[tokio::test]
+async fn one_common_key_is_enough_in_both_directions() {
+    for (first, second) in [(&[3, 1][..], &[2, 1][..]), (&[1], &[2, 1]), (&[2, 1], &[1])] {
+        let ((a, _), (b, _)) = (bind_keyed(None, first), bind_keyed(None, second));
+        exchange(&a, &b, b"hello").await;
+        exchange(&b, &a, b"hello").await;
+    }
+}
+
+#[tokio::test]
+async fn both_sides_report_different_keys() {
+    let ((a, keys_a), (b, keys_b)) = (bind_keyed(None, &[1]), bind_keyed(None, &[2, 3]));
+    let error = a.open_stream(&to(&b), TIMEOUT).await.unwrap_err();
+    assert!(error.to_string().contains("no common key"), "{error}");
+    until("the handshake is counted", || b.stats().handshakes_failed == 1).await;
+    assert_eq!(*lock(&keys_a.mismatches), [(b.advertise_addr(), true)]);
+    assert_eq!(*lock(&keys_b.mismatches), [(a.advertise_addr(), false)]);
+    assert!(a.connections().is_empty() && b.connections().is_empty());
+}
+
+/// The peer with the removed key does not cooperate: it keeps that key, and so its connection.
+#[tokio::test(start_paused = true)]
+async fn a_removed_key_ends_the_connections_of_peers_without_another_one() {
+    conformance::pace_paused_clock();
+    let [(node, keys), (member, _), (former, _)] =
+        [&[1][..], &[1, 2], &[1]].map(|numbers| bind_keyed(None, numbers));
+    exchange(&former, &node, b"before").await;
+    let mut stream = member.open_stream(&to(&node), TIMEOUT).await.unwrap();
+    stream.write_u8(1).await.unwrap();
+    let (mut accepted, _) = within("the stream", node.accept_stream()).await.unwrap();
+    *lock(&keys.numbers) = vec![2];
+    until("the connection is closed", || former.connections().is_empty()).await;
+    former.open_stream(&to(&node), TIMEOUT).await.unwrap_err();
+    stream.write_u8(2).await.unwrap();
+    assert_eq!(within("the bytes", accepted.read_u16()).await.unwrap(), 0x0102);
+    exchange(&member, &node, b"after").await;
+}
+
+#[tokio::test]
+async fn a_transport_that_has_received_no_keys_names_the_cause() {
+    let forgotten = QuicTransport::bind_addr(([127, 0, 0, 1], 0).into()).unwrap();
+    let (peer, _) = bind_keyed(None, &[1]);
+    let error = forgotten.open_stream(&to(&peer), TIMEOUT).await.unwrap_err();
+    assert!(error.to_string().contains("set_cluster_keys"), "{error}");
+}
+
+#[tokio::test]
+async fn a_reload_removes_no_certificates() {
+    let tls = ca().tls("node").unwrap();
+    let (a, b) = (bind(tls.clone()), bind(tls));
+    let empty = QuicConfig::without_certificates(a.local_addr()).unwrap().tls;
+    assert!(a.reload(empty).unwrap_err().to_string().contains("no certificate"));
+    exchange(&a, &b, b"hello").await;
+}
