@@ -229,8 +229,9 @@ async fn a_stream_does_not_use_an_outdated_connection_of_the_peer() {
     until("the dial is done", || node.stats().connections_dialled == 1).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn close_sends_packets_whose_dial_is_queued() {
+    memberlist_transport::conformance::pace_paused_clock();
     let ca = ca();
     let (node, peer) = (bind(ca.tls("node").unwrap()), bind(ca.tls("peer").unwrap()));
     send_to_silent(&node, 0..100).await;

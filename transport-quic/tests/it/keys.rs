@@ -1,8 +1,11 @@
 //! Transports without certificates, whose peers prove a key.
 
+use std::time::Duration;
+
 use memberlist_transport::{Transport, conformance, lock};
 use memberlist_transport_quic::{QuicConfig, QuicTransport};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::{Instant, advance, sleep};
 
 use crate::common::{TIMEOUT, bind, bind_keyed, ca, exchange, to, until, within};
 
@@ -43,7 +46,12 @@ async fn a_removed_key_ends_the_connections_of_peers_without_another_one() {
     stream.write_u8(1).await.unwrap();
     let (mut accepted, _) = within("the stream", node.accept_stream()).await.unwrap();
     *lock(&keys.numbers) = vec![2];
-    until("the connection is closed", || former.connections().is_empty()).await;
+    let removed = Instant::now();
+    while !former.connections().is_empty() {
+        assert!(removed.elapsed() < Duration::from_secs(16), "the connection is still open");
+        advance(Duration::from_millis(100)).await;
+        sleep(Duration::from_millis(5)).await;
+    }
     former.open_stream(&to(&node), TIMEOUT).await.unwrap_err();
     stream.write_u8(2).await.unwrap();
     assert_eq!(within("the bytes", accepted.read_u16()).await.unwrap(), 0x0102);
