@@ -31,6 +31,7 @@ pages! {
     go_interop,
     metrics,
     operating,
+    recipes,
     replicas,
     rotation,
     security,

@@ -24,6 +24,7 @@ mod pause;
 mod placement;
 mod proxies;
 mod quic;
+mod recipes;
 mod repeat;
 mod request_load;
 mod runtimes;
