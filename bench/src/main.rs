@@ -18,7 +18,7 @@ use memberlist_bench::cluster::report::Report;
 use memberlist_bench::cluster::scenario::{Part, Scenario};
 use memberlist_bench::cluster::{Plan, plot};
 use memberlist_bench::ours::{Ours, use_ca};
-use memberlist_bench::page::{self, Page};
+use memberlist_bench::page::{self, Page, Slice};
 use memberlist_bench_fleet::serve;
 
 /// Compares membership libraries
@@ -38,8 +38,21 @@ enum Command {
         #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u16).range(1..))]
         rounds: u16,
     },
-    /// Measure everything on docs/PERFORMANCE.md, and write that page and its plot. Needs root and about 20 minutes
-    Page,
+    /// Write docs/PERFORMANCE.md and its plot from the stored results, after measuring the slices that have none
+    Page(PageFlags),
+    /// Measure slices of docs/PERFORMANCE.md, and replace their results in target/performance. Needs root
+    Measure {
+        /// The slices
+        #[arg(required = true)]
+        slices: Vec<Slice>,
+        #[command(flatten)]
+        flags: PageFlags,
+    },
+    /// Build all programs that `measure` starts, so that no compiler runs between the slices
+    Build,
+    /// Simulate one cluster, and print the cost as JSON. `measure` starts this
+    #[command(hide = true)]
+    Simulate { members: usize, seconds: u64, seed: u64 },
     /// Run nodes of this library that read commands from standard input. `cluster` starts this
     #[command(hide = true)]
     Fleet {
@@ -52,6 +65,19 @@ enum Command {
         #[arg(long, num_args = 2, allow_hyphen_values = true)]
         ca: Vec<String>,
     },
+}
+
+#[derive(Args, Debug)]
+struct PageFlags {
+    /// Try the measurements with tiny clusters and without Go, al8n and kinship. All files go to target/performance-trial
+    #[arg(long)]
+    trial: bool,
+}
+
+impl PageFlags {
+    fn page(&self) -> Page {
+        if self.trial { Page::trial() } else { Page::published() }
+    }
 }
 
 #[derive(Args, Debug)]
@@ -177,7 +203,12 @@ fn main() -> ExitCode {
     match Flags::parse().command {
         Command::Cluster(flags) => ended(cluster(&flags)),
         Command::Packets { rounds } => ended(packets(rounds)),
-        Command::Page => ended(write_page()),
+        Command::Page(flags) => ended(flags.page().write()),
+        Command::Measure { slices, flags } => ended(flags.page().measure(&slices)),
+        Command::Build => ended(page::build_programs()),
+        Command::Simulate { members, seconds, seed } => {
+            ended(page::print_simulation(members, seconds, seed))
+        }
         Command::Fleet { library, crash_window_ms, ca } => {
             if let [cert, key] = &ca[..]
                 && let Err(error) = use_ca(cert, key)
@@ -209,13 +240,6 @@ fn ended(outcome: Result<(), String>) -> ExitCode {
 fn packets(rounds: u16) -> Result<(), String> {
     let table = memberlist_bench::packets::compare(rounds)?;
     write!(std::io::stdout(), "{table}").map_err(|error| error.to_string())
-}
-
-fn write_page() -> Result<(), String> {
-    let Page { markdown, plot } = page::measure()?;
-    let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs");
-    write_file(&docs.join("PERFORMANCE.md"), markdown)?;
-    write_file(&docs.join(page::PLOT_FILE), plot)
 }
 
 fn write_file(path: &Path, content: String) -> Result<(), String> {

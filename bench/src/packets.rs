@@ -18,6 +18,30 @@ use memberlist_bench_fleet::KEY;
 use memberlist_bench_fleet::packets::{PACKET_BYTES, PacketTimes};
 
 use crate::cluster::programs::{Library, Programs};
+use crate::cluster::worker::Program;
+
+/// One measurement of each library.
+pub(crate) struct Round {
+    pub(crate) ours: PacketTimes,
+    /// The time of this library with replay protection, divided by the time without.
+    pub(crate) replay_cost: f64,
+    pub(crate) theirs: Option<PacketTimes>,
+}
+
+impl Round {
+    /// Measures this library, and then the program of the other crate if there is one.
+    pub(crate) fn measure(peer: Option<&Program>) -> Result<Self, String> {
+        let total = |times: &PacketTimes| times.seal_ns + times.open_ns;
+        let ours = measure(true)?;
+        let replay_cost = total(&ours) / total(&measure(false)?);
+        let measure_peer = |program: &Program| {
+            let output = Process::new(&program.path).arg("packets").output();
+            let output = output.map_err(|error| error.to_string())?;
+            serde_json::from_slice(&output.stdout).map_err(|error| format!("al8n packets: {error}"))
+        };
+        Ok(Self { ours, replay_cost, theirs: peer.map(measure_peer).transpose()? })
+    }
+}
 
 /// Measures both libraries alternately, and returns a table of the medians.
 ///
@@ -27,20 +51,13 @@ use crate::cluster::programs::{Library, Programs};
 pub fn compare(rounds: u16) -> Result<String, String> {
     let peer = Programs::of_this_workspace().build(Library::Al8n);
     let (mut ours, mut theirs) = (Vec::new(), Vec::new());
-    let mut unstamped = Vec::new();
+    let mut ratios = Vec::new();
     for _ in 0..rounds {
-        ours.push(measure(true)?);
-        unstamped.push(measure(false)?);
-        if let Ok(program) = &peer {
-            let output = Process::new(&program.path).arg("packets").output();
-            let output = output.map_err(|error| error.to_string())?;
-            let times = serde_json::from_slice(&output.stdout);
-            theirs.push(times.map_err(|error| format!("al8n packets: {error}"))?);
-        }
+        let round = Round::measure(peer.as_ref().ok())?;
+        ours.push(round.ours);
+        theirs.extend(round.theirs);
+        ratios.push(round.replay_cost);
     }
-    let total = |times: &PacketTimes| times.seal_ns + times.open_ns;
-    let mut ratios: Vec<f64> =
-        ours.iter().zip(&unstamped).map(|(with, without)| total(with) / total(without)).collect();
     ratios.sort_by(f64::total_cmp);
     let cost = crate::cluster::report::median(&ratios).unwrap_or(f64::NAN);
     Ok(format!(

@@ -1,13 +1,15 @@
 //! Compares the transports, which all do the same work. Small reliable messages also have a column for Go `memberlist`.
 //!
 //! Each figure comes from one process on loopback, whose two ends share the cores. So compare only the columns of one
-//! run. Name parts of the table to run only those: `-- ping bulk`.
+//! run. Name parts of the table to run only those: `-- ping bulk`. With `--json`, each row is one JSON object,
+//! which the command `bench measure transports` reads.
 #![allow(missing_docs, clippy::print_stdout)]
 
 mod measure;
 mod messages;
 mod node;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::messages::MESSAGES;
@@ -22,7 +24,23 @@ async fn each<R>(measure: impl AsyncFn(Column) -> R) -> Vec<R> {
     results
 }
 
+fn wants_json() -> bool {
+    std::env::args().any(|arg| arg == "--json")
+}
+
+fn column_names() -> impl Iterator<Item = &'static str> {
+    COLUMNS.iter().map(|column| column.name).chain(["go"])
+}
+
+fn print_json<'a>(what: &str, cells: impl Iterator<Item = (&'a str, f64)>) {
+    let cells: BTreeMap<_, _> = cells.collect();
+    println!("{}", serde_json::json!({ "row": what.trim(), "cells": cells }));
+}
+
 fn row<R>(what: &str, results: &[R], value: impl Fn(&R) -> f64) {
+    if wants_json() {
+        return print_json(what, column_names().zip(results.iter().map(value)));
+    }
     let cell = |value: f64| match value.fract() == 0.0 || value >= 100.0 {
         true => format!(" {value:>9.0}"),
         false => format!(" {value:>9.3}"),
@@ -76,15 +94,21 @@ async fn idle() {
 async fn memory() {
     let [.., quic] = COLUMNS;
     let kib = measure::memory_per_connection(quic).await / 1024.0;
-    println!("{:<82} {kib:>9.1}", "memory of a QUIC connection, each end, KiB");
+    let what = "memory of a QUIC connection, each end, KiB";
+    match wants_json() {
+        true => print_json(what, [(quic.name, kib)].into_iter()),
+        false => println!("{what:<82} {kib:>9.1}"),
+    }
 }
 
 fn main() {
     let wanted: Vec<String> =
         std::env::args().skip(1).filter(|arg| !arg.starts_with('-')).collect();
     let is_wanted = |part: &str| wanted.is_empty() || wanted.iter().any(|name| name == part);
-    let names = COLUMNS.iter().map(|column| column.name).chain(["go"]);
-    println!("{:<52}{}", "", names.map(|name| format!("{name:>10}")).collect::<Vec<_>>().concat());
+    if !wants_json() {
+        let names: Vec<_> = column_names().map(|name| format!("{name:>10}")).collect();
+        println!("{:<52}{}", "", names.concat());
+    }
     let run = |part: &str, work: std::pin::Pin<Box<dyn Future<Output = ()>>>| {
         if is_wanted(part) {
             // Each part has its own runtime, so that no task of an earlier part still runs.

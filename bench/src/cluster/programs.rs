@@ -110,18 +110,40 @@ impl Programs {
     }
 
     fn peer(&self, library: Library) -> Result<Program, String> {
-        let mut build = Process::new(std::env::var_os("CARGO").unwrap_or("cargo".into()));
-        build.args(["build", "--release", "--locked", "--bin", &library.to_string()]);
-        build.arg("--manifest-path").arg(self.root.join("bench/peers/Cargo.toml"));
+        let path = self.rust_peer("bench/peers/Cargo.toml", &library.to_string())?;
+        Ok(Program { path, args: vec![FLEET.into()] })
+    }
+
+    /// Builds the program that compares member state with chitchat.
+    ///
+    /// # Errors
+    /// Fails if the build fails.
+    pub fn member_state(&self) -> Result<PathBuf, String> {
+        self.rust_peer("bench/peers/state/Cargo.toml", "memberlist-bench-state")
+    }
+
+    fn rust_peer(&self, manifest: &str, name: &str) -> Result<PathBuf, String> {
+        let mut build = cargo();
+        build.args(["build", "--release", "--locked", "--bin", name]);
+        build.arg("--manifest-path").arg(self.root.join(manifest));
         build.arg("--target-dir").arg(&self.target);
         run(build)?;
-        let path = self.target.join("release").join(library.to_string());
-        Ok(Program { path, args: vec![FLEET.into()] })
+        Ok(self.target.join("release").join(name))
+    }
+
+    /// Returns cargo's target directory.
+    pub fn target_directory(&self) -> &Path {
+        self.target.parent().unwrap_or(&self.target)
     }
 }
 
+/// Returns a command for cargo, without arguments.
+pub(crate) fn cargo() -> Process {
+    Process::new(std::env::var_os("CARGO").unwrap_or("cargo".into()))
+}
+
 /// Runs a build with its output shown.
-fn run(mut build: Process) -> Result<(), String> {
+pub(crate) fn run(mut build: Process) -> Result<(), String> {
     let name = build.get_program().to_string_lossy().into_owned();
     match build.status() {
         Ok(status) if status.success() => Ok(()),

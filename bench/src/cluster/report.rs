@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::process::Command as Process;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::Plan;
 use super::programs::Library;
@@ -42,7 +42,7 @@ pub struct Case {
 }
 
 /// The machine of a comparison. Unknown fields are empty.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct Machine {
     /// The name of the CPU.
     pub processor: String,
@@ -244,7 +244,8 @@ impl Report {
     }
 }
 
-fn failures(run: &Run) -> usize {
+/// Returns the number of joins and leave messages that the library reported as failed.
+pub(crate) fn failures(run: &Run) -> usize {
     [run.join, run.leave, run.restart].into_iter().flatten().map(|step| step.failed).sum()
 }
 

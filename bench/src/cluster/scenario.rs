@@ -279,7 +279,13 @@ impl Scenario {
         self.ask(worker, Command::Heal { quiet_ms: QUIET_MS, limit_ms: self.limit_s * 1000 })
     }
 
-    fn idle(&self, worker: &Worker, empty: &Usage, nodes: usize) -> Result<Idle, String> {
+    /// Measures idle nodes for `idle_s`. `empty` is the usage of the process before it had nodes.
+    pub(crate) fn idle(
+        &self,
+        worker: &Worker,
+        empty: &Usage,
+        nodes: usize,
+    ) -> Result<Idle, String> {
         let (before, began) = (worker.usage()?, std::time::Instant::now());
         std::thread::sleep(Duration::from_secs(self.idle_s));
         let (after, seconds) = (worker.usage()?, began.elapsed().as_secs_f64());

@@ -1,137 +1,160 @@
-//! Measures everything on `docs/PERFORMANCE.md` in one run, and returns the page and its plot.
+//! Writes `docs/PERFORMANCE.md`.
+//!
+//! The measurements are divided into [slices](Slice). `measure` runs one slice, whose results go into a file. `render`
+//! reads only these results, so one slice can be repeated, and the text can change without a measurement.
 
-use std::process::{Command, Stdio};
+mod figure;
+mod measure;
+mod render;
+mod results;
+mod settings;
 
-use crate::cluster::programs::Library::{self, Al8n, Bare, Go, Kinship, Net, Quic, Tcp};
-use crate::cluster::report::{Machine, Report};
-use crate::cluster::scenario::{Part, Scenario};
-use crate::cluster::{Plan, plot};
+use std::fs;
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::time::Instant;
+
+use clap::ValueEnum;
+
+pub use self::measure::{build_programs, print_simulation};
+pub use self::results::Slice;
+use self::results::{AllResults, Results};
+use self::settings::Settings;
+use crate::cluster::programs::Programs;
+use crate::cluster::report::Machine;
 
 /// The name of the plot's file, which is in the directory of the page.
-pub const PLOT_FILE: &str = "performance.svg";
+const PLOT_FILE: &str = "performance.svg";
 
-/// The measurements of each library for one gossip packet.
-const PACKET_ROUNDS: u16 = 10;
-
-/// The page and its plot.
+/// The settings and the directories of a page.
 #[derive(Debug)]
 pub struct Page {
-    /// The page in Markdown.
-    pub markdown: String,
-    /// The plot in SVG.
-    pub plot: String,
+    settings: Settings,
+    /// The directory of the slices' results.
+    store: PathBuf,
+    /// The directory of the page and its plot.
+    output: PathBuf,
 }
 
-/// Runs all measurements. This takes about 20 minutes.
-///
-/// # Errors
-/// Fails if a library cannot be built, or if the limits of the host are too low.
-pub fn measure() -> Result<Page, String> {
-    let life_cycle = [Part::Idle, Part::Broadcast, Part::Kill, Part::Leave, Part::Restart];
-    let libraries =
-        run(plan(&[Net, Tcp, Quic, Go, Al8n, Kinship, Bare], &[200], 3, &life_cycle, 30))?;
-    let joins = run(plan(&[Net, Go, Al8n, Kinship], &[50, 500, 1000], 1, &[], 60))?;
-    let partition = run(plan(&[Net, Go], &[50], 1, &[Part::Partition], 90))?;
-    let packets = crate::packets::compare(PACKET_ROUNDS)?;
-    let transports = transports()?;
+impl Page {
+    /// Returns the page in `docs`.
+    pub fn published() -> Self {
+        let store = Programs::of_this_workspace().target_directory().join("performance");
+        let output = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs");
+        Self { settings: Settings::published(), store, output }
+    }
 
-    let Machine { processor, cores, kernel, commit, rustc, go } = &libraries.machine;
-    let peers = libraries.versions.iter().filter(|(library, _)| library.is_peer());
-    let peers: Vec<String> =
-        peers.map(|(library, version)| format!("- `{library}`: {version}")).collect();
-    let markdown = format!(
-        "# Performance
+    /// Returns a page with tiny clusters, which stays in the target directory.
+    pub fn trial() -> Self {
+        let store = Programs::of_this_workspace().target_directory().join("performance-trial");
+        Self { settings: Settings::trial(), output: store.clone(), store }
+    }
 
-`cargo run --release -p memberlist-bench -- page` writes this page from one run. Times differ between hosts and from
-hour to hour, so compare only figures of one table. [bench/README.md](../bench/README.md) describes the measurements.
-The [simulator's results](simulation/README.md) cover thousands of nodes.
+    /// Measures slices, and replaces their stored results. A slice that fails keeps its former results.
+    ///
+    /// # Errors
+    /// Fails if a program cannot be built or started, or if the limits of the host are too low.
+    pub fn measure(&self, slices: &[Slice]) -> Result<(), String> {
+        if cfg!(debug_assertions) && !self.settings.is_trial {
+            return Err("a debug build gives wrong figures; use `cargo run --release`".into());
+        }
+        fs::create_dir_all(&self.store).map_err(|error| file_error(&self.store, error))?;
+        for &slice in slices {
+            let began = Instant::now();
+            let mut results = Results::new(Machine::here(), self.settings.clone());
+            measure::run(slice, &mut results).map_err(|error| format!("{slice}: {error}"))?;
+            self.save(slice, &results)?;
+            log(&format!("{slice}: measured in {} s", began.elapsed().as_secs()));
+        }
+        Ok(())
+    }
 
-The run used commit {commit} on {cores} cores of {processor}, with Linux {kernel}, {rustc} and {go}.
+    /// Measures the slices without stored results, and writes the page and its plot.
+    ///
+    /// # Errors
+    /// Fails like [`measure`](Self::measure), or if stored results are invalid.
+    pub fn write(&self) -> Result<(), String> {
+        let mut all = AllResults::new();
+        for &slice in Slice::value_variants() {
+            if !self.file(slice).exists() {
+                self.measure(&[slice])?;
+            }
+            let results = self.load(slice)?;
+            log(&format!("{slice}: results of commit {}", results.machine.commit));
+            all.insert(slice, results);
+        }
+        let plot = render::plot(&all[&Slice::Join])?;
+        write_file(&self.output.join("PERFORMANCE.md"), &render::page(&all))?;
+        write_file(&self.output.join(PLOT_FILE), &plot)
+    }
 
-- `net`, `tcp`, `quic`: this library over UDP and TCP, over TCP with TLS, and over QUIC
-{peers}
-- `bare`: one ping and one answer a second without a library, the lowest possible cost
+    fn file(&self, slice: Slice) -> PathBuf {
+        self.store.join(format!("{slice}.json"))
+    }
 
-All nodes run in one process, with LAN settings and without keys. Less is better. In the last column, a figure above 1
-means that another library wins. `never` means that the time limit was reached.
+    fn save(&self, slice: Slice, results: &Results) -> Result<(), String> {
+        let json = serde_json::to_string_pretty(results).map_err(|error| error.to_string())?;
+        write_file(&self.file(slice), &json)
+    }
 
-## Life cycle of a cluster
-
-Three runs, with a limit of 30 s for each part. The idle figures cover 15 s, starting 5 s after the join. At that time,
-nodes still exchange their whole states once and open idle streams. A killed process is found after `crash_window`. The
-loss of a host takes [longer](../memberlist/src/guide/failures.md).
-{libraries}
-## Mass join
-
-All nodes join one seed at once. One run, with a limit of 60 s.
-
-![Time and memory of a mass join, by the number of nodes]({PLOT_FILE})
-{joins}
-## Partition
-
-A third of the nodes is cut off for 15 s. A victim is a node that its own side declares dead. One run, with a limit of 90 s.
-{partition}
-## One gossip packet
-
-{packets}
-## Transports
-
-Both ends run in one process on the loopback interface. Rates vary by a factor of two between runs. `go` is `SendReliable`.
-
-```text
-{transports}```
-",
-        peers = peers.join("\n"),
-        libraries = libraries.figures(),
-        joins = joins.figures(),
-        partition = partition.figures(),
-    );
-    Ok(Page { markdown, plot: plot::draw(&joins)? })
-}
-
-fn plan(libraries: &[Library], nodes: &[usize], runs: u64, parts: &[Part], limit_s: u64) -> Plan {
-    let scenario = Scenario {
-        parts: parts.to_vec(),
-        in_flight: 16,
-        limit_s,
-        settle_s: if parts.is_empty() { 0 } else { 5 },
-        idle_s: 15,
-        broadcast_bytes: 1024,
-        killed: None,
-        loss_percent: 0,
-        processes: 1,
-    };
-    Plan {
-        libraries: libraries.to_vec(),
-        nodes: nodes.to_vec(),
-        encrypted: vec![false],
-        runs,
-        seed: 1,
-        crash_window_ms: None,
-        scenario,
+    fn load(&self, slice: Slice) -> Result<Results, String> {
+        let path = self.file(slice);
+        let json = fs::read(&path).map_err(|error| file_error(&path, error))?;
+        let parsed = serde_json::from_slice::<Results>(&json).map_err(|error| error.to_string());
+        let checked = parsed.and_then(|results| results.check().map(|()| results));
+        checked.map_err(|error| {
+            format!("{}: {error}; repeat the slice with `measure {slice}`", path.display())
+        })
     }
 }
 
-/// Runs a comparison that must have all its libraries.
-fn run(plan: Plan) -> Result<Report, String> {
-    let report = plan.run(|_| Ok(()))?;
-    match report.absent.first_key_value() {
-        Some((library, reason)) => Err(format!("{library} was not measured: {reason}")),
-        None => Ok(report),
-    }
+fn write_file(path: &Path, content: &str) -> Result<(), String> {
+    fs::write(path, content).map_err(|error| file_error(path, error))
 }
 
-/// Returns the output of the benchmark `transports`.
-fn transports() -> Result<String, String> {
-    let output = Command::new(env!("CARGO"))
-        .args(["bench", "--quiet", "-p", "memberlist-bench", "--bench", "transports"])
-        .args(["--", "memory", "ping", "bulk", "packets", "messages"])
-        .current_dir(env!("CARGO_MANIFEST_DIR"))
-        .stderr(Stdio::inherit())
-        .output()
-        .map_err(|error| format!("cannot start cargo: {error}"))?;
-    match output.status.success() {
-        true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
-        false => Err(format!("the benchmark `transports` failed: {}", output.status)),
+fn file_error(path: &Path, error: std::io::Error) -> String {
+    format!("{}: {error}", path.display())
+}
+
+fn log(line: &str) {
+    // If standard error is closed, the progress cannot be shown.
+    let _ = writeln!(std::io::stderr(), "{line}");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::render::tests::made_up;
+    use super::*;
+
+    fn page_with_results(directory: &Path) -> Page {
+        let page = Page { store: directory.into(), output: directory.into(), ..Page::published() };
+        for (slice, results) in made_up() {
+            page.save(slice, &results).unwrap();
+        }
+        page
+    }
+
+    #[test]
+    fn the_page_is_written_from_stored_results_alone() {
+        let directory = tempfile::tempdir().unwrap();
+        page_with_results(directory.path()).write().unwrap();
+        let read = |name| fs::read_to_string(directory.path().join(name)).unwrap();
+        assert_eq!(read("PERFORMANCE.md"), render::page(&made_up()));
+        assert!(read(PLOT_FILE).contains("Go memberlist"));
+    }
+
+    #[test]
+    fn invalid_results_are_reported_with_the_command_that_replaces_them() {
+        let directory = tempfile::tempdir().unwrap();
+        let page = page_with_results(directory.path());
+        let mut two_runs = page.load(Slice::Idle).unwrap();
+        two_runs.series[0].runs.pop();
+        page.save(Slice::Idle, &two_runs).unwrap();
+        let error = page.write().unwrap_err();
+        assert!(error.contains("has 2 runs") && error.contains("`measure idle`"), "{error}");
+
+        fs::write(page.file(Slice::Idle), "{").unwrap();
+        assert!(page.write().unwrap_err().contains("`measure idle`"));
+        assert!(!directory.path().join("PERFORMANCE.md").exists());
     }
 }

@@ -53,7 +53,7 @@ struct Arguments {
     /// Exit with status 1 if this library misses a target.
     #[arg(long)]
     check: bool,
-    /// The run of a child process, as JSON.
+    /// The run of a child process, as JSON. `bench/src/page/measure/state.rs` passes it too, and reads the outcome.
     #[arg(long, hide = true)]
     run: Option<String>,
 }

@@ -1,0 +1,175 @@
+//! The rows and the columns of the page's tables.
+
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::programs::Library;
+
+/// The unit in which a figure is stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Unit {
+    Seconds,
+    Bytes,
+    BytesPerSecond,
+    PerSecond,
+    PercentOfCore,
+    Factor,
+    Count,
+}
+
+/// The direction in which a figure is better.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Better {
+    Less,
+    More,
+    /// The figure only explains others, so no library wins it.
+    Neither,
+}
+
+macro_rules! figures {
+    ($($name:ident: $unit:ident, $better:ident, $title:literal;)*) => {
+        /// A measured quantity. The rows of a table have the order of the variants.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+        pub(super) enum Figure {
+            $($name,)*
+        }
+
+        impl Figure {
+            /// Returns the title of the row. The summary quotes it without the table.
+            pub(super) fn title(self) -> &'static str {
+                match self {
+                    $(Self::$name => $title,)*
+                }
+            }
+
+            pub(super) fn unit(self) -> Unit {
+                match self {
+                    $(Self::$name => Unit::$unit,)*
+                }
+            }
+
+            pub(super) fn better(self) -> Better {
+                match self {
+                    $(Self::$name => Better::$better,)*
+                }
+            }
+        }
+    };
+}
+
+figures! {
+    Join: Seconds, Less, "time of the join";
+    JoinCpu: Seconds, Less, "CPU time of the join";
+    JoinMemory: Bytes, Less, "memory of a node after the join";
+    Broadcast: Seconds, Less, "time of a broadcast";
+    FirstDetection: Seconds, Less, "first detection of a killed node";
+    LastDetection: Seconds, Less, "last detection of a killed node";
+    Leave: Seconds, Less, "time for a tenth of the nodes to leave";
+    Restart: Seconds, Less, "time for the stopped nodes to return";
+
+    FirstTraffic: BytesPerSecond, Less, "idle traffic of a node in the first minute";
+    SteadyTraffic: BytesPerSecond, Less, "idle traffic of a node in the steady state";
+    SteadyDatagrams: PerSecond, Less, "datagrams of an idle node";
+    SteadyCpu: PercentOfCore, Less, "CPU use of an idle node";
+    FirstMemory: Bytes, Less, "memory of a node after the first minute";
+    SteadyMemory: Bytes, Less, "memory of a node in the steady state";
+
+    Heal: Seconds, Less, "time until the member lists agree after a partition";
+    Victims: Count, Less, "nodes that their own side declared dead";
+
+    Failures: Count, Less, "failed joins and leave messages";
+    FalseDeaths: Count, Less, "false declarations of a death";
+
+    SimulatedCpu: PercentOfCore, Less, "CPU use of a simulated member";
+    SimulatedMemory: Bytes, Less, "memory of a simulated member";
+    SimulationTime: Seconds, Less, "time of the simulation, with its setup";
+    SimulationMemory: Bytes, Less, "peak memory of the simulation";
+
+    StateFill: Seconds, Less, "time until all members have all maps";
+    StateChange: Seconds, Less, "time until all members have one change";
+    StateJoiner: Seconds, Less, "time until a new member has all maps";
+    ShortPartitionViews: Seconds, Less, "time until the member lists agree after a partition of 3 s";
+    ShortPartitionMaps: Seconds, Less, "time until the maps agree after a partition of 3 s";
+    LongPartitionViews: Seconds, Less, "time until the member lists agree after a partition of 60 s";
+    LongPartitionMaps: Seconds, Less, "time until the maps agree after a partition of 60 s";
+    StateTraffic: BytesPerSecond, Less, "idle traffic of a node with maps";
+    StatelessTraffic: BytesPerSecond, Less, "idle traffic of a node without maps";
+    StateCpu: PercentOfCore, Less, "CPU use of an idle node with maps";
+    StateHeap: Bytes, Less, "heap of a node for the maps";
+
+    Ping: Seconds, Less, "ping round trip, median";
+    PingTail: Seconds, Less, "ping round trip, 99th percentile";
+    BusyPing: Seconds, Less, "ping round trip beside a transfer of 50 MB, median";
+    BusyPingTail: Seconds, Less, "ping round trip beside a transfer of 50 MB, 99th percentile";
+    PacketRate: PerSecond, More, "received packets of 1,100 bytes";
+    OneSender: PerSecond, More, "reliable messages of 100 bytes from one sender";
+    ManySenders: PerSecond, More, "reliable messages of 100 bytes from 100 senders";
+    Throughput: BytesPerSecond, More, "throughput of reliable messages of 16 MB";
+    FailedSends: Count, Less, "failed sends";
+    TimeWait: Count, Less, "sockets in TIME_WAIT after 10,000 messages";
+    ConnectionMemory: Bytes, Less, "memory of a connection at each end";
+
+    PacketMessages: Count, Neither, "updates in the packet";
+    PacketBytes: Bytes, Neither, "size of the encrypted packet";
+    Seal: Seconds, Less, "time to encode and encrypt a packet";
+    Open: Seconds, Less, "time to decrypt and decode a packet";
+    ReplayCost: Factor, Neither, "both times with replay protection, relative to without";
+}
+
+/// A library with its transport or its settings. The columns of a table have the order of the variants.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) enum Column {
+    Net,
+    Tcp,
+    Tls,
+    Quic,
+    /// This library in a measurement without a transport.
+    Ours,
+    Go,
+    Al8n,
+    Kinship,
+    Chitchat1s,
+    Chitchat100ms,
+    Bare,
+}
+
+impl Column {
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Net => "UDP and TCP",
+            Self::Tcp => "TCP",
+            Self::Tls => "TCP with TLS",
+            Self::Quic => "QUIC",
+            Self::Ours => "this library",
+            Self::Go => "Go memberlist",
+            Self::Al8n => "the memberlist crate",
+            Self::Kinship => "kinship",
+            Self::Chitchat1s => "chitchat at 1 s",
+            Self::Chitchat100ms => "chitchat at 100 ms",
+            Self::Bare => "pings alone",
+        }
+    }
+
+    /// Returns whether this is another library.
+    pub(super) fn is_peer(self) -> bool {
+        (Self::Go..=Self::Chitchat100ms).contains(&self)
+    }
+
+    /// Returns whether this is this library as an application gets it by default.
+    pub(super) fn is_default(self) -> bool {
+        matches!(self, Self::Net | Self::Ours)
+    }
+}
+
+impl From<Library> for Column {
+    fn from(library: Library) -> Self {
+        match library {
+            Library::Net => Self::Net,
+            Library::Quic => Self::Quic,
+            Library::Tcp => Self::Tls,
+            Library::Go => Self::Go,
+            Library::Al8n => Self::Al8n,
+            Library::Kinship => Self::Kinship,
+            Library::Bare => Self::Bare,
+        }
+    }
+}
