@@ -25,6 +25,7 @@ mod placement;
 mod proxies;
 mod quic;
 mod quic_keys;
+mod recipes;
 mod repeat;
 mod request_load;
 mod runtimes;
