@@ -35,8 +35,9 @@
 //! - [`MemberState`]: the keys and values that each member publishes.
 //! - [`WireFormat`]: this library's own format, or HashiCorp's for clusters with nodes of Go memberlist.
 //! - [`Encryption`] and [`Keys`]: the keys of a node, and their rotation on all members.
-//! - [`Transport`]: carries packets and streams. [`net`] is UDP and TCP, [`tcp`] is TCP alone, [`quic`] is QUIC, and
-//!   [`memory`] is for tests. [`AnyTransport`] is chosen at run time.
+//! - [`Transport`]: carries packets and streams. [`net`] is UDP and TCP, [`tcp`] is TCP alone, [`quic`] is QUIC,
+//!   [`streams`] uses the application's connections, and [`memory`] is for tests.
+//!   [`AnyTransport`] is chosen at run time.
 //!
 //! The [cargo features](guide::first_cluster#cargo-features) `net`, `encryption`, `compression`, `metrics` and
 //! `metrics-0-25` are on by default. `quic`, `tcp`, `quic-aws-lc-rs`, `tcp-aws-lc-rs`, `dev-certs`, `dns`, `serde` and
@@ -141,3 +142,9 @@ pub use memberlist_transport_quic as quic;
 #[cfg(any(feature = "tcp", feature = "tcp-aws-lc-rs"))]
 #[doc(inline)]
 pub use memberlist_transport_tcp as tcp;
+
+/// Packets and streams over streams that the application dials and accepts, for example on its HTTP port.
+///
+#[cfg(any(feature = "tcp", feature = "tcp-aws-lc-rs"))]
+#[doc(inline)]
+pub use memberlist_transport_tcp::streams;

@@ -1,12 +1,12 @@
 //! Inbound connections and their limits.
 
 use std::io;
-use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
 use std::time::Duration;
 
 use memberlist_transport::{
-    HandshakeSlot, Handshakes, Source, canonical_addr, concerns_one_peer, descriptors,
+    EcoString, HandshakeSlot, Source, canonical_addr, concerns_one_peer, descriptors,
 };
 use memberlist_transport_tls::alerts;
 use memberlist_transport_tls::name_of;
@@ -26,8 +26,6 @@ const ERROR_BACKOFF: Duration = Duration::from_millis(100);
 
 /// Accepts connections until the task is aborted.
 pub(crate) async fn accept_connections(shared: Arc<Shared>, listener: TcpListener) {
-    let handshakes = Arc::new(Mutex::new(Handshakes::default()));
-    let config = &shared.config;
     loop {
         let (tcp, from) = match descriptors::with_reclaim(|| listener.accept()).await {
             Ok(accepted) => accepted,
@@ -45,55 +43,26 @@ pub(crate) async fn accept_connections(shared: Arc<Shared>, listener: TcpListene
                 continue;
             }
         };
-        let from = canonical_addr(from);
-        let (max, of_source) = (config.max_handshakes, config.max_handshakes_per_source);
-        let Some(slot) = HandshakeSlot::take(&handshakes, from.ip(), max, of_source) else {
-            shared.counters.handshakes_dropped_over_limit.add_one();
-            continue;
-        };
-        let shared = Arc::clone(&shared);
-        tokio::spawn(async move {
-            let handshake = timeout(shared.config.handshake_timeout, greet(&shared, tcp, from));
-            let greeted = tokio::select! {
-                () = slot.dropped() => {
-                    return shared.counters.handshakes_dropped_over_limit.add_one();
-                }
-                () = shared.until_closed() => return,
-                greeted = handshake => greeted,
-            };
-            drop(slot);
-            match greeted {
-                Ok(Ok(Some((link, peer, purpose)))) => {
-                    shared.take_connection(link, peer, purpose).await;
-                }
-                // The peer has only checked whether this process exists.
-                Ok(Ok(None)) => {}
-                Ok(Err(error)) => {
-                    shared.counters.handshakes_failed.add_one();
-                    shared.warn_refused(from, &alerts::explain(error).to_string());
-                }
-                Err(_) => shared.counters.handshakes_timed_out.add_one(),
-            }
-        });
+        shared.begin_handshake(Link::Plain(tcp), Some(canonical_addr(from)), None);
     }
 }
 
 /// Completes the handshake and reads the first bytes. Returns `None` if the peer has sent nothing.
 async fn greet(
     shared: &Shared,
-    tcp: tokio::net::TcpStream,
-    remote: SocketAddr,
+    mut link: Link,
+    remote: Option<SocketAddr>,
+    mut name: Option<EcoString>,
 ) -> io::Result<Option<(Link, PeerFacts, Purpose)>> {
-    prepare(&tcp)?;
-    let mut first = [0];
-    if matches!(tcp.peek(&mut first).await, Ok(0) | Err(_)) {
+    if let Link::Plain(tcp) = &link {
+        prepare(tcp)?;
+    }
+    if !link.has_data().await.unwrap_or(false) {
         return Ok(None);
     }
     let certificates = shared.certificates.load_full();
-    let mut name = None;
-    let mut link = match &certificates.tls {
-        None => Link::Plain(tcp),
-        Some(tls) => {
+    let mut link = match (link, &certificates.tls) {
+        (Link::Plain(tcp), Some(tls)) => {
             let stream = TlsAcceptor::from(Arc::clone(tls.server())).accept(tcp).await?;
             if tls.binds_names() {
                 let chain = stream.get_ref().1.peer_certificates();
@@ -105,6 +74,7 @@ async fn greet(
             }
             Link::Tls(Box::new(stream.into()))
         }
+        (link, _) => link,
     };
     let mut hello = [0; HELLO_BYTES];
     link.read_exact(&mut hello).await?;
@@ -118,6 +88,56 @@ async fn greet(
 }
 
 impl Shared {
+    /// Starts the task of an accepted connection. Returns `false` if its source has too many handshakes.
+    ///
+    /// `name` is the name that the application has verified.
+    pub(crate) fn begin_handshake(
+        self: &Arc<Self>,
+        link: Link,
+        remote: Option<SocketAddr>,
+        name: Option<EcoString>,
+    ) -> bool {
+        let Some(slot) = self.handshake_slot(remote) else {
+            self.counters.handshakes_dropped_over_limit.add_one();
+            return false;
+        };
+        let shared = Arc::clone(self);
+        self.runtime.spawn(async move {
+            let within = shared.config.handshake_timeout;
+            let greeted = tokio::select! {
+                biased;
+                () = shared.until_closed() => return,
+                greeted = timeout(within, greet(&shared, link, remote, name)) => greeted,
+                () = slot.dropped() => {
+                    return shared.counters.handshakes_dropped_over_limit.add_one();
+                }
+            };
+            drop(slot);
+            match greeted {
+                Ok(Ok(Some((link, peer, purpose)))) => {
+                    shared.take_connection(link, peer, purpose).await;
+                }
+                // The peer has only checked whether this process exists.
+                Ok(Ok(None)) => {}
+                Ok(Err(error)) => {
+                    shared.counters.handshakes_failed.add_one();
+                    shared.warn_refused(remote, &alerts::explain(error).to_string());
+                }
+                Err(_) => shared.counters.handshakes_timed_out.add_one(),
+            }
+        });
+        true
+    }
+
+    /// Takes a place among the inbound handshakes. Without a known source, only the limit for all handshakes applies.
+    fn handshake_slot(&self, remote: Option<SocketAddr>) -> Option<HandshakeSlot> {
+        let (ip, per_source) = match remote {
+            Some(remote) => (remote.ip(), self.config.max_handshakes_per_source),
+            None => (Ipv4Addr::UNSPECIFIED.into(), usize::MAX),
+        };
+        HandshakeSlot::take(&self.inbound_handshakes, ip, self.config.max_handshakes, per_source)
+    }
+
     async fn take_connection(self: &Arc<Self>, link: Link, peer: PeerFacts, purpose: Purpose) {
         match purpose {
             Purpose::Packets => {

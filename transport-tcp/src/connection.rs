@@ -10,14 +10,13 @@ use std::time::Duration;
 use memberlist_transport::pool::Standing;
 use memberlist_transport::{EcoString, Share, lock};
 use rustls::pki_types::CertificateDer;
-use socket2::SockRef;
 use tokio::io::Interest;
-use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep_until};
 
 use crate::liveness::{Expiry, Liveness};
+use crate::socket::Socket;
 use crate::stream::Link;
 use crate::wire::{Arrived, Control, Wire};
 
@@ -33,9 +32,9 @@ const MAX_SLEEP: Duration = Duration::from_secs(3600);
 pub(crate) struct PeerFacts {
     /// The advertised address.
     pub(crate) addr: SocketAddr,
-    /// The address of the other end of the connection.
-    pub(crate) remote: SocketAddr,
-    /// The name in the peer's certificate, if names are bound.
+    /// The address of the other end of the connection, if the source of the connection has one.
+    pub(crate) remote: Option<SocketAddr>,
+    /// The name in the peer's certificate if names are bound, or the name that the application has verified.
     pub(crate) name: Option<EcoString>,
     /// Whether this node dialled the connection.
     pub(crate) dialled: bool,
@@ -51,11 +50,11 @@ pub(crate) struct Conn {
     pub(crate) peer: PeerFacts,
     /// The newer connection wins. After simultaneous dials, both ends choose that of the lower address.
     tie_breaker: Instant,
-    /// Whether this node has dialled the address, or the peer has shown a certificate.
+    /// Whether this node has dialled the address, or the peer has a certificate or a verified name.
     has_proving_handshake: bool,
     /// The part of the receive queue that this connection uses.
     pub(crate) share: Share,
-    tcp: TcpStream,
+    socket: Socket,
     wire: Mutex<Wire>,
     liveness: Mutex<Liveness>,
     /// Wakes the task of the connection after a change of its state.
@@ -91,29 +90,17 @@ pub(crate) enum End {
 impl Conn {
     /// `own` is the advertised address of this node.
     pub(crate) fn new(link: Link, peer: PeerFacts, own: SocketAddr) -> Self {
-        let (tcp, tls) = match link {
-            Link::Plain(tcp) => (tcp, None),
-            Link::Tls(tls) => match *tls {
-                tokio_rustls::TlsStream::Client(tls) => {
-                    let (tcp, tls) = tls.into_inner();
-                    (tcp, Some(rustls::Connection::Client(tls)))
-                }
-                tokio_rustls::TlsStream::Server(tls) => {
-                    let (tcp, tls) = tls.into_inner();
-                    (tcp, Some(rustls::Connection::Server(tls)))
-                }
-            },
-        };
+        let (socket, tls) = link.into_parts();
         let now = Instant::now();
         let mut liveness = Liveness::new(now);
         peer.rtt.into_iter().for_each(|rtt| liveness.note_round_trip(rtt));
         let is_of_lower_addr = peer.dialled == (own < peer.addr);
         Self {
             tie_breaker: if is_of_lower_addr { now + SIMULTANEOUS } else { now },
-            has_proving_handshake: peer.dialled || tls.is_some(),
+            has_proving_handshake: peer.dialled || tls.is_some() || peer.name.is_some(),
             peer,
             share: Share::default(),
-            tcp,
+            socket,
             wire: Mutex::new(Wire::new(tls)),
             liveness: Mutex::new(liveness),
             changed: Notify::new(),
@@ -180,7 +167,7 @@ impl Conn {
     pub(crate) fn send(&self, packet: &[u8]) -> io::Result<bool> {
         let needs_ping = lock(&self.liveness).note_sent(Instant::now());
         let mut wire = lock(&self.wire);
-        let sent = wire.send_packet(&self.tcp, packet)?;
+        let sent = wire.send_packet(&self.socket, packet)?;
         self.flush_later(&wire);
         drop(wire);
         if needs_ping {
@@ -215,7 +202,7 @@ impl Conn {
 
     pub(crate) fn send_control(&self, control: Control) -> io::Result<()> {
         let mut wire = lock(&self.wire);
-        wire.send_control(&self.tcp, control)?;
+        wire.send_control(&self.socket, control)?;
         self.flush_later(&wire);
         Ok(())
     }
@@ -239,11 +226,20 @@ impl Conn {
         if self.has_ended.swap(true, Ordering::Relaxed) {
             return;
         }
-        lock(&self.wire).say_goodbye(&self.tcp);
-        // This fails if the connection has ended already.
-        let _ = SockRef::from(&self.tcp).shutdown(std::net::Shutdown::Write);
+        lock(&self.wire).say_goodbye(&self.socket);
+        self.socket.begin_shutdown();
         self.ended.notify_waiters();
         self.changed.notify_one();
+    }
+
+    /// Completes [`close`](Self::close), in the task of the connection.
+    pub(crate) async fn finish_close(&self) {
+        self.socket.finish_shutdown().await;
+    }
+
+    /// Returns whether a stream of the application has yet to take or to flush a packet.
+    pub(crate) fn is_flushing(&self) -> bool {
+        self.is_usable() && self.socket.is_flushing()
     }
 
     /// Returns the certificates of the peer.
@@ -293,7 +289,8 @@ impl Conn {
                 false => Interest::READABLE,
             };
             tokio::select! {
-                ready = self.tcp.ready(interest) => drop(ready?),
+                biased;
+                ready = self.socket.ready(interest) => ready?,
                 () = self.changed.notified() => {}
                 () = &mut timer => {}
             }
@@ -306,10 +303,10 @@ impl Conn {
     /// Sends waiting bytes, and reads what has arrived.
     fn exchange(&self) -> io::Result<Arrived> {
         let mut wire = lock(&self.wire);
-        wire.flush(&self.tcp)?;
-        let arrived = wire.read(&self.tcp)?;
+        wire.flush(&self.socket)?;
+        let arrived = wire.read(&self.socket)?;
         // TLS may have to answer.
-        wire.flush(&self.tcp)?;
+        wire.flush(&self.socket)?;
         drop(wire);
         if !arrived.packets.is_empty() || !arrived.controls.is_empty() {
             lock(&self.liveness).note_received(Instant::now());

@@ -6,10 +6,10 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use memberlist_transport::{Backoff, OpenError, canonical_addr, descriptors};
+use memberlist_transport::{Backoff, Destination, OpenError, canonical_addr, descriptors};
 use memberlist_transport_tls::name_of;
 use rustls::pki_types::ServerName;
-use tokio::io::{AsyncBufReadExt, AsyncWriteExt};
+use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsConnector;
 
@@ -17,8 +17,9 @@ use crate::connection::PeerFacts;
 use crate::error::DialError;
 use crate::hello::{Hello, Purpose};
 use crate::pool::Pool;
-use crate::shared::Shared;
+use crate::shared::{Network, Shared};
 use crate::stream::{Link, TcpStream};
+use crate::streams::{Connection, Dialler};
 use crate::wire::Control;
 
 /// How long the system repeats data that the peer does not confirm.
@@ -66,24 +67,63 @@ impl Shared {
         name: Option<&str>,
         purpose: Purpose,
     ) -> Result<(Link, PeerFacts), DialError> {
-        let tcp = loop {
-            match descriptors::with_reclaim(|| tokio::net::TcpStream::connect(to)).await {
-                Err(error) if self.free_descriptor(&error) => sleep(descriptors::CLOSE_TIME).await,
-                connected => break connected?,
-            }
+        let (mut link, peer) = match &self.network {
+            Network::Tcp(_) => self.connect_tcp(to, name).await?,
+            Network::Supplied { dialler, .. } => self.connect_supplied(dialler, to, name).await?,
         };
+        let hello = Hello { purpose, addr: self.network.advertise_addr() };
+        link.write_all(&hello.encode()).await?;
+        link.flush().await?;
+        Ok((link, peer))
+    }
+
+    /// Runs a dial, and repeats it while a file descriptor can be freed for it.
+    async fn with_descriptor<T, F>(&self, dial: impl Fn() -> F) -> io::Result<T>
+    where
+        F: Future<Output = io::Result<T>>,
+    {
+        loop {
+            match descriptors::with_reclaim(&dial).await {
+                Err(error) if self.free_descriptor(&error) => sleep(descriptors::CLOSE_TIME).await,
+                connected => return connected,
+            }
+        }
+    }
+
+    async fn connect_supplied(
+        &self,
+        dialler: &Dialler,
+        to: SocketAddr,
+        wanted: Option<&str>,
+    ) -> Result<(Link, PeerFacts), DialError> {
+        let Connection { stream, name, .. } =
+            self.with_descriptor(|| dialler.dial(to, wanted)).await?;
+        if name.is_some() || self.network.requires_names() {
+            self.check_name(name.as_deref(), wanted)?;
+        }
+        let peer =
+            PeerFacts { addr: to, remote: None, name, dialled: true, generation: 0, rtt: None };
+        Ok((Link::Supplied(stream), peer))
+    }
+
+    async fn connect_tcp(
+        &self,
+        to: SocketAddr,
+        name: Option<&str>,
+    ) -> Result<(Link, PeerFacts), DialError> {
+        let tcp = self.with_descriptor(|| tokio::net::TcpStream::connect(to)).await?;
         // A dial to a local port without a listener can get that very port as its source. TCP then connects the socket
         // to itself.
         if tcp.local_addr()? == tcp.peer_addr()? {
             return Err(io::Error::from(io::ErrorKind::ConnectionRefused).into());
         }
         prepare(&tcp)?;
-        let remote = canonical_addr(tcp.peer_addr()?);
+        let remote = Some(canonical_addr(tcp.peer_addr()?));
         let certificates = self.certificates.load_full();
         let generation = certificates.generation;
         let mut peer =
             PeerFacts { addr: to, remote, name: None, dialled: true, generation, rtt: None };
-        let mut link = match &certificates.tls {
+        let link = match &certificates.tls {
             None => Link::Plain(tcp),
             Some(tls) => {
                 let server_name = ServerName::try_from(tls.server_name(name, to.ip()))
@@ -108,20 +148,46 @@ impl Shared {
                 Link::Tls(Box::new(stream.into()))
             }
         };
-        let hello = Hello { purpose, addr: self.advertised.get() };
-        link.write_all(&hello.encode()).await?;
-        link.flush().await?;
         Ok((link, peer))
     }
 
-    /// Checks the name in a certificate. `wanted` is the name of the member, if the caller knows it.
+    /// Checks a verified name. `wanted` is the name of the member, if the caller knows it.
     fn check_name(&self, found: Option<&str>, wanted: Option<&str>) -> Result<(), DialError> {
         if found.is_some() && wanted.is_none_or(|wanted| found == Some(wanted)) {
             return Ok(());
         }
+        Err(self.wrong_name(found, wanted))
+    }
+
+    /// Counts a missing or unexpected name, and returns its error.
+    pub(crate) fn wrong_name(&self, found: Option<&str>, wanted: Option<&str>) -> DialError {
         self.counters.names_refused.add_one();
+        let proof = match self.network {
+            Network::Tcp(_) => "certificate",
+            Network::Supplied { .. } => "verified identity",
+        };
         let [found, wanted] = [found, wanted].map(|name| name.unwrap_or_default().to_owned());
-        Err(DialError::WrongName { found, wanted })
+        DialError::WrongName { proof, found, wanted }
+    }
+
+    /// Dials a peer and sends nothing, to check whether its process exists.
+    pub(crate) async fn check_process(
+        &self,
+        to: &Destination,
+        within: Duration,
+    ) -> Result<(), OpenError> {
+        let name = to.name.as_deref();
+        let to = canonical_addr(to.addr);
+        let dialling = async {
+            match &self.network {
+                Network::Tcp(_) => tokio::net::TcpStream::connect(to).await.map(drop),
+                Network::Supplied { dialler, .. } => dialler.dial(to, name).await.map(drop),
+            }
+        };
+        match timeout(within, dialling).await {
+            Ok(dialled) => dialled.map_err(|source| OpenError::Io { to, source }),
+            Err(_) => Err(OpenError::Timeout { to, timeout: within }),
+        }
     }
 
     /// Starts a dial for packets, unless one is running or has just failed.
@@ -135,6 +201,7 @@ impl Shared {
             // The box frees the memory of the handshake before the connection runs.
             let connecting = Box::pin(shared.connect_for_packets(to, name, is_replacement));
             let connected = tokio::select! {
+                biased;
                 () = shared.until_closed() => return,
                 connected = connecting => connected,
             };
@@ -176,6 +243,7 @@ impl Shared {
         };
         let within = self.config.handshake_timeout;
         tokio::select! {
+            biased;
             connected = timeout(within, connecting) => {
                 connected.unwrap_or(Err(DialError::Timeout(within)))
             }
@@ -208,6 +276,7 @@ impl Shared {
         }
         // The error of a dial explains more than that of a request.
         tokio::select! {
+            biased;
             requested = &mut request => if requested.is_ok() { requested } else { dial.await },
             dialled = &mut dial => if dialled.is_ok() { dialled } else { request.await.or(dialled) },
         }
@@ -248,13 +317,9 @@ async fn until_answered(link: &mut Link) -> io::Result<Duration> {
     let began = Instant::now();
     link.write_all(&Control::Ping.frame()).await?;
     link.flush().await?;
-    let arrived = match link {
-        Link::Plain(tcp) => tcp.peek(&mut [0]).await?,
-        Link::Tls(tls) => tls.fill_buf().await?.len(),
-    };
-    match arrived {
-        0 => Err(io::ErrorKind::UnexpectedEof.into()),
-        _ => Ok(began.elapsed()),
+    match link.has_data().await? {
+        true => Ok(began.elapsed()),
+        false => Err(io::ErrorKind::UnexpectedEof.into()),
     }
 }
 

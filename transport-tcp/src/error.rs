@@ -4,7 +4,8 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// The reason why [`TcpTransport::bind`](crate::TcpTransport::bind) failed.
+/// The reason why [`TcpTransport::bind`](crate::TcpTransport::bind) or
+/// [`StreamTransport::new`](crate::streams::StreamTransport::new) failed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum BindError {
@@ -30,7 +31,7 @@ pub enum BindError {
         /// The configured address.
         addr: SocketAddr,
     },
-    /// `bind` was called outside a tokio runtime.
+    /// The transport was created outside a tokio runtime.
     #[error("no tokio runtime; call bind within a runtime that has I/O and time enabled")]
     NoRuntime,
     /// The operating system refused the socket.
@@ -44,6 +45,14 @@ pub enum BindError {
     /// The system did not list its interfaces, so no address to advertise could be chosen for a wildcard.
     #[error("could not list this machine's interfaces; set advertise_addr instead: {0}")]
     Interfaces(#[source] io::Error),
+    /// The address that a `StreamTransport` must advertise is a wildcard or a multicast address, or has port 0.
+    #[error(
+        "advertise_addr {addr} is not the address of one node; set its IP address and its port"
+    )]
+    IncompleteAdvertiseAddr {
+        /// The configured address.
+        addr: SocketAddr,
+    },
 }
 
 /// The reason why there is no connection to a peer.
@@ -54,8 +63,10 @@ pub(crate) enum DialError {
         kind: io::ErrorKind,
         text: String,
     },
-    /// The certificate has another name than the member.
+    /// The peer's verified name is not that of the member.
     WrongName {
+        /// The source of the name, such as a certificate.
+        proof: &'static str,
         found: String,
         wanted: String,
     },
@@ -85,8 +96,8 @@ impl DialError {
                 io::Error::new(io::ErrorKind::TimedOut, text)
             }
             Self::Refused { kind, text } => io::Error::new(kind, text),
-            Self::WrongName { found, wanted } => {
-                let text = format!("the peer's certificate is for {found:?}, not for {wanted:?}");
+            Self::WrongName { proof, found, wanted } => {
+                let text = format!("the peer's {proof} is for {found:?}, not for {wanted:?}");
                 io::Error::new(io::ErrorKind::PermissionDenied, text)
             }
             Self::Closed => io::Error::new(io::ErrorKind::NotConnected, "the transport is closed"),

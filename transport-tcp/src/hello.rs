@@ -69,10 +69,13 @@ impl Hello {
         };
         let addr = SocketAddr::new(Ipv6Addr::from(*ip).into(), u16::from_be_bytes(*port));
         let addr = canonical_addr(addr);
-        let is_usable =
-            addr.port() != 0 && !addr.ip().is_unspecified() && !addr.ip().is_multicast();
-        (magic == MAGIC && is_usable).then_some(Self { purpose, addr })
+        (magic == MAGIC && is_member_addr(addr)).then_some(Self { purpose, addr })
     }
+}
+
+/// Returns whether a node can advertise this address.
+pub(crate) fn is_member_addr(addr: SocketAddr) -> bool {
+    addr.port() != 0 && !addr.ip().is_unspecified() && !addr.ip().is_multicast()
 }
 
 #[cfg(test)]

@@ -16,6 +16,8 @@
 //! - All packets between two nodes use one connection, which stays open while it is used.
 //! - Each stream has a connection of its own. So a slow reader delays neither packets nor other streams.
 //! - A node behind NAT or a firewall can open connections, and others use these to reach it; see [`TcpTransport`].
+//!
+//! The module [`streams`] runs the same protocol over streams that the application dials and accepts itself.
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
@@ -23,6 +25,7 @@ mod accept;
 mod config;
 mod connection;
 mod dial;
+mod endpoint;
 mod error;
 #[cfg(any(test, feature = "fuzzing"))]
 #[doc(hidden)]
@@ -36,8 +39,10 @@ mod pool;
 mod reload;
 mod requested;
 mod shared;
+mod socket;
 mod stats;
 mod stream;
+pub mod streams;
 mod tokens;
 mod transport;
 mod wire;

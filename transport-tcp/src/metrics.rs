@@ -1,9 +1,12 @@
 //! Writes the transport's metrics to the `metrics` facade.
 
-use memberlist_transport::Transport;
+use std::net::SocketAddr;
+
 use memberlist_transport::metrics::{Description, Reading};
+use memberlist_transport::{EcoString, Transport};
 
 use crate::TcpTransport;
+use crate::endpoint::Endpoint;
 
 const GAUGES: [Description; 1] =
     [Description { name: "connections", unit: "count", help: "open connections for packets" }];
@@ -23,19 +26,31 @@ impl TcpTransport {
     /// All series have the labels of the node that uses this transport. If the node has none, they have the label
     /// `node` with its name or address.
     pub fn record_metrics(&self) {
-        self.shared.series.set_manual();
-        self.record();
-    }
-
-    pub(crate) fn record(&self) {
-        let connections = Reading::Level("connections", self.connection_count() as f64);
-        let counts = self.stats().counts();
-        self.shared.series.record(self.own_name(), self.local_addr(), counts, [connections]);
+        self.endpoint.shared.series.set_manual();
+        self.endpoint.record_metrics(self.own_name(), self.local_addr());
     }
 
     /// Describes the metrics and their units to the recorder. Call it once, before the first
     /// [`record_metrics`](Self::record_metrics).
     pub fn describe_metrics(&self) {
-        self.shared.series.describe(self.stats().counts(), &GAUGES, &[]);
+        self.endpoint.describe_metrics();
+    }
+}
+
+impl Endpoint {
+    /// Writes the metrics for the node. `name` and `addr` label the series if the node has set no labels.
+    pub(crate) fn write_metrics(&self, name: Option<EcoString>, addr: SocketAddr) {
+        let record = || self.record_metrics(name, addr);
+        self.shared.series.write_for_node(|| self.describe_metrics(), record);
+    }
+
+    fn record_metrics(&self, name: Option<EcoString>, addr: SocketAddr) {
+        let connections = Reading::Level("connections", self.connection_count() as f64);
+        let counts = self.shared.counters.snapshot().counts();
+        self.shared.series.record(name, addr, counts, [connections]);
+    }
+
+    fn describe_metrics(&self) {
+        self.shared.series.describe(self.shared.counters.snapshot().counts(), &GAUGES, &[]);
     }
 }

@@ -50,10 +50,7 @@ impl Shared {
         };
         drop(pool);
         if !conn.has_name(name) {
-            self.counters.names_refused.add_one();
-            let found = conn.peer.name.as_deref().unwrap_or_default().to_owned();
-            let wanted = name.unwrap_or_default().to_owned();
-            return Err(self.not_sent(to, DialError::WrongName { found, wanted }));
+            return Err(self.not_sent(to, self.wrong_name(conn.peer.name.as_deref(), name)));
         }
         self.send_on(&conn, packet);
         Ok(())
@@ -99,7 +96,7 @@ impl Shared {
 
     /// Runs a connection for packets until it ends.
     pub(crate) async fn run_connection(self: &Arc<Self>, link: Link, peer: PeerFacts) {
-        let conn = Arc::new(Conn::new(link, peer, self.advertised.get()));
+        let conn = Arc::new(Conn::new(link, peer, self.network.advertise_addr()));
         if !self.admit(&conn) {
             return self.counters.connections_refused_over_limit.add_one();
         }
@@ -113,10 +110,11 @@ impl Shared {
             End::Idle => self.counters.connections_idle.add_one(),
             End::Failed(error) if error.kind() == io::ErrorKind::InvalidData => {
                 self.counters.connections_invalid.add_one();
-                self.warn_refused(conn.peer.addr, &alerts::explain(error).to_string());
+                self.warn_refused(Some(conn.peer.addr), &alerts::explain(error).to_string());
             }
             End::Closed | End::ClosedHere | End::Silent | End::Failed(_) => {}
         }
+        conn.finish_close().await;
     }
 
     /// Adds a connection to the pool. Returns `false` if its source has too many.
@@ -198,5 +196,5 @@ fn ping_after_lost_path(pool: &Pool, addr: SocketAddr) {
     let Some(lost) = pool.route(addr, None).filter(|conn| conn.is_unanswered()) else { return };
     let lost_after = lost.last_used();
     let is_silent = |conn: &&Arc<Conn>| conn.peer.dialled && conn.last_received() <= lost_after;
-    pool.all().filter(is_silent).for_each(|conn| conn.ping());
+    pool.in_order().filter(is_silent).for_each(|conn| conn.ping());
 }

@@ -1,11 +1,11 @@
 //! The connections for packets, by the advertised address of the peer.
 //!
-//! The peer of an inbound connection only claims its address. A certificate proves that the peer is a member, and so does
-//! a packet that the node has accepted. Without a proof, a connection gets packets only if a dial to the address fails
-//! or is late.
+//! The peer of an inbound connection only claims its address. A certificate or a verified name proves that the peer is a
+//! member, and so does a packet that the node has accepted. Without a proof, a connection gets packets only if a dial to
+//! the address fails or is late.
 
 use std::collections::HashMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -86,8 +86,21 @@ impl Pool {
         all.filter(|conn| conn.is_usable())
     }
 
+    /// Returns all connections, in a random order.
     pub(crate) fn all(&self) -> impl Iterator<Item = &Arc<Conn>> {
         self.peers.values().flat_map(|peer| &peer.conns)
+    }
+
+    /// Returns all connections by their address. Effects need this order, so that a run in memory repeats exactly.
+    pub(crate) fn in_order(&self) -> impl Iterator<Item = &Arc<Conn>> {
+        let mut conns: Vec<_> = self.all().collect();
+        conns.sort_by_key(|conn| conn.peer.addr);
+        conns.into_iter()
+    }
+
+    /// Returns whether a packet waits for a connection, or for a stream of the application.
+    pub(crate) fn has_unsent(&self) -> bool {
+        self.pending.has_any() || self.all().any(|conn| conn.is_flushing())
     }
 
     /// Returns the error of the last dial, until its backoff ends.
@@ -132,7 +145,7 @@ impl Pool {
     }
 
     pub(crate) fn is_source_full(&self, conn: &Conn) -> bool {
-        !conn.peer.dialled && self.accepted.get(conn.peer.remote.ip()) >= self.limits.per_source
+        source_of(conn).is_some_and(|ip| self.accepted.get(ip) >= self.limits.per_source)
     }
 
     /// Adds a connection. Returns the connection that was removed to make room, which the caller must close.
@@ -146,8 +159,8 @@ impl Pool {
             None
         };
         evicted.iter().for_each(|evicted| self.remove(evicted));
-        if !conn.peer.dialled {
-            self.accepted.add(conn.peer.remote.ip());
+        if let Some(ip) = source_of(&conn) {
+            self.accepted.add(ip);
         }
         self.connections += 1;
         let peer = self.peers.entry(addr).or_default();
@@ -160,7 +173,8 @@ impl Pool {
 
     /// Returns the connection that was unused for longest. Connections without a proof come first.
     pub(crate) fn least_needed(&self) -> Option<Arc<Conn>> {
-        self.all().filter(|conn| conn.is_usable()).min_by_key(|it| it.eviction_order()).cloned()
+        let usable = self.all().filter(|conn| conn.is_usable());
+        usable.min_by_key(|conn| (conn.eviction_order(), conn.peer.addr)).cloned()
     }
 
     /// Ranks the connections to an address after a change. Returns the packets that can be sent now.
@@ -185,8 +199,13 @@ impl Pool {
             self.peers.remove(&addr);
         }
         self.connections -= 1;
-        if !conn.peer.dialled {
-            self.accepted.remove(conn.peer.remote.ip());
+        if let Some(ip) = source_of(conn) {
+            self.accepted.remove(ip);
         }
     }
+}
+
+/// Returns the IP address whose limit includes this connection. Only inbound connections with a known source have one.
+fn source_of(conn: &Conn) -> Option<IpAddr> {
+    conn.peer.remote.filter(|_| !conn.peer.dialled).map(|remote| remote.ip())
 }

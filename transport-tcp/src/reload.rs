@@ -95,7 +95,7 @@ impl Shared {
         for conn in conns {
             if tls.accepts(&conn.certificates(), conn.peer.dialled) == Some(false) {
                 self.counters.connections_revoked.add_one();
-                self.warn_refused(conn.peer.addr, "the certificate is no longer valid here");
+                self.warn_refused(Some(conn.peer.addr), "the certificate is no longer valid here");
                 conn.close();
             }
         }

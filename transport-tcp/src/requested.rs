@@ -22,6 +22,7 @@ impl Shared {
         let (token, opened) = self.requests.add()?;
         conn.send_control(Control::RequestStream(token))?;
         tokio::select! {
+            biased;
             opened = opened => opened.map_err(|_| DialError::Closed),
             () = conn.until_ended() => Err(io::Error::from(io::ErrorKind::ConnectionReset).into()),
         }
@@ -34,13 +35,20 @@ impl Shared {
         let Some(slot) = slot.ok().filter(|_| conn.peer.dialled) else {
             return self.counters.stream_requests_refused.add_one();
         };
-        let (to, addr, name) = (conn.peer.remote, conn.peer.addr, conn.peer.name.clone());
+        let addr = conn.peer.addr;
+        let to = conn.peer.remote.unwrap_or(addr);
+        let name = conn.peer.name.clone();
         let shared = Arc::clone(self);
         self.runtime.spawn(async move {
             let within = shared.config.handshake_timeout;
             let connecting =
                 shared.connect_with_retries(to, name.as_deref(), Purpose::Requested(token));
-            match timeout(within, connecting).await {
+            let connected = tokio::select! {
+                biased;
+                () = shared.until_closed() => return,
+                connected = timeout(within, connecting) => connected,
+            };
+            match connected {
                 Ok(Ok((link, _))) => {
                     shared.deliver_stream(link, Source { addr, authenticated_name: name });
                 }

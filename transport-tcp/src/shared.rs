@@ -7,7 +7,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use memberlist_transport::ip::AdvertisedAddr;
 use memberlist_transport::{
-    PacketQueue, RateLimit, Source, StreamTimeouts, TimedStream, descriptors, lock,
+    Handshakes, PacketQueue, RateLimit, Source, StreamTimeouts, TimedStream, descriptors, lock,
 };
 use memberlist_transport_tls::{Reloader, TlsConfig};
 use tokio::runtime::Handle;
@@ -17,6 +17,7 @@ use crate::config::TcpConfig;
 use crate::pool::{Limits, Pool};
 use crate::stats::Counters;
 use crate::stream::{Link, TcpLink, TcpStream};
+use crate::streams::Dialler;
 use crate::tokens::Requests;
 
 /// The number of simultaneous TLS handshakes of this node. More would delay each other on a busy machine.
@@ -31,11 +32,32 @@ pub(crate) struct Certificates {
     pub(crate) generation: u64,
 }
 
+/// The source of a transport's connections.
+pub(crate) enum Network {
+    /// The transport has TCP sockets of its own.
+    Tcp(Arc<AdvertisedAddr>),
+    /// The application dials and accepts streams.
+    Supplied { addr: SocketAddr, dialler: Dialler, requires_names: bool },
+}
+
+impl Network {
+    pub(crate) fn advertise_addr(&self) -> SocketAddr {
+        match self {
+            Self::Tcp(advertised) => advertised.get(),
+            Self::Supplied { addr, .. } => *addr,
+        }
+    }
+
+    /// Returns whether the application must verify the name of each peer.
+    pub(crate) fn requires_names(&self) -> bool {
+        matches!(self, Self::Supplied { requires_names: true, .. })
+    }
+}
+
 /// The state that the tasks share.
 pub(crate) struct Shared {
     pub(crate) config: TcpConfig,
-    pub(crate) local: SocketAddr,
-    pub(crate) advertised: AdvertisedAddr,
+    pub(crate) network: Network,
     pub(crate) certificates: ArcSwap<Certificates>,
     pub(crate) reloader: Reloader,
     /// The certificates of the last reload, for open streams.
@@ -45,11 +67,13 @@ pub(crate) struct Shared {
     pub(crate) requests: Requests,
     pub(crate) requested_slots: Arc<Semaphore>,
     pub(crate) inbound_slots: Arc<Semaphore>,
+    pub(crate) inbound_handshakes: Arc<Mutex<Handshakes>>,
     pub(crate) handshake_turns: Semaphore,
     pub(crate) accepted: mpsc::Sender<(TcpStream, Source)>,
     pool: Mutex<Pool>,
     pub(crate) received: PacketQueue,
-    pub(crate) closed: watch::Sender<bool>,
+    /// Has no permits, and is closed with the transport. A `watch` channel would wake the waiting tasks in a random order.
+    closed: Semaphore,
     pub(crate) warnings: RateLimit,
     #[cfg(feature = "metrics")]
     pub(crate) series: memberlist_transport::metrics::Series,
@@ -59,8 +83,7 @@ impl Shared {
     /// Returns the state, and the receiver of accepted streams.
     pub(crate) fn new(
         config: TcpConfig,
-        local: SocketAddr,
-        advertised: AdvertisedAddr,
+        network: Network,
         runtime: Handle,
     ) -> (Arc<Self>, mpsc::Receiver<(TcpStream, Source)>) {
         let streams = config.max_inbound_streams.min(Semaphore::MAX_PERMITS);
@@ -75,19 +98,19 @@ impl Shared {
         let shared = Arc::new_cyclic(|weak: &Weak<Self>| Self {
             reloader: Reloader::new(weak.clone(), runtime.clone()),
             reloaded: watch::Sender::new(None),
-            local,
-            advertised,
+            network,
             certificates: ArcSwap::from_pointee(Certificates { tls, generation: 0 }),
             counters: Arc::default(),
             runtime,
             requests: Requests::default(),
             requested_slots: Arc::new(Semaphore::new(MAX_REQUESTED)),
             inbound_slots: Arc::new(Semaphore::new(streams)),
+            inbound_handshakes: Arc::default(),
             handshake_turns: Semaphore::new(HANDSHAKES_AT_A_TIME),
             accepted,
             pool: Mutex::new(Pool::new(limits)),
             received: PacketQueue::new(config.max_packets_received),
-            closed: watch::Sender::new(false),
+            closed: Semaphore::new(0),
             warnings: RateLimit::default(),
             #[cfg(feature = "metrics")]
             series: memberlist_transport::metrics::Series::new("memberlist.tcp."),
@@ -101,18 +124,25 @@ impl Shared {
     }
 
     pub(crate) fn is_closed(&self) -> bool {
-        *self.closed.borrow()
+        self.closed.is_closed()
+    }
+
+    pub(crate) fn set_closed(&self) {
+        self.closed.close();
     }
 
     pub(crate) async fn until_closed(&self) {
-        // This cannot fail, since the sender lives as long as `self`.
-        let _ = self.closed.subscribe().wait_for(|closed| *closed).await;
+        // The only possible result is the error that the semaphore is closed.
+        let _ = self.closed.acquire().await;
     }
 
-    pub(crate) fn warn_refused(&self, peer: SocketAddr, text: &str) {
-        self.reloader.note_failure(peer.ip(), text);
+    pub(crate) fn warn_refused(&self, peer: Option<SocketAddr>, text: &str) {
+        if let Some(peer) = peer {
+            self.reloader.note_failure(peer.ip(), text);
+        }
         if let Some(more) = self.warnings.allow() {
-            tracing::warn!(target: "memberlist", %peer, more, "connection refused: {text}");
+            let peer = peer.map(tracing::field::display);
+            tracing::warn!(target: "memberlist", peer, more, "connection refused: {text}");
         }
     }
 

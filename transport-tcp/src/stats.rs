@@ -1,7 +1,8 @@
 //! Counters of a transport.
 
 memberlist_transport::counters! {
-    /// Counts since the transport was bound. [`TcpTransport::stats`](crate::TcpTransport::stats) returns them.
+    /// Counts since the transport was bound. [`TcpTransport::stats`](crate::TcpTransport::stats) and
+    /// [`StreamTransport::stats`](crate::streams::StreamTransport::stats) return them.
     pub struct TcpStats, live: Counters {
         /// Packets written to a connection.
         packets_sent,
@@ -65,7 +66,7 @@ memberlist_transport::counters! {
         connections_invalid,
         /// Connections closed because the peer's certificate has expired or is no longer trusted.
         connections_revoked,
-        /// Connections refused, and packets and streams not sent, because the certificate's name was missing or
+        /// Connections refused, and packets and streams not sent, because the peer's verified name was missing or
         /// unexpected.
         names_refused,
     }

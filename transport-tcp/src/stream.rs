@@ -6,18 +6,22 @@ use std::task::{Context, Poll, ready};
 
 use memberlist_transport::TimedStream;
 use memberlist_transport_tls::{TlsConfig, alerts};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
 use tokio_rustls::TlsStream;
 
-/// A stream of [`TcpTransport`](crate::TcpTransport) with timeouts.
+use crate::socket::Socket;
+use crate::streams::{PolledStream, SuppliedStream};
+
+/// A stream of [`TcpTransport`](crate::TcpTransport) or [`StreamTransport`](crate::streams::StreamTransport), with
+/// timeouts.
 ///
 /// The limits are [`read_timeout`](crate::TcpConfig::read_timeout) and
 /// [`write_timeout`](crate::TcpConfig::write_timeout), and [`stream_timeout`](crate::TcpConfig::stream_timeout) if the
 /// peer opened the stream.
 pub type TcpStream = TimedStream<TcpLink>;
 
-/// A TCP connection, with or without TLS.
+/// A TCP connection, with or without TLS, or a stream of the application.
 #[derive(Debug)]
 pub struct TcpLink {
     link: Link,
@@ -71,11 +75,42 @@ impl Trust {
     }
 }
 
-/// The two kinds of connections.
+/// The kinds of connections.
 #[derive(Debug)]
 pub(crate) enum Link {
     Plain(tokio::net::TcpStream),
     Tls(Box<TlsStream<tokio::net::TcpStream>>),
+    Supplied(SuppliedStream),
+}
+
+impl Link {
+    /// Waits for data, which stays unread. Returns `false` at the end of the connection.
+    pub(crate) async fn has_data(&mut self) -> io::Result<bool> {
+        let len = match self {
+            Self::Plain(tcp) => tcp.peek(&mut [0]).await?,
+            Self::Tls(tls) => tls.fill_buf().await?.len(),
+            Self::Supplied(stream) => stream.peek().await?,
+        };
+        Ok(len > 0)
+    }
+
+    /// Separates the socket from the state of TLS, for a connection that carries packets.
+    pub(crate) fn into_parts(self) -> (Socket, Option<rustls::Connection>) {
+        match self {
+            Self::Plain(tcp) => (Socket::Tcp(tcp), None),
+            Self::Tls(tls) => match *tls {
+                TlsStream::Client(tls) => {
+                    let (tcp, tls) = tls.into_inner();
+                    (Socket::Tcp(tcp), Some(tls.into()))
+                }
+                TlsStream::Server(tls) => {
+                    let (tcp, tls) = tls.into_inner();
+                    (Socket::Tcp(tcp), Some(tls.into()))
+                }
+            },
+            Self::Supplied(stream) => (Socket::Supplied(Box::new(PolledStream::new(stream))), None),
+        }
+    }
 }
 
 impl TcpLink {
@@ -101,6 +136,7 @@ impl AsyncRead for Link {
         match self.get_mut() {
             Self::Plain(tcp) => Pin::new(tcp).poll_read(cx, buf),
             Self::Tls(tls) => Pin::new(tls).poll_read(cx, buf),
+            Self::Supplied(stream) => Pin::new(stream).poll_read(cx, buf),
         }
     }
 }
@@ -114,6 +150,7 @@ impl AsyncWrite for Link {
         match self.get_mut() {
             Self::Plain(tcp) => Pin::new(tcp).poll_write(cx, data),
             Self::Tls(tls) => Pin::new(tls).poll_write(cx, data),
+            Self::Supplied(stream) => stream.inner().poll_write(cx, data),
         }
     }
 
@@ -121,6 +158,7 @@ impl AsyncWrite for Link {
         match self.get_mut() {
             Self::Plain(tcp) => Pin::new(tcp).poll_flush(cx),
             Self::Tls(tls) => Pin::new(tls).poll_flush(cx),
+            Self::Supplied(stream) => stream.inner().poll_flush(cx),
         }
     }
 
@@ -128,6 +166,7 @@ impl AsyncWrite for Link {
         match self.get_mut() {
             Self::Plain(tcp) => Pin::new(tcp).poll_shutdown(cx),
             Self::Tls(tls) => Pin::new(tls).poll_shutdown(cx),
+            Self::Supplied(stream) => stream.inner().poll_shutdown(cx),
         }
     }
 }

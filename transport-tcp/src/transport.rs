@@ -4,7 +4,7 @@ use std::fmt;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use memberlist_transport::ip::{self, AdvertisedAddr, Local};
@@ -14,20 +14,17 @@ use memberlist_transport::{
 };
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
-use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::sleep;
 
 use crate::accept::accept_connections;
-use crate::shared::Shared;
+use crate::endpoint::Endpoint;
+use crate::shared::Network;
 use crate::stream::TcpStream;
 use crate::{BindError, Reloader, TcpConfig, TcpStats, TlsConfig, TlsError};
 
 /// The number of connections that the system completes before they are accepted.
 const LISTEN_BACKLOG: i32 = 1024;
-/// How long a closing transport waits for packets that wait for a connection.
-const MAX_CLOSE_WAIT: Duration = Duration::from_secs(1);
-const CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Carries packets and streams over TCP, on one port.
 ///
@@ -46,8 +43,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(5);
 ///
 /// Call its methods within the tokio runtime in which it was bound.
 pub struct TcpTransport {
-    pub(crate) shared: Arc<Shared>,
-    accepted: tokio::sync::Mutex<mpsc::Receiver<(TcpStream, Source)>>,
+    pub(crate) endpoint: Endpoint,
+    local: SocketAddr,
+    advertised: Arc<AdvertisedAddr>,
     tasks: Vec<AbortHandle>,
 }
 
@@ -68,27 +66,29 @@ impl TcpTransport {
         let local = Local { addr: listener.local_addr().map_err(failed)?, dual_stack };
         let advertised = AdvertisedAddr::new(config.advertise_addr.map(canonical_addr), local)
             .map_err(BindError::Interfaces)?;
-        let (shared, receiver) = Shared::new(config, local.addr, advertised, runtime);
+        let advertised = Arc::new(advertised);
+        let endpoint = Endpoint::new(config, Network::Tcp(Arc::clone(&advertised)), runtime);
+        let shared = &endpoint.shared;
         shared.reloader.log_warnings();
-        let accepting = tokio::spawn(accept_connections(Arc::clone(&shared), listener));
-        let expiring = tokio::spawn(Arc::clone(&shared).close_expired());
+        let accepting = tokio::spawn(accept_connections(Arc::clone(shared), listener));
+        let expiring = tokio::spawn(Arc::clone(shared).close_expired());
         let tasks = vec![accepting.abort_handle(), expiring.abort_handle()];
-        Ok(Self { shared, accepted: tokio::sync::Mutex::new(receiver), tasks })
+        Ok(Self { endpoint, local: local.addr, advertised, tasks })
     }
 
     /// Returns the bound address with its port.
     pub fn local_addr(&self) -> SocketAddr {
-        self.shared.local
+        self.local
     }
 
     /// Returns the counts since the transport was bound.
     pub fn stats(&self) -> TcpStats {
-        self.shared.counters.snapshot()
+        self.endpoint.shared.counters.snapshot()
     }
 
     /// Returns the number of open connections for packets.
     pub fn connection_count(&self) -> usize {
-        self.shared.pool().all().count()
+        self.endpoint.connection_count()
     }
 
     /// Replaces the certificates.
@@ -102,35 +102,31 @@ impl TcpTransport {
     /// # Errors
     /// The same as for [`Reloader::reload`]. The node then keeps its current certificates.
     pub fn reload(&self, tls: TlsConfig) -> Result<(), TlsError> {
-        self.shared.reloader.reload(tls).map(drop)
+        self.endpoint.shared.reloader.reload(tls).map(drop)
     }
 
     /// Returns the handle that reloads certificates from files, and [watches](Reloader::watch) the files.
     pub fn reloader(&self) -> &Reloader {
-        &self.shared.reloader
+        &self.endpoint.shared.reloader
     }
 
-    /// Ends everything except waiting packets.
-    fn end(&self) {
+    fn abort_tasks(&self) {
         self.tasks.iter().for_each(AbortHandle::abort);
-        self.shared.closed.send_replace(true);
-        self.shared.received.close();
-        self.shared.pool().all().for_each(|conn| conn.close());
     }
 }
 
 impl fmt::Debug for TcpTransport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("TcpTransport")
-            .field("advertise_addr", &self.shared.advertised.get())
-            .field("closed", &*self.shared.closed.borrow())
+            .field("advertise_addr", &self.advertised.get())
+            .field("closed", &self.endpoint.shared.is_closed())
             .finish_non_exhaustive()
     }
 }
 
 impl Drop for TcpTransport {
     fn drop(&mut self) {
-        self.end();
+        self.abort_tasks();
     }
 }
 
@@ -138,19 +134,19 @@ impl Transport for TcpTransport {
     type Stream = TcpStream;
 
     fn advertise_addr(&self) -> SocketAddr {
-        self.shared.advertised.get()
+        self.advertised.get()
     }
 
     fn set_reached(&self, is_reached: Option<bool>) {
-        self.shared.advertised.set_reached(is_reached);
+        self.advertised.set_reached(is_reached);
     }
 
     fn renew_advertise_addr(&self) -> io::Result<SocketAddr> {
         let before = self.advertise_addr();
-        let addr = self.shared.advertised.renew()?;
+        let addr = self.advertised.renew()?;
         if addr != before {
             // Peers link these connections to the old address, which the machine may have lost.
-            let mut pool = self.shared.pool();
+            let mut pool = self.endpoint.shared.pool();
             pool.all().for_each(|conn| conn.close());
             pool.clear_backoffs();
         }
@@ -158,11 +154,11 @@ impl Transport for TcpTransport {
     }
 
     async fn interfaces_changed(&self) {
-        self.shared.advertised.interfaces_changed().await;
+        self.advertised.interfaces_changed().await;
     }
 
     async fn send_packet(&self, to: &Destination, packet: &[u8]) -> Result<(), SendError> {
-        self.shared.send(canonical_addr(to.addr), to.name.as_deref(), packet)
+        self.endpoint.shared.send(canonical_addr(to.addr), to.name.as_deref(), packet)
     }
 
     fn poll_recv_packet(
@@ -170,22 +166,11 @@ impl Transport for TcpTransport {
         cx: &mut Context<'_>,
         buf: &mut [u8],
     ) -> Poll<Result<(usize, Source), RecvError>> {
-        loop {
-            let (packet, source) = ready!(self.shared.received.poll_pop(cx))?;
-            match buf.get_mut(..packet.len()) {
-                Some(room) => {
-                    room.copy_from_slice(&packet);
-                    return Poll::Ready(Ok((packet.len(), source)));
-                }
-                None => self.shared.counters.packets_dropped_unfit.add_one(),
-            }
-        }
+        self.endpoint.poll_recv_packet(cx, buf)
     }
 
     fn confirm_packet(&self, source: &Source) {
-        if self.shared.received.confirm(source) {
-            self.shared.release_pending(&mut self.shared.pool(), source.addr);
-        }
+        self.endpoint.confirm_packet(source);
     }
 
     async fn open_stream(
@@ -193,16 +178,11 @@ impl Transport for TcpTransport {
         to: &Destination,
         timeout: Duration,
     ) -> Result<TcpStream, OpenError> {
-        self.shared.open(canonical_addr(to.addr), to.name.as_deref(), timeout).await
+        self.endpoint.shared.open(canonical_addr(to.addr), to.name.as_deref(), timeout).await
     }
 
     async fn accept_stream(&self) -> Result<(TcpStream, Source), RecvError> {
-        let accepting = async { self.accepted.lock().await.recv().await };
-        tokio::select! {
-            biased;
-            () = self.shared.until_closed() => Err(RecvError::Closed),
-            accepted = accepting => accepted.ok_or(RecvError::Closed),
-        }
+        self.endpoint.accept_stream().await
     }
 
     fn shows_crashes(&self) -> bool {
@@ -218,12 +198,7 @@ impl Transport for TcpTransport {
     }
 
     async fn check_process(&self, to: &Destination, within: Duration) -> Result<(), OpenError> {
-        let to = canonical_addr(to.addr);
-        match timeout(within, tokio::net::TcpStream::connect(to)).await {
-            Ok(Ok(_)) => Ok(()),
-            Ok(Err(source)) => Err(OpenError::Io { to, source }),
-            Err(_) => Err(OpenError::Timeout { to, timeout: within }),
-        }
+        self.endpoint.shared.check_process(to, within).await
     }
 
     fn needs_connections(&self) -> bool {
@@ -239,34 +214,30 @@ impl Transport for TcpTransport {
     }
 
     fn is_encrypted(&self) -> bool {
-        self.shared.certificates.load().tls.is_some()
+        self.endpoint.shared.certificates.load().tls.is_some()
     }
 
     fn certificate_status(&self) -> Option<memberlist_transport::CertificateStatus> {
-        self.shared.reloader.status()
+        self.endpoint.shared.reloader.status()
     }
 
     fn own_name(&self) -> Option<EcoString> {
-        self.shared.certificates.load().tls.as_ref()?.bound_name().cloned()
+        self.endpoint.shared.certificates.load().tls.as_ref()?.bound_name().cloned()
     }
 
     #[cfg(feature = "metrics")]
     fn write_metrics(&self) {
-        self.shared.series.write_for_node(|| self.describe_metrics(), || self.record());
+        self.endpoint.write_metrics(self.own_name(), self.local);
     }
 
     #[cfg(feature = "metrics")]
     fn set_metrics_labels(&self, labels: &[(String, String)]) {
-        self.shared.series.set_labels(labels);
+        self.endpoint.shared.series.set_labels(labels);
     }
 
     async fn close(&self) {
-        // The last packets may be a leave message.
-        let began = Instant::now();
-        while self.shared.pool().pending.has_any() && began.elapsed() < MAX_CLOSE_WAIT {
-            sleep(CHECK_INTERVAL).await;
-        }
-        self.end();
+        self.endpoint.close().await;
+        self.abort_tasks();
         // An aborted task drops the listener when it is scheduled next.
         while !self.tasks.iter().all(AbortHandle::is_finished) {
             sleep(Duration::from_millis(1)).await;

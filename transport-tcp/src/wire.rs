@@ -9,9 +9,9 @@ use std::cell::Cell;
 use std::io::{self, Read, Write};
 
 use bytes::Bytes;
-use tokio::net::TcpStream;
 
 use crate::hello::Token;
+use crate::socket::Socket;
 
 /// The size of the buffer for received bytes, which all connections of a thread share.
 const BUFFER_BYTES: usize = 16 * 1024;
@@ -98,41 +98,41 @@ impl Wire {
     }
 
     /// Writes a packet. Returns `false` if it was dropped, because the peer reads too slowly.
-    pub(crate) fn send_packet(&mut self, tcp: &TcpStream, packet: &[u8]) -> io::Result<bool> {
+    pub(crate) fn send_packet(&mut self, socket: &Socket, packet: &[u8]) -> io::Result<bool> {
         let Ok(len) = u16::try_from(packet.len()) else { return Ok(false) };
         if self.unsent.len() > MAX_UNSENT_BYTES {
             return Ok(false);
         }
-        self.write(tcp, &[&len.to_be_bytes(), packet])?;
+        self.write(socket, &[&len.to_be_bytes(), packet])?;
         Ok(true)
     }
 
     /// Writes a control message, unless the peer reads too slowly.
-    pub(crate) fn send_control(&mut self, tcp: &TcpStream, control: Control) -> io::Result<()> {
+    pub(crate) fn send_control(&mut self, socket: &Socket, control: Control) -> io::Result<()> {
         match self.unsent.len() > MAX_UNSENT_BYTES {
             true => Ok(()),
-            false => self.write(tcp, &[&control.frame()]),
+            false => self.write(socket, &[&control.frame()]),
         }
     }
 
-    fn write(&mut self, tcp: &TcpStream, parts: &[&[u8]]) -> io::Result<()> {
+    fn write(&mut self, socket: &Socket, parts: &[&[u8]]) -> io::Result<()> {
         let frame = parts.concat();
         match &mut self.tls {
             Some(tls) => tls.writer().write_all(&frame)?,
             None if self.unsent.is_empty() => self.unsent = frame,
             None => self.unsent.extend(frame),
         }
-        self.flush(tcp)
+        self.flush(socket)
     }
 
     /// Passes bytes to the system until it takes no more.
-    pub(crate) fn flush(&mut self, tcp: &TcpStream) -> io::Result<()> {
+    pub(crate) fn flush(&mut self, socket: &Socket) -> io::Result<()> {
         while let Some(tls) = self.tls.as_mut().filter(|tls| tls.wants_write()) {
             tls.write_tls(&mut self.unsent)?;
         }
         let mut written = 0;
         while written < self.unsent.len() {
-            match tcp.try_write(&self.unsent[written..]) {
+            match socket.try_write(&self.unsent[written..]) {
                 Ok(bytes) => written += bytes,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                 Err(error) => return Err(error),
@@ -143,15 +143,15 @@ impl Wire {
             true => self.unsent = Vec::new(),
             false => drop(self.unsent.drain(..written)),
         }
-        Ok(())
+        socket.advance_flush()
     }
 
     /// Tells the peer that this node closes the connection.
-    pub(crate) fn say_goodbye(&mut self, tcp: &TcpStream) {
+    pub(crate) fn say_goodbye(&mut self, socket: &Socket) {
         if let Some(tls) = &mut self.tls {
             tls.send_close_notify();
             // The connection ends in any case.
-            let _ = self.flush(tcp);
+            let _ = self.flush(socket);
         }
     }
 
@@ -159,11 +159,11 @@ impl Wire {
     ///
     /// # Errors
     /// Returns [`io::ErrorKind::InvalidData`] if the peer has sent invalid bytes.
-    pub(crate) fn read(&mut self, tcp: &TcpStream) -> io::Result<Arrived> {
+    pub(crate) fn read(&mut self, socket: &Socket) -> io::Result<Arrived> {
         let mut buffer = BUFFER.take();
         buffer.resize(BUFFER_BYTES, 0);
         let mut arrived = Arrived::default();
-        let outcome = self.read_with(tcp, &mut buffer, &mut arrived);
+        let outcome = self.read_with(socket, &mut buffer, &mut arrived);
         BUFFER.set(buffer);
         outcome.map(|()| arrived)
     }
@@ -177,14 +177,14 @@ impl Wire {
 
     fn read_with(
         &mut self,
-        tcp: &TcpStream,
+        socket: &Socket,
         buffer: &mut [u8],
         arrived: &mut Arrived,
     ) -> io::Result<()> {
         // The handshake may have read the first frames already.
         self.decrypt(&[], arrived)?;
         for _ in 0..READS_AT_ONCE {
-            match tcp.try_read(buffer) {
+            match socket.try_read(buffer) {
                 Ok(0) => arrived.is_end = true,
                 Ok(len) => self.decrypt(&buffer[..len], arrived)?,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,

@@ -1,8 +1,9 @@
-//! The TCP transport, on loopback.
+//! The TCP transport, on loopback, and the transport over an application's streams.
 
 mod common;
 mod conformance;
 mod hostile;
 mod metrics;
 mod paths;
+mod streams;
 mod tls;

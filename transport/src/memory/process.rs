@@ -8,7 +8,7 @@ use crate::lock;
 /// The simulated process of a node on a [`MemoryNetwork`](super::MemoryNetwork).
 ///
 /// [`Transport::memory_process`](crate::Transport::memory_process) returns it. Only a `MemoryNetwork` can create one, so
-/// no setting makes a node on a real network predictable.
+/// no settings file makes a node on a real network predictable.
 #[derive(Clone, Debug)]
 pub struct MemoryProcess(Arc<State>);
 

@@ -23,12 +23,12 @@ pub(crate) fn with_tls(tls: TlsConfig) -> TcpTransport {
     TcpTransport::bind(config).unwrap()
 }
 
-pub(crate) fn to(transport: &TcpTransport) -> Destination {
+pub(crate) fn to(transport: &impl Transport) -> Destination {
     transport.advertise_addr().into()
 }
 
 /// Receives the next packet.
-pub(crate) async fn receive(on: &TcpTransport) -> (Vec<u8>, Source) {
+pub(crate) async fn receive(on: &impl Transport) -> (Vec<u8>, Source) {
     let mut buf = vec![0; 65_536];
     let (len, source) = timeout(MAX_WAIT, poll_fn(|cx| on.poll_recv_packet(cx, &mut buf)))
         .await

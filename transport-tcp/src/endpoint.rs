@@ -1,0 +1,88 @@
+//! The part of a transport that does not depend on the source of its connections.
+
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use memberlist_transport::{RecvError, Source};
+use tokio::runtime::Handle;
+use tokio::sync::{Mutex, mpsc};
+use tokio::time::{Instant, sleep};
+
+use crate::config::TcpConfig;
+use crate::shared::{Network, Shared};
+use crate::stream::TcpStream;
+
+/// How long a closing transport waits for packets that it has not sent yet.
+const MAX_CLOSE_WAIT: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Owns the pool. Dropping it ends all connections for packets.
+pub(crate) struct Endpoint {
+    pub(crate) shared: Arc<Shared>,
+    accepted: Mutex<mpsc::Receiver<(TcpStream, Source)>>,
+}
+
+impl Endpoint {
+    pub(crate) fn new(config: TcpConfig, network: Network, runtime: Handle) -> Self {
+        let (shared, receiver) = Shared::new(config, network, runtime);
+        Self { shared, accepted: Mutex::new(receiver) }
+    }
+
+    pub(crate) fn connection_count(&self) -> usize {
+        self.shared.pool().all().count()
+    }
+
+    pub(crate) fn poll_recv_packet(
+        &self,
+        cx: &mut Context<'_>,
+        buf: &mut [u8],
+    ) -> Poll<Result<(usize, Source), RecvError>> {
+        loop {
+            let (packet, source) = ready!(self.shared.received.poll_pop(cx))?;
+            match buf.get_mut(..packet.len()) {
+                Some(room) => {
+                    room.copy_from_slice(&packet);
+                    return Poll::Ready(Ok((packet.len(), source)));
+                }
+                None => self.shared.counters.packets_dropped_unfit.add_one(),
+            }
+        }
+    }
+
+    pub(crate) fn confirm_packet(&self, source: &Source) {
+        if self.shared.received.confirm(source) {
+            self.shared.release_pending(&mut self.shared.pool(), source.addr);
+        }
+    }
+
+    pub(crate) async fn accept_stream(&self) -> Result<(TcpStream, Source), RecvError> {
+        let accepting = async { self.accepted.lock().await.recv().await };
+        tokio::select! {
+            biased;
+            () = self.shared.until_closed() => Err(RecvError::Closed),
+            accepted = accepting => accepted.ok_or(RecvError::Closed),
+        }
+    }
+
+    /// Waits for the last packets, which may be a leave message, and then ends all connections.
+    pub(crate) async fn close(&self) {
+        let began = Instant::now();
+        while self.shared.pool().has_unsent() && began.elapsed() < MAX_CLOSE_WAIT {
+            sleep(CHECK_INTERVAL).await;
+        }
+        self.end();
+    }
+
+    fn end(&self) {
+        self.shared.set_closed();
+        self.shared.received.close();
+        self.shared.pool().in_order().for_each(|conn| conn.close());
+    }
+}
+
+impl Drop for Endpoint {
+    fn drop(&mut self) {
+        self.end();
+    }
+}

@@ -1,0 +1,94 @@
+//! A stream of the application, and the facts about its peer.
+
+use std::fmt;
+use std::io;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::{Mutex, PoisonError};
+use std::task::{Context, Poll};
+
+use memberlist_transport::{EcoString, canonical_addr};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
+
+/// A stream that the application has dialled or accepted, with optional facts about its peer.
+///
+/// Any stream converts into it. The stream must be reliable and ordered, and `shutdown` must close only its writing
+/// direction. It may buffer writes until a flush.
+#[derive(Debug)]
+pub struct Connection {
+    pub(crate) stream: SuppliedStream,
+    pub(crate) remote: Option<SocketAddr>,
+    pub(crate) name: Option<EcoString>,
+}
+
+impl<S: AsyncRead + AsyncWrite + Send + 'static> From<S> for Connection {
+    fn from(stream: S) -> Self {
+        let stream = SuppliedStream { inner: Mutex::new(Box::pin(stream)), peeked: None };
+        Self { stream, remote: None, name: None }
+    }
+}
+
+impl Connection {
+    /// Sets the address from which an accepted stream comes. A dialled stream needs none.
+    ///
+    /// The transport uses it for its log, and for the limits of each IP address. It never identifies the peer. Omit
+    /// the address of a proxy, because all peers would share the limits of that address.
+    #[must_use]
+    pub fn with_remote_addr(self, addr: SocketAddr) -> Self {
+        Self { remote: Some(canonical_addr(addr)), ..self }
+    }
+
+    /// Sets the peer's node name, which the application has verified, for example with a certificate.
+    ///
+    /// The node rejects messages in which the peer uses another name, and sends it no traffic for other members. Never
+    /// pass a name that the peer only claims.
+    #[must_use]
+    pub fn with_verified_name(self, name: impl Into<EcoString>) -> Self {
+        Self { name: Some(name.into()), ..self }
+    }
+}
+
+pub(crate) trait Duplex: AsyncRead + AsyncWrite + Send {}
+
+impl<S: AsyncRead + AsyncWrite + Send> Duplex for S {}
+
+/// A stream of the application, of any type.
+pub(crate) struct SuppliedStream {
+    /// The mutex is never locked. It makes the stream `Sync`, as the public `TcpLink` must be.
+    inner: Mutex<Pin<Box<dyn Duplex>>>,
+    peeked: Option<u8>,
+}
+
+impl SuppliedStream {
+    pub(crate) fn inner(&mut self) -> Pin<&mut dyn Duplex> {
+        self.inner.get_mut().unwrap_or_else(PoisonError::into_inner).as_mut()
+    }
+
+    /// Waits for a byte, which stays unread. Returns 0 at the end of the stream, and otherwise 1.
+    pub(crate) async fn peek(&mut self) -> io::Result<usize> {
+        let mut byte = [0];
+        let len = self.read(&mut byte).await?;
+        self.peeked = (len > 0).then_some(byte[0]);
+        Ok(len)
+    }
+}
+
+impl AsyncRead for SuppliedStream {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let Some(byte) = self.peeked.take_if(|_| buf.remaining() > 0) else {
+            return self.inner().poll_read(cx, buf);
+        };
+        buf.put_slice(&[byte]);
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl fmt::Debug for SuppliedStream {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SuppliedStream").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,182 @@
+//! [`StreamTransport`], the transport itself.
+
+use std::fmt;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use memberlist_transport::memory::MemoryProcess;
+use memberlist_transport::{
+    Destination, EcoString, IdleStream, MAX_PACKET_BYTES, OpenError, RecvError, SendError, Source,
+    Transport, canonical_addr,
+};
+use tokio::runtime::Handle;
+
+use super::{Acceptor, Connection, Dialler, StreamConfig};
+use crate::endpoint::Endpoint;
+use crate::hello::is_member_addr;
+use crate::shared::Network;
+use crate::{BindError, TcpStats, TcpStream};
+
+/// Carries packets and streams over streams that the application dials and accepts.
+///
+/// It has the connection pool of [`TcpTransport`](crate::TcpTransport), and sends the same bytes. So the packets between
+/// two nodes share one lasting stream, and each stream of the node needs a dial. It also writes the same metrics,
+/// `memberlist.tcp.*`.
+///
+/// The transport owns no listener. [`close`](Transport::close) waits up to 1 s for unsent packets, ends the streams that
+/// carry packets, and rejects further streams. The application's port stays open.
+pub struct StreamTransport {
+    endpoint: Endpoint,
+    config: StreamConfig,
+}
+
+impl StreamTransport {
+    /// Creates the transport. The caller must be within a tokio runtime that has time enabled.
+    ///
+    /// `dial` opens a stream to a peer, whose application passes the other end to its [`Acceptor`]. It returns any stream,
+    /// or a [`Connection`] with a verified name. It must work with the address alone, because the destination often has
+    /// no name. The transport limits the time of a dial by dropping its future, and backs off after errors.
+    ///
+    /// # Errors
+    /// Returns [`BindError`] if the configuration is invalid, or there is no runtime.
+    pub fn new<D, F, C>(config: StreamConfig, dial: D) -> Result<Self, BindError>
+    where
+        D: Fn(Destination) -> F + Send + Sync + 'static,
+        F: Future<Output = io::Result<C>> + Send + 'static,
+        C: Into<Connection>,
+    {
+        let addr = canonical_addr(config.advertise_addr);
+        if !is_member_addr(addr) {
+            return Err(BindError::IncompleteAdvertiseAddr { addr });
+        }
+        let pool_config = config.for_pool();
+        pool_config.validate()?;
+        let runtime = Handle::try_current().map_err(|_| BindError::NoRuntime)?;
+        let requires_names = config.own_name.is_some();
+        let network = Network::Supplied { addr, dialler: Dialler::new(dial), requires_names };
+        Ok(Self { endpoint: Endpoint::new(pool_config, network, runtime), config })
+    }
+
+    /// Returns the handle that takes the streams which the application accepts.
+    pub fn acceptor(&self) -> Acceptor {
+        Acceptor(Arc::downgrade(&self.endpoint.shared))
+    }
+
+    /// Returns the counts since the transport was created.
+    pub fn stats(&self) -> TcpStats {
+        self.endpoint.shared.counters.snapshot()
+    }
+
+    /// Returns the number of open streams that carry packets.
+    pub fn connection_count(&self) -> usize {
+        self.endpoint.connection_count()
+    }
+}
+
+impl fmt::Debug for StreamTransport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("StreamTransport")
+            .field("advertise_addr", &self.advertise_addr())
+            .field("closed", &self.endpoint.shared.is_closed())
+            .finish_non_exhaustive()
+    }
+}
+
+impl Transport for StreamTransport {
+    type Stream = TcpStream;
+
+    fn advertise_addr(&self) -> SocketAddr {
+        self.endpoint.shared.network.advertise_addr()
+    }
+
+    async fn send_packet(&self, to: &Destination, packet: &[u8]) -> Result<(), SendError> {
+        self.endpoint.shared.send(canonical_addr(to.addr), to.name.as_deref(), packet)
+    }
+
+    fn poll_recv_packet(
+        &self,
+        cx: &mut Context<'_>,
+        buf: &mut [u8],
+    ) -> Poll<Result<(usize, Source), RecvError>> {
+        self.endpoint.poll_recv_packet(cx, buf)
+    }
+
+    fn confirm_packet(&self, source: &Source) {
+        self.endpoint.confirm_packet(source);
+    }
+
+    async fn open_stream(
+        &self,
+        to: &Destination,
+        timeout: Duration,
+    ) -> Result<TcpStream, OpenError> {
+        self.endpoint.shared.open(canonical_addr(to.addr), to.name.as_deref(), timeout).await
+    }
+
+    async fn accept_stream(&self) -> Result<(TcpStream, Source), RecvError> {
+        self.endpoint.accept_stream().await
+    }
+
+    fn shows_crashes(&self) -> bool {
+        self.config.shows_crashes
+    }
+
+    async fn make_idle(
+        &self,
+        stream: TcpStream,
+        _: Option<&Destination>,
+    ) -> io::Result<IdleStream> {
+        Ok(Box::new(stream.into_inner().into_idle()))
+    }
+
+    async fn check_process(&self, to: &Destination, within: Duration) -> Result<(), OpenError> {
+        match self.endpoint.shared.check_process(to, within).await {
+            // This kind of error means that the process has exited, but a proxy may have refused the dial.
+            Err(OpenError::Io { to, source }) if !self.config.shows_crashes => {
+                Err(OpenError::Io { to, source: io::Error::other(source) })
+            }
+            checked => checked,
+        }
+    }
+
+    fn needs_connections(&self) -> bool {
+        true
+    }
+
+    fn streams_need_connections(&self) -> bool {
+        true
+    }
+
+    fn max_packet_bytes(&self, _: &Destination) -> usize {
+        MAX_PACKET_BYTES
+    }
+
+    fn is_encrypted(&self) -> bool {
+        self.config.is_encrypted
+    }
+
+    fn own_name(&self) -> Option<EcoString> {
+        self.config.own_name.clone()
+    }
+
+    fn memory_process(&self) -> Option<MemoryProcess> {
+        self.config.memory_process.clone()
+    }
+
+    #[cfg(feature = "metrics")]
+    fn write_metrics(&self) {
+        self.endpoint.write_metrics(self.own_name(), self.advertise_addr());
+    }
+
+    #[cfg(feature = "metrics")]
+    fn set_metrics_labels(&self, labels: &[(String, String)]) {
+        self.endpoint.shared.series.set_labels(labels);
+    }
+
+    async fn close(&self) {
+        self.endpoint.close().await;
+    }
+}
