@@ -149,12 +149,17 @@ async fn keep_open(
                 Err(_) => return StreamEnd::Failed,
             },
             () = sleep(quiet_time) => {
-                if side == Side::Acceptor || stream.write_all(&[KEEPALIVE]).await.is_err() {
+                if side == Side::Acceptor || send_keepalive(&mut stream).await.is_err() {
                     return StreamEnd::Failed;
                 }
             }
         }
     }
+}
+
+async fn send_keepalive(stream: &mut IdleStream) -> std::io::Result<()> {
+    stream.write_all(&[KEEPALIVE]).await?;
+    stream.flush().await
 }
 
 #[cfg(test)]
@@ -199,6 +204,14 @@ mod tests {
         });
         assert_eq!(silent.await, StreamEnd::Failed);
         assert_eq!(began.elapsed(), minute * 5 + MAX_SILENCE);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn keepalives_pass_a_stream_that_buffers() {
+        let (near, mut far) = tokio::io::duplex(64);
+        let near = Box::new(tokio::io::BufWriter::new(near));
+        tokio::spawn(keep_open(near, Side::Opener, pending()));
+        assert_eq!(timeout(MAX_SILENCE, far.read_u8()).await.unwrap().unwrap(), KEEPALIVE);
     }
 
     #[tokio::test(start_paused = true)]
