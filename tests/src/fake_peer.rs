@@ -39,6 +39,7 @@ impl FakePeer {
             while let Ok((mut stream, _)) = transport.accept_stream().await {
                 // The other side may have closed the stream already.
                 let _ = stream.write_all(answer).await;
+                let _ = stream.flush().await;
                 held.push(stream);
                 count.fetch_add(1, Ordering::Relaxed);
             }

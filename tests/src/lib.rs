@@ -20,6 +20,7 @@ pub mod fake_peer;
 pub mod key_cluster;
 pub mod keys;
 pub mod lossy;
+pub mod own_streams;
 pub mod process;
 pub mod program;
 pub mod prometheus;

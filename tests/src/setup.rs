@@ -12,10 +12,11 @@ use memberlist::tcp::{TcpConfig, TcpTransport};
 use memberlist::{Config, Encryption, WireFormat};
 
 use crate::keys::keyring;
+use crate::own_streams::OwnStreams;
 use crate::transport::Inner;
 
 /// Longer than any test, so that only the deadlines of the library have an effect.
-const TRANSPORT_TIMEOUT: Duration = Duration::from_secs(600);
+pub(crate) const TRANSPORT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The transport, encryption and wire format of a [`Cluster`](crate::Cluster).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -28,6 +29,8 @@ pub enum Setup {
     Tcp,
     /// TCP alone, with certificates.
     TcpWithTls,
+    /// Buffered TCP streams that the application dials and accepts.
+    Streams,
     /// QUIC with its defaults, so without crash detection.
     Quic,
     /// QUIC with the TCP port for crash detection.
@@ -82,6 +85,7 @@ impl Setup {
                 config.write_timeout = TRANSPORT_TIMEOUT;
                 Inner::Tcp(TcpTransport::bind(config)?)
             }
+            Self::Streams => Inner::Streams(OwnStreams::bind(at, advertise_addr)?),
             Self::Quic | Self::QuicShowingCrashes => {
                 let mut config = QuicConfig::new(at, tls());
                 config.shows_crashes = self == Self::QuicShowingCrashes;

@@ -16,12 +16,15 @@ use memberlist::Transport;
 use memberlist::memory::{MemoryProcess, MemoryTransport};
 use memberlist::net::NetTransport;
 use memberlist::quic::{QuicTransport, TlsConfig, TlsError};
+use memberlist::streams::StreamTransport;
 use memberlist::tcp::TcpTransport;
 use memberlist::transport::{
     Destination, EcoString, IdleStream, OpenError, RecvError, SendError, Source, lock,
 };
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, sleep, timeout_at};
+
+use crate::own_streams::OwnStreams;
 
 /// A kind of traffic.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -92,11 +95,19 @@ pub trait Hooks: Send + Sync + 'static {
 impl Hooks for () {}
 
 /// One of the library's transports, or one of their streams.
-pub enum Inner<N = NetTransport, T = TcpTransport, Q = QuicTransport, M = MemoryTransport> {
+pub enum Inner<
+    N = NetTransport,
+    T = TcpTransport,
+    S = OwnStreams,
+    Q = QuicTransport,
+    M = MemoryTransport,
+> {
     /// UDP and TCP.
     Net(N),
     /// TCP alone.
     Tcp(T),
+    /// The streams of an application.
+    Streams(S),
     /// QUIC.
     Quic(Q),
     /// The in-memory network.
@@ -109,12 +120,13 @@ macro_rules! dispatch {
         match $value {
             Inner::Net($inner) => $call,
             Inner::Tcp($inner) => $call,
+            Inner::Streams($inner) => $call,
             Inner::Quic($inner) => $call,
             Inner::Memory($inner) => $call,
         }
     };
     ($value:expr, |$inner:ident, $variant:ident| $call:expr) => {
-        dispatch!(@each $value, $inner, $variant, $call, Net Tcp Quic Memory)
+        dispatch!(@each $value, $inner, $variant, $call, Net Tcp Streams Quic Memory)
     };
     (@each $value:expr, $inner:ident, $variant:ident, $call:expr, $($name:ident)*) => {
         match $value {
@@ -157,7 +169,9 @@ impl TestTransport {
         match &self.inner {
             Inner::Tcp(inner) => inner.reload(tls),
             Inner::Quic(inner) => inner.reload(tls),
-            Inner::Net(_) | Inner::Memory(_) => panic!("the transport has no certificates"),
+            Inner::Net(_) | Inner::Streams(_) | Inner::Memory(_) => {
+                panic!("the transport has no certificates")
+            }
         }
     }
 
@@ -166,7 +180,9 @@ impl TestTransport {
         match &self.inner {
             Inner::Tcp(inner) => inner.reloader(),
             Inner::Quic(inner) => inner.reloader(),
-            Inner::Net(_) | Inner::Memory(_) => panic!("the transport has no certificates"),
+            Inner::Net(_) | Inner::Streams(_) | Inner::Memory(_) => {
+                panic!("the transport has no certificates")
+            }
         }
     }
 
@@ -245,6 +261,7 @@ impl Transport for TestTransport {
         let idle = match (&self.inner, stream.inner) {
             (Inner::Net(inner), Inner::Net(stream)) => inner.make_idle(stream, to).await,
             (Inner::Tcp(inner), Inner::Tcp(stream)) => inner.make_idle(stream, to).await,
+            (Inner::Streams(inner), Inner::Streams(stream)) => inner.make_idle(stream, to).await,
             (Inner::Quic(inner), Inner::Quic(stream)) => inner.make_idle(stream, to).await,
             (Inner::Memory(inner), Inner::Memory(stream)) => inner.make_idle(stream, to).await,
             _ => panic!("the stream belongs to another transport"),
@@ -335,6 +352,7 @@ type StreamOf<T> = <T as Transport>::Stream;
 type InnerStream = Inner<
     StreamOf<NetTransport>,
     StreamOf<TcpTransport>,
+    StreamOf<StreamTransport>,
     StreamOf<QuicTransport>,
     StreamOf<MemoryTransport>,
 >;

@@ -258,6 +258,10 @@ mod tcp_with_tls {
     every_scenario!(TcpWithTls, real);
 }
 
+mod own_streams {
+    every_scenario!(Streams, real, no_certificates: "the transport has no TLS");
+}
+
 mod quic {
     every_scenario!(Quic, real);
 }

@@ -17,6 +17,7 @@ async fn nodes_of_a_cluster_have_the_features_of_their_transport() {
         (Setup::NetWithKeys, [shows_crashes, false, false, true]),
         (Setup::Tcp, [shows_crashes, true, false, false]),
         (Setup::TcpWithTls, [shows_crashes, true, true, false]),
+        (Setup::Streams, [shows_crashes, true, false, false]),
         (Setup::Quic, [false, true, true, false]),
     ] {
         let node = Cluster::new(setup).node("a").await;

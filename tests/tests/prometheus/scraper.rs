@@ -205,7 +205,7 @@ impl Target {
         with_local_recorder(&*self.exporter.0, || match self.node.transport().inner() {
             Inner::Tcp(transport) => transport.record_metrics(),
             Inner::Quic(transport) => transport.record_metrics(),
-            Inner::Net(_) | Inner::Memory(_) => {}
+            Inner::Net(_) | Inner::Streams(_) | Inner::Memory(_) => {}
         });
         self.exporter.0.handle().render()
     }

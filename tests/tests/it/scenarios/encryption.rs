@@ -463,6 +463,7 @@ pub(crate) async fn plaintext_requests_about_keys_are_rejected(setup: Setup) {
     let frame = [&[0, 0, 0, 0, 1, 20][..], &body].concat();
     let bytes = [b"M\x01", &(frame.len() as u32).to_be_bytes()[..], &frame].concat();
     stream.write_all(&bytes).await.unwrap();
+    stream.flush().await.unwrap();
     let mut answer = Vec::new();
     stream.read_to_end(&mut answer).await.unwrap();
     // The answer is encrypted, so the test checks only that the keys are the same.

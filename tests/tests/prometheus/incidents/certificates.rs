@@ -30,7 +30,9 @@ fn handshakes_failed(node: &TestNode) -> u64 {
     match node.transport().inner() {
         Inner::Tcp(transport) => transport.stats().handshakes_failed,
         Inner::Quic(transport) => transport.stats().handshakes_failed,
-        Inner::Net(_) | Inner::Memory(_) => panic!("the transport has no handshakes"),
+        Inner::Net(_) | Inner::Streams(_) | Inner::Memory(_) => {
+            panic!("the transport has no handshakes")
+        }
     }
 }
 
