@@ -14,7 +14,7 @@ mod search;
 mod shrink;
 
 use std::alloc::System;
-use std::fmt::Display;
+use std::fmt::{self, Display};
 use std::io::Write;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -46,7 +46,8 @@ enum Command {
     Run(search::Search),
     /// Print the steps and the events of one seed
     Show {
-        seed: u64,
+        #[command(flatten)]
+        seed: Seed,
         /// Keep only the steps with these numbers, such as 0,3,4; without numbers, keep none
         #[arg(long, value_delimiter = ',', num_args = 0..=1)]
         steps: Option<Vec<usize>>,
@@ -55,12 +56,36 @@ enum Command {
         calls: bool,
     },
     /// Drop the steps of a seed that its failure does not need
-    Shrink { seed: u64 },
+    Shrink(Seed),
     /// Plant bugs on purpose, and fail unless the checks find each of them
     Plant,
     /// Print the outcome of one seed as JSON, for `run`
     #[command(hide = true)]
-    Outcome { seed: u64 },
+    Outcome(Seed),
+}
+
+/// The arguments that select one scenario.
+#[derive(Clone, Copy, clap::Args)]
+struct Seed {
+    #[arg(value_name = "SEED")]
+    number: u64,
+    /// Run the nodes with the connection pool of the TCP transport, on in-memory streams
+    #[arg(long)]
+    pool: bool,
+}
+
+impl Seed {
+    fn scenario(self) -> Scenario {
+        let scenario = Scenario::draw(self.number);
+        if self.pool { scenario.with_pool() } else { scenario }
+    }
+}
+
+/// Writes the seed as arguments of this program.
+impl Display for Seed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}{}", self.number, if self.pool { " --pool" } else { "" })
+    }
 }
 
 fn main() -> ExitCode {
@@ -72,9 +97,9 @@ fn main() -> ExitCode {
     let passed = match command {
         Command::Run(search) => search.run(),
         Command::Show { seed, steps, calls } => show(seed, steps, calls),
-        Command::Shrink { seed } => shrink(seed),
+        Command::Shrink(seed) => shrink(seed),
         Command::Plant => Ok(plant()),
-        Command::Outcome { seed } => outcome(seed),
+        Command::Outcome(seed) => outcome(seed),
     };
     match passed {
         Ok(passed) => ExitCode::from(u8::from(!passed)),
@@ -103,8 +128,8 @@ fn print_violation(violation: &Violation) {
     print(format_args!("FAILED: {}", violation.text));
 }
 
-fn show(seed: u64, steps: Option<Vec<usize>>, calls: bool) -> Result<bool> {
-    let mut scenario = Scenario::draw(seed);
+fn show(seed: Seed, steps: Option<Vec<usize>>, calls: bool) -> Result<bool> {
+    let mut scenario = seed.scenario();
     if let Some(numbers) = steps {
         let count = scenario.steps.len();
         if let Some(number) = numbers.iter().find(|number| **number >= count) {
@@ -122,8 +147,8 @@ fn show(seed: u64, steps: Option<Vec<usize>>, calls: bool) -> Result<bool> {
     Ok(outcome.violations.is_empty())
 }
 
-fn shrink(seed: u64) -> Result<bool> {
-    let scenario = Scenario::draw(seed);
+fn shrink(seed: Seed) -> Result<bool> {
+    let scenario = seed.scenario();
     let violations = run(&scenario, Options::default()).violations;
     let violation = violations.first().ok_or(format!("seed {seed} breaks no promise"))?;
     let (shortest, violation) = shrink::shrink(scenario, violation.clone());
@@ -156,11 +181,11 @@ fn plant() -> bool {
     passed
 }
 
-fn outcome(seed: u64) -> Result<bool> {
+fn outcome(seed: Seed) -> Result<bool> {
     std::thread::spawn(|| {
         std::thread::sleep(HANG_TIME);
         fail(format_args!("the run has not ended after {HANG_TIME:?} of real time"))
     });
-    print(serde_json::to_string(&run(&Scenario::draw(seed), Options::default()))?);
+    print(serde_json::to_string(&run(&seed.scenario(), Options::default()))?);
     Ok(true)
 }

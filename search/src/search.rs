@@ -9,7 +9,7 @@ use std::time::Instant;
 use futures::StreamExt;
 
 use crate::run::Outcome;
-use crate::{Result, print};
+use crate::{Result, Seed, print};
 
 /// The number of failed seeds that are shrunk. Further ones get one line each.
 const SHRUNK_SEEDS: usize = 3;
@@ -19,6 +19,9 @@ pub(crate) struct Search {
     /// The seeds, such as 7 or 0..100 (without 100)
     #[arg(required = true, value_parser = parse_seeds)]
     seeds: Vec<Range<u64>>,
+    /// Run the nodes with the connection pool of the TCP transport, on in-memory streams
+    #[arg(long)]
+    pool: bool,
     /// Run each seed in two processes, and fail if their digests differ
     #[arg(long)]
     repeat: bool,
@@ -42,9 +45,9 @@ fn parse_seeds(text: &str) -> std::result::Result<Range<u64>, String> {
 }
 
 /// Runs this program with other arguments, and returns its output.
-fn child(command: &str, seed: u64) -> Result<Vec<u8>> {
-    let output =
-        Command::new(std::env::current_exe()?).args([command, &seed.to_string()]).output()?;
+fn child(command: &str, seed: Seed) -> Result<Vec<u8>> {
+    let arguments = format!("{command} {seed}");
+    let output = Command::new(std::env::current_exe()?).args(arguments.split(' ')).output()?;
     if output.stdout.is_empty() {
         let errors = String::from_utf8_lossy(&output.stderr);
         return Err(format!("the run ended with {}: {}", output.status, errors.trim()).into());
@@ -52,7 +55,7 @@ fn child(command: &str, seed: u64) -> Result<Vec<u8>> {
     Ok(output.stdout)
 }
 
-fn outcome(seed: u64, repeat: bool) -> Result<Outcome> {
+fn outcome(seed: Seed, repeat: bool) -> Result<Outcome> {
     let run = || Result::<Outcome>::Ok(serde_json::from_slice(&child("outcome", seed)?)?);
     let first = run()?;
     if repeat && run()?.digest != first.digest {
@@ -66,11 +69,11 @@ struct Summary {
     seeds: usize,
     failed: usize,
     /// The failed seeds that have a violation, and so can be shrunk.
-    violating: Vec<u64>,
+    violating: Vec<Seed>,
 }
 
 impl Summary {
-    fn add(&mut self, seed: u64, outcome: Result<Outcome>) {
+    fn add(&mut self, seed: Seed, outcome: Result<Outcome>) {
         self.seeds += 1;
         let violations = match outcome {
             Ok(outcome) => outcome.violations,
@@ -100,7 +103,7 @@ impl Search {
         let start = |seed| runtime.spawn_blocking(move || (seed, outcome(seed, repeat)));
         // Results come in the order of the seeds. The longer queue keeps all jobs busy behind a slow seed.
         let mut outcomes = futures::stream::iter(self.seeds.into_iter().flatten())
-            .map(start)
+            .map(|number| start(Seed { number, pool: self.pool }))
             .buffered(jobs.saturating_mul(64));
         let mut summary = Summary::default();
         while let Some(ended) = runtime.block_on(outcomes.next()) {

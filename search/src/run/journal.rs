@@ -33,10 +33,10 @@ impl Journal {
         }
     }
 
-    /// Returns a hash of all lines, and of the digest of the packets.
-    pub(super) fn digest(&self, packets: u64) -> u64 {
+    /// Returns a hash of all lines, and of the digest of the traffic.
+    pub(super) fn digest(&self, traffic: u64) -> u64 {
         let mut hasher = self.hasher.clone();
-        packets.hash(&mut hasher);
+        traffic.hash(&mut hasher);
         hasher.finish()
     }
 }

@@ -14,6 +14,7 @@ mod calls;
 mod journal;
 mod keys;
 mod plant;
+mod pool;
 mod process;
 mod steps;
 mod transport;

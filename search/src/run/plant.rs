@@ -110,6 +110,7 @@ impl Plant {
             has_mesh: false,
             keeps_streams: true,
             shows_crashes: true,
+            has_pool: false,
             delay: Duration::from_millis(1),
         };
         let calls = |kind, to| {

@@ -11,10 +11,10 @@ use memberlist::memory::MemoryProcess;
 use memberlist::{Member, Memberlist};
 use tokio::task::JoinSet;
 
-use super::transport::Metered;
+use super::pool::ProcessTransport;
 use crate::scenario::Ending;
 
-pub(crate) type Node = Memberlist<Metered>;
+pub(crate) type Node = Memberlist<ProcessTransport>;
 
 pub(crate) struct Process {
     /// The position among all processes of the run.

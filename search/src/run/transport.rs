@@ -1,17 +1,19 @@
 //! The in-memory transport, with the costs of connections that a scenario chooses, and with a meter.
 
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use memberlist::Transport;
 use memberlist::memory::{MemoryProcess, MemoryStream, MemoryTransport};
-use memberlist::transport::{Destination, OpenError, RecvError, SendError, Source};
+use memberlist::transport::{Destination, OpenError, RecvError, SendError, Source, lock};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::Instant;
 
 use crate::scenario::Settings;
 
@@ -20,6 +22,8 @@ use crate::scenario::Settings;
 pub(crate) struct Meter {
     sent_bytes: AtomicUsize,
     open_streams: AtomicUsize,
+    /// The time of the first write to a stream, and the hash of all writes.
+    writes: Mutex<Option<(Instant, DefaultHasher)>>,
 }
 
 impl Meter {
@@ -31,6 +35,18 @@ impl Meter {
     /// Returns the number of open streams. Each end counts.
     pub(crate) fn open_streams(&self) -> usize {
         self.open_streams.load(Ordering::Relaxed)
+    }
+
+    /// Returns a hash of the time and the size of each write to a stream so far.
+    pub(super) fn digest_of_writes(&self) -> u64 {
+        lock(&self.writes).as_ref().map_or(0, |(_, hasher)| hasher.finish())
+    }
+
+    fn count_write(&self, bytes: usize) {
+        self.sent_bytes.fetch_add(bytes, Ordering::Relaxed);
+        let mut writes = lock(&self.writes);
+        let (began, hasher) = writes.get_or_insert_with(|| (Instant::now(), DefaultHasher::new()));
+        (began.elapsed(), bytes).hash(hasher);
     }
 }
 
@@ -138,7 +154,7 @@ impl AsyncWrite for MeteredStream {
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.inner).poll_write(cx, buf).map_ok(|written| {
-            self.meter.sent_bytes.fetch_add(written, Ordering::Relaxed);
+            self.meter.count_write(written);
             written
         })
     }

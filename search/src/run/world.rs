@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep_until};
 use super::application;
 use super::journal::{Detail, Journal};
 use super::plant::{Plant, RefuseJoiner};
+use super::pool::ProcessTransport;
 use super::process::Process;
 use super::transport::{Meter, Metered};
 use crate::check::Checks;
@@ -89,7 +90,11 @@ impl World {
     }
 
     pub(super) fn digest(&self) -> u64 {
-        self.journal.borrow().digest(self.network.digest())
+        let traffic = match self.scenario.settings.has_pool {
+            true => self.meter.digest_of_writes(),
+            false => self.network.digest(),
+        };
+        self.journal.borrow().digest(traffic)
     }
 
     pub(crate) fn processes(&self) -> Vec<Rc<Process>> {
@@ -193,6 +198,10 @@ impl World {
         let transport = self.network.bind(addr).expect("the address is free");
         let memory_process = transport.memory_process().expect("the transport is in memory");
         let transport = Metered::new(transport, Arc::clone(&self.meter), settings);
+        let transport = match settings.has_pool {
+            true => ProcessTransport::pooled(transport),
+            false => ProcessTransport::Direct(transport),
+        };
         let (builder, requests) = Builder::new(config).requests();
         let (mut builder, messages) = builder.messages();
         if RefuseJoiner::is_for(self, slot) {

@@ -32,6 +32,7 @@ impl Display for Settings {
             (self.has_mesh, "mesh"),
             (self.keeps_streams, "kept streams"),
             (self.shows_crashes, "crash detection"),
+            (self.has_pool, "packets on streams"),
         ];
         features.iter().filter(|(is_on, _)| *is_on).try_for_each(|(_, name)| write!(f, ", {name}"))
     }

@@ -4,10 +4,12 @@ use std::time::Duration;
 
 use memberlist::memory::LinkConfig;
 
-use super::{Action, Period, Scenario, Step};
+use super::{Action, Period, Scenario, Settings, Step};
 
 /// The highest loss at which the promises hold.
 const TOLERATED_LOSS: f64 = 0.1;
+/// The time after which TCP sends a lost segment again.
+const RETRANSMISSION_TIME: Duration = Duration::from_millis(200);
 
 /// A set of slots.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -90,6 +92,19 @@ impl LinkFault {
 }
 
 impl Effect {
+    /// Returns the counterpart for a link on which packets travel on streams.
+    fn on_streams(self) -> Self {
+        match self {
+            // Streams lose nothing. The delay is the mean time that a segment waits for its retransmissions.
+            Self::Loss(loss) => {
+                let millis = RETRANSMISSION_TIME.as_millis() as f64 * loss / (1.0 - loss);
+                Self::Delay(Duration::from_millis(millis.round() as u64))
+            }
+            Self::NoPackets | Self::NoStreams => Self::Cut,
+            Self::Delay(_) | Self::Cut | Self::Flap { .. } => self,
+        }
+    }
+
     /// Applies the effect as it is `age` after its start.
     fn apply(self, link: &mut LinkConfig, age: Duration) {
         match self {
@@ -121,6 +136,18 @@ pub(crate) enum Reach {
 }
 
 impl Scenario {
+    /// Returns the scenario for nodes with `StreamTransport`. Faults of packets alone would not affect these.
+    pub(crate) fn with_pool(mut self) -> Self {
+        self.settings =
+            Settings { has_pool: true, has_mesh: true, keeps_streams: true, ..self.settings };
+        for step in &mut self.steps {
+            if let Action::Link(fault) = &mut step.action {
+                fault.effect = fault.effect.on_streams();
+            }
+        }
+        self
+    }
+
     fn faultless_link(&self) -> LinkConfig {
         let delay = self.settings.delay;
         LinkConfig { delay, jitter: delay / 4, ..LinkConfig::default() }

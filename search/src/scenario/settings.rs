@@ -33,6 +33,8 @@ pub(crate) struct Settings {
     /// Whether streams cost a connection, as over TCP. Members then keep them for further messages.
     pub(crate) keeps_streams: bool,
     pub(crate) shows_crashes: bool,
+    /// Whether the nodes use `StreamTransport`, whose packets travel on streams. No seed draws this.
+    pub(crate) has_pool: bool,
     /// The delay of a link without faults, in one direction.
     pub(crate) delay: Duration,
 }
@@ -59,6 +61,7 @@ impl Settings {
             has_mesh: rng.random_bool(0.4),
             keeps_streams: rng.random_bool(0.5),
             shows_crashes: rng.random_bool(0.6),
+            has_pool: false,
             delay: Duration::from_millis(rng.random_range(delay_millis)),
         }
     }

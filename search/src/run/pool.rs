@@ -1,0 +1,143 @@
+//! The transport of a process: the metered one alone, or the connection pool of `StreamTransport` on its streams.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use memberlist::Transport;
+use memberlist::memory::MemoryProcess;
+use memberlist::streams::{Acceptor, Connection, StreamConfig, StreamTransport};
+use memberlist::tcp::TcpStream;
+use memberlist::transport::{Destination, IdleStream, OpenError, RecvError, SendError, Source};
+use tokio_util::either::Either;
+
+use super::transport::{Metered, MeteredStream};
+
+/// One type for both transports, so that the node is compiled once.
+pub(crate) enum ProcessTransport {
+    Direct(Metered),
+    Pooled(Box<StreamTransport>),
+}
+
+type Stream = Either<MeteredStream, TcpStream>;
+
+/// Evaluates `$call` with the content of either variant.
+macro_rules! dispatch {
+    ($transport:expr, |$inner:ident| $call:expr) => {
+        match $transport {
+            ProcessTransport::Direct($inner) => $call,
+            ProcessTransport::Pooled($inner) => $call,
+        }
+    };
+}
+
+impl ProcessTransport {
+    /// Creates a pool that uses only the streams of `host`.
+    pub(super) fn pooled(host: Metered) -> Self {
+        let host = Arc::new(host);
+        let mut config = StreamConfig::new(host.advertise_addr());
+        config.shows_crashes = host.shows_crashes();
+        config.memory_process = host.memory_process();
+        let dialling = Arc::clone(&host);
+        let transport = StreamTransport::new(config, move |to| dial(Arc::clone(&dialling), to))
+            .expect("the settings are valid");
+        tokio::spawn(accept(host, transport.acceptor()));
+        Self::Pooled(Box::new(transport))
+    }
+}
+
+async fn dial(host: Arc<Metered>, to: Destination) -> io::Result<Connection> {
+    // The pool limits the time.
+    match host.open_stream(&to, Duration::MAX).await {
+        Ok(stream) => Ok(stream.into()),
+        Err(OpenError::Io { source, .. }) => Err(source),
+        Err(error) => Err(io::Error::other(error)),
+    }
+}
+
+/// Hands over streams until the process ends.
+async fn accept(host: Arc<Metered>, acceptor: Acceptor) {
+    while let Ok((stream, source)) = host.accept_stream().await {
+        // A rejected stream is closed, and the peer dials again.
+        let _ = acceptor.hand_over(Connection::from(stream).with_remote_addr(source.addr));
+    }
+}
+
+impl Transport for ProcessTransport {
+    type Stream = Stream;
+
+    fn advertise_addr(&self) -> SocketAddr {
+        dispatch!(self, |inner| inner.advertise_addr())
+    }
+
+    async fn send_packet(&self, to: &Destination, packet: &[u8]) -> Result<(), SendError> {
+        dispatch!(self, |inner| inner.send_packet(to, packet).await)
+    }
+
+    fn poll_recv_packet(
+        &self,
+        cx: &mut Context<'_>,
+        buf: &mut [u8],
+    ) -> Poll<Result<(usize, Source), RecvError>> {
+        dispatch!(self, |inner| inner.poll_recv_packet(cx, buf))
+    }
+
+    fn confirm_packet(&self, source: &Source) {
+        dispatch!(self, |inner| inner.confirm_packet(source));
+    }
+
+    async fn open_stream(&self, to: &Destination, timeout: Duration) -> Result<Stream, OpenError> {
+        Ok(match self {
+            Self::Direct(inner) => Either::Left(inner.open_stream(to, timeout).await?),
+            Self::Pooled(inner) => Either::Right(Box::pin(inner.open_stream(to, timeout)).await?),
+        })
+    }
+
+    async fn accept_stream(&self) -> Result<(Stream, Source), RecvError> {
+        match self {
+            Self::Direct(inner) => {
+                inner.accept_stream().await.map(|(stream, from)| (Either::Left(stream), from))
+            }
+            Self::Pooled(inner) => {
+                inner.accept_stream().await.map(|(stream, from)| (Either::Right(stream), from))
+            }
+        }
+    }
+
+    fn shows_crashes(&self) -> bool {
+        dispatch!(self, |inner| inner.shows_crashes())
+    }
+
+    async fn make_idle(&self, stream: Stream, to: Option<&Destination>) -> io::Result<IdleStream> {
+        match (self, stream) {
+            (Self::Pooled(inner), Either::Right(stream)) => inner.make_idle(stream, to).await,
+            (_, stream) => Ok(Box::new(stream)),
+        }
+    }
+
+    async fn check_process(&self, to: &Destination, timeout: Duration) -> Result<(), OpenError> {
+        dispatch!(self, |inner| inner.check_process(to, timeout).await)
+    }
+
+    fn needs_connections(&self) -> bool {
+        dispatch!(self, |inner| inner.needs_connections())
+    }
+
+    fn streams_need_connections(&self) -> bool {
+        dispatch!(self, |inner| inner.streams_need_connections())
+    }
+
+    fn max_packet_bytes(&self, to: &Destination) -> usize {
+        dispatch!(self, |inner| inner.max_packet_bytes(to))
+    }
+
+    fn memory_process(&self) -> Option<MemoryProcess> {
+        dispatch!(self, |inner| inner.memory_process())
+    }
+
+    async fn close(&self) {
+        dispatch!(self, |inner| inner.close().await);
+    }
+}
