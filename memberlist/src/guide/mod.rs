@@ -31,6 +31,7 @@ pages! {
     go_interop,
     metrics,
     operating,
+    own_streams,
     replicas,
     rotation,
     security,
