@@ -20,8 +20,6 @@ const LONG_HEADER: u8 = 0x80;
 /// The "fixed bit", which every QUIC packet has, since greasing (RFC 9287) is off.
 const FIXED_BIT: u8 = 0x40;
 const QUIC_VERSION_1: [u8; 4] = [0, 0, 0, 1];
-/// The number of receive buffers that one system call fills. quinn has 32, and each one occupies memory from its first use.
-const RECV_BATCH: usize = 4;
 
 /// A UDP socket that can be closed while it is shared.
 ///
@@ -162,8 +160,6 @@ impl AsyncUdpSocket for Socket {
     ) -> Poll<io::Result<usize>> {
         let udp = self.udp();
         let Some(udp) = &*udp else { return Poll::Pending };
-        let count = bufs.len().min(RECV_BATCH);
-        let bufs = &mut bufs[..count];
         loop {
             ready!(udp.poll_recv_ready(cx))?;
             let receive = || self.state.recv((&**udp).into(), bufs, meta);

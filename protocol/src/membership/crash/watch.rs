@@ -2,7 +2,8 @@
 //!
 //! The names of all members form a ring, in the order of their hashes. A node keeps a stream to each of the next three
 //! members, so three others keep one to it, and six members see each crash. The ring is computed 400 ms after a change. It
-//! waits while the number of members changes quickly, as in a join burst, so that few unneeded streams are opened.
+//! waits while the number of members changes quickly, as in a join burst, so that few unneeded streams are opened. With a
+//! mesh, it also waits for the first partners, because the connections of the join are released then.
 
 use std::time::{Duration, Instant};
 
@@ -57,10 +58,14 @@ impl CrashDetection {
     /// Returns whether the ring must be computed now, or postpones it during a burst.
     ///
     /// The number of members decides, since one push/pull can add hundreds. Churn replaces members, and is no burst.
-    fn take_due_ring(&mut self, live_members: usize, now: Instant) -> bool {
+    fn take_due_ring(&mut self, live_members: usize, is_stable: bool, now: Instant) -> bool {
         let Some(changes) = self.changes.take_if(|it| it.ring_due_at <= now) else { return false };
         let before = std::mem::replace(&mut self.live_members, live_members);
-        if before.abs_diff(live_members) >= BURST_MEMBERS && now < changes.first_at + MAX_BURST {
+        if !is_stable {
+            self.changes = Some(Changes { ring_due_at: now + RING_DELAY, ..changes });
+        } else if before.abs_diff(live_members) >= BURST_MEMBERS
+            && now < changes.first_at + MAX_BURST
+        {
             self.changes = Some(Changes { ring_due_at: now + BURST_DELAY, ..changes });
         }
         self.changes.is_none()
@@ -130,7 +135,8 @@ impl Membership {
         if !self.detects_crashes() {
             return self.crash.stop_watching(&mut self.io);
         }
-        if self.crash.take_due_ring(self.members.live(), now) {
+        let is_stable = self.select(now).is_stable();
+        if self.crash.take_due_ring(self.members.live(), is_stable, now) {
             let watched = self.select(now).watched();
             self.crash.set_watched(watched, &mut self.io, now);
         }

@@ -281,6 +281,29 @@ fn a_join_burst_opens_no_stream_twice() {
     assert!(opened == closed && opened <= 3, "{opened} {closed}");
 }
 
+#[test]
+fn with_a_mesh_the_first_streams_wait_for_the_partners() {
+    struct Connections;
+    impl Application for Connections {
+        fn supports_idle_streams(&self) -> bool {
+            true
+        }
+
+        fn needs_connections(&self) -> bool {
+            true
+        }
+    }
+    let mut one = SingleNode::with_app(quiet(), Connections);
+    one.healthy = true;
+    add(&mut one, 1..=40);
+    one.advance(ms(1900));
+    assert!(one.machine.partners().is_none() && requests(&mut one).is_empty());
+    one.advance(secs(1));
+    let (partners, watched) = (one.machine.partners().unwrap(), requests(&mut one));
+    assert_eq!(watched.len(), 3);
+    assert!(watched.iter().all(|request| partners.contains(&request.to.addr)));
+}
+
 /// A busy node receives many members with each push/pull or delta sync, and nothing in between.
 #[test]
 fn a_join_burst_that_arrives_in_batches_opens_no_stream_twice() {
