@@ -2,15 +2,16 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use memberlist_transport::memory::{LinkConfig, MemoryNetwork, MemoryStream, MemoryTransport};
-use memberlist_transport::{Destination, OpenError, Transport, conformance};
+use memberlist_transport::{Destination, OpenError, Transport, conformance, lock};
 use memberlist_transport_tcp::TcpTransport;
 use memberlist_transport_tcp::streams::{Acceptor, Connection, StreamConfig, StreamTransport};
 use tokio::io::BufStream;
 use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use super::SECOND;
@@ -55,10 +56,23 @@ async fn on_sockets(addr: Option<SocketAddr>) -> StreamTransport {
     rlimit::increase_nofile_limit(u64::MAX).unwrap();
     let listener = TcpListener::bind(wait_if_reused(addr).await).await.unwrap();
     let config = StreamConfig::new(listener.local_addr().unwrap());
-    let dial = |to: Destination| async move { buffered(TcpStream::connect(to.addr).await?) };
+    let dial = |to: Destination| async move {
+        until_closed_ports_are_free().await;
+        buffered(TcpStream::connect(to.addr).await?)
+    };
     let transport = StreamTransport::new(config, dial).unwrap();
-    tokio::spawn(listen(listener, transport.acceptor()));
+    let listening = tokio::spawn(listen(listener, transport.acceptor()));
+    lock(&LISTENERS).push((transport.acceptor(), listening));
     transport
+}
+
+static LISTENERS: Mutex<Vec<(Acceptor, JoinHandle<()>)>> = Mutex::new(Vec::new());
+
+/// The suite expects a free port after `close`, but the application's listener ends in a task of its own.
+async fn until_closed_ports_are_free() {
+    let are_free =
+        || lock(&LISTENERS).iter().all(|(it, task)| !it.is_closed() || task.is_finished());
+    conformance::until("the closed listeners have ended", are_free).await;
 }
 
 fn buffered(tcp: TcpStream) -> io::Result<Connection> {
