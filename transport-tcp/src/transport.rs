@@ -76,6 +76,14 @@ impl TcpTransport {
         Ok(Self { endpoint, local: local.addr, advertised, tasks })
     }
 
+    /// Binds a transport without TLS, with the defaults of [`TcpConfig::new`].
+    ///
+    /// # Errors
+    /// The same as for [`bind`](Self::bind).
+    pub fn bind_addr(addr: SocketAddr) -> Result<Self, BindError> {
+        Self::bind(TcpConfig::new(addr))
+    }
+
     /// Returns the bound address with its port.
     pub fn local_addr(&self) -> SocketAddr {
         self.local
