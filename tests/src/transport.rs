@@ -90,6 +90,9 @@ pub trait Hooks: Send + Sync + 'static {
     fn needs_connections(&self) -> bool {
         false
     }
+
+    /// Runs at each call of [`Transport::release_connections`].
+    fn on_release(&self, _except: &[SocketAddr]) {}
 }
 
 impl Hooks for () {}
@@ -308,6 +311,7 @@ impl Transport for TestTransport {
     }
 
     fn release_connections(&self, except: &[SocketAddr]) {
+        self.hooks.on_release(except);
         dispatch!(&self.inner, |inner| inner.release_connections(except));
     }
 

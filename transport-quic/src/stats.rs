@@ -82,6 +82,8 @@ memberlist_transport::counters! {
         names_refused,
         /// Connections closed to make room for others.
         connections_evicted,
+        /// Unused connections closed after a join, because their peers are not partners of this node.
+        connections_released,
         /// Connections closed because a [`reload`](crate::QuicTransport::reload) removed the CA of the peer's
         /// certificate, or because that certificate has expired since.
         connections_revoked,

@@ -1,7 +1,7 @@
 //! The part of a transport that does not depend on the source of its connections.
 
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use memberlist_transport::{RecvError, Source};
@@ -38,16 +38,7 @@ impl Endpoint {
         cx: &mut Context<'_>,
         buf: &mut [u8],
     ) -> Poll<Result<(usize, Source), RecvError>> {
-        loop {
-            let (packet, source) = ready!(self.shared.received.poll_pop(cx))?;
-            match buf.get_mut(..packet.len()) {
-                Some(room) => {
-                    room.copy_from_slice(&packet);
-                    return Poll::Ready(Ok((packet.len(), source)));
-                }
-                None => self.shared.counters.packets_dropped_unfit.add_one(),
-            }
-        }
+        self.shared.received.poll_recv(cx, buf, &self.shared.counters.packets_dropped_unfit)
     }
 
     pub(crate) fn confirm_packet(&self, source: &Source) {

@@ -142,7 +142,8 @@ impl Shared {
         }
         if let Some(more) = self.warnings.allow() {
             let peer = peer.map(tracing::field::display);
-            tracing::warn!(target: "memberlist", peer, more, "connection refused: {text}");
+            let own_addr = self.network.advertise_addr();
+            tracing::warn!(target: "memberlist", %own_addr, peer, more, "rejected a connection: {text}");
         }
     }
 

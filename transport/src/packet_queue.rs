@@ -4,12 +4,12 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
 
 use bytes::Bytes;
 
 use crate::lock::lock;
-use crate::{RecvError, Source};
+use crate::{Counter, RecvError, Source};
 
 /// The size in bytes of the largest packet that is received, as a datagram or on a stream.
 pub const MAX_PACKET_BYTES: usize = 65_507;
@@ -92,6 +92,26 @@ impl PacketQueue {
             waker.wake();
         }
         true
+    }
+
+    /// Moves the next packet into `buf`. Packets that exceed the buffer are dropped, and counted in `unfit`.
+    ///
+    /// # Errors
+    /// Returns [`RecvError::Closed`] after [`close`](Self::close).
+    pub fn poll_recv(
+        &self,
+        cx: &Context<'_>,
+        buf: &mut [u8],
+        unfit: &Counter,
+    ) -> Poll<Result<(usize, Source), RecvError>> {
+        loop {
+            let (packet, source) = ready!(self.poll_pop(cx))?;
+            if let Some(room) = buf.get_mut(..packet.len()) {
+                room.copy_from_slice(&packet);
+                return Poll::Ready(Ok((packet.len(), source)));
+            }
+            unfit.add_one();
+        }
     }
 
     /// Removes and returns the next packet.

@@ -279,6 +279,7 @@ mod quic_with_keys {
         partition: [a_short_partition_causes_no_deaths, a_long_partition_heals],
         streams: [reliable_messages_arrive_unchanged],
         shutdown: [shutdown_frees_the_port, dropping_the_last_handle_ends_the_node],
+        large: [a_large_cluster_follows_updates_failures_and_returns],
     });
     section!(keys, QuicWithKeys, real, [], {
         encryption: [

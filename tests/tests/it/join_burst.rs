@@ -1,9 +1,11 @@
 //! Join bursts: more nodes join one seed than it can serve at the same time.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use futures::future::try_join_all;
 use memberlist::memory::{LinkConfig, MemoryNetwork, MemoryTransport};
 use memberlist::net::NetTransport;
 use memberlist::protocol::DropReason;
@@ -306,5 +308,41 @@ async fn a_hostile_seed_causes_a_limited_number_of_attempts() {
         let attempts = attempts.load(Ordering::Relaxed);
         assert!((1..=most).contains(&attempts), "{expected}: {attempts} attempts");
         serving.abort();
+    }
+}
+
+/// Gives a node a mesh, and records the partners that each release of connections has named.
+#[derive(Default)]
+struct Releases(std::sync::Mutex<Vec<Vec<SocketAddr>>>);
+
+impl Hooks for Releases {
+    fn needs_connections(&self) -> bool {
+        true
+    }
+
+    fn on_release(&self, except: &[SocketAddr]) {
+        self.0.lock().unwrap().push(except.to_vec());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_node_releases_the_connections_of_its_join_once() {
+    const NODES: usize = 40;
+    let network = network();
+    let mut nodes = Vec::new();
+    for i in 0..NODES {
+        let releases = Arc::new(Releases::default());
+        let transport = TestTransport::new(Inner::Memory(bind(&network)), releases.clone());
+        let node = Memberlist::start(transport, Config::lan(format!("n{i}"))).await.unwrap();
+        nodes.push((node, releases));
+    }
+    let seed = nodes[0].0.addr();
+    try_join_all(nodes[1..].iter().map(|(node, _)| node.join(seed))).await.unwrap();
+    tokio::time::sleep(Duration::from_secs(120)).await;
+    for (node, releases) in &nodes {
+        let releases = releases.0.lock().unwrap();
+        let [partners] = &releases[..] else { panic!("{releases:?}") };
+        assert!((1..NODES / 2).contains(&partners.len()), "{partners:?}");
+        assert!(!partners.contains(&node.addr()), "{partners:?}");
     }
 }

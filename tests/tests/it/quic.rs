@@ -4,35 +4,54 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use memberlist::quic::{ClusterCa, QuicConfig, QuicTransport, TlsConfig};
-use memberlist::{Builder, Config, Event, Memberlist};
+use memberlist::{Builder, Config, Encryption, Event, Memberlist};
+use memberlist_tests::keys::keyring;
 use memberlist_tests::lossy::LossyNetwork;
 use memberlist_tests::{MAX_WAIT, until};
 
+/// Without a CA, the node proves a key.
 async fn node(
     network: &mut LossyNetwork,
-    ca: &ClusterCa,
-    config: Config,
+    ca: Option<&ClusterCa>,
+    mut config: Config,
 ) -> Memberlist<QuicTransport> {
-    let tls = ca.tls(&config.name).unwrap().bind_names(true).unwrap();
+    let addr = "127.0.0.1:0".parse().unwrap();
+    let mut quic = match ca {
+        Some(ca) => QuicConfig::new(addr, ca.tls(&config.name).unwrap().bind_names(true).unwrap()),
+        None => {
+            config.encryption = Some(Encryption::new(keyring(&[1])));
+            QuicConfig::without_certificates(addr).unwrap()
+        }
+    };
     let relay = network.relay().await;
-    let mut quic = QuicConfig::new("127.0.0.1:0".parse().unwrap(), tls);
     quic.advertise_addr = Some(relay.addr);
     let transport = QuicTransport::bind(quic).unwrap();
     network.connect(relay, transport.local_addr());
     Builder::new(config).start(transport).await.unwrap()
 }
 
-/// The nodes have the settings for a LAN.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "takes a minute and a half of real time"]
 async fn no_member_is_declared_dead_on_a_lossy_network() {
+    watch_lossy_cluster(Some(&TlsConfig::cluster_ca().unwrap()), |_| String::new()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "takes a minute and a half of real time"]
+async fn no_member_with_a_key_and_a_zone_is_declared_dead_on_a_lossy_network() {
+    watch_lossy_cluster(None, |i| format!("zone-{}", i % 2)).await;
+}
+
+/// The nodes have the settings for a LAN.
+async fn watch_lossy_cluster(ca: Option<&ClusterCa>, zone_of: fn(usize) -> String) {
     const NODES: usize = 20;
     const WATCHED: Duration = Duration::from_secs(60);
-    let ca = TlsConfig::cluster_ca().unwrap();
     let mut network = LossyNetwork::new(10, Duration::from_millis(50));
     let mut nodes = Vec::new();
     for i in 0..NODES {
-        nodes.push(node(&mut network, &ca, Config::lan(format!("n{i}"))).await);
+        let mut config = Config::lan(format!("n{i}"));
+        config.protocol.zone = zone_of(i);
+        nodes.push(node(&mut network, ca, config).await);
     }
     for joiner in &nodes[1..] {
         // A join may fail, because the network also loses its packets.

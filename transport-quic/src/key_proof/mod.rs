@@ -5,8 +5,9 @@
 //!
 //! 1. The dialling side sends an *offer*: its advertised address, and a tag for each of its keys. So a member that has
 //!    missed a rotation connects as long as it has one common key.
-//! 2. The accepting side answers with its own tag for a common key, or closes the connection. A peer without a key
-//!    therefore receives nothing that depends on a key.
+//! 2. The accepting side answers with its own tag for a common key, or closes the connection.
+//!
+//! So a peer without a key receives tags only if a node dials it. These tags are valid on no other connection.
 //!
 //! The proof is part of the handshake, with its timeout and its limits. So the pool has only proved connections.
 

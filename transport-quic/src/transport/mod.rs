@@ -14,7 +14,7 @@ use std::fmt;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -289,16 +289,7 @@ impl Transport for QuicTransport {
         cx: &mut Context<'_>,
         buf: &mut [u8],
     ) -> Poll<Result<(usize, Source), RecvError>> {
-        loop {
-            let (packet, source) = ready!(self.shared.packets.poll_pop(cx))?;
-            match buf.get_mut(..packet.len()) {
-                Some(room) => {
-                    room.copy_from_slice(&packet);
-                    return Poll::Ready(Ok((packet.len(), source)));
-                }
-                None => self.shared.counters.packets_dropped_unfit.add_one(),
-            }
-        }
+        self.shared.packets.poll_recv(cx, buf, &self.shared.counters.packets_dropped_unfit)
     }
 
     async fn open_stream(
@@ -333,7 +324,7 @@ impl Transport for QuicTransport {
             let addr = conn.claimed_addr().unwrap_or_else(|| *lock(&conn.peer_addr));
             !except.contains(&addr)
         });
-        self.shared.runtime.spawn(release(conns));
+        self.shared.runtime.spawn(release(conns, Arc::clone(&self.shared.counters)));
     }
 
     fn streams_need_connections(&self) -> bool {
@@ -457,7 +448,8 @@ impl Shared {
     pub(crate) fn warn(&self, peer: SocketAddr, text: &str) {
         self.reloader.note_failure(peer.ip(), text);
         if let Some(more) = self.warnings.allow() {
-            tracing::warn!(target: "memberlist", %peer, more, "connection refused: {text}");
+            let own_addr = self.advertised.get();
+            tracing::warn!(target: "memberlist", %own_addr, %peer, more, "rejected a connection: {text}");
         }
     }
 }

@@ -17,6 +17,7 @@ use super::Shared;
 use crate::connection::{Conn, Verdict};
 use crate::error::CloseCode;
 use crate::pool::simultaneous_within;
+use crate::stats::Counters;
 
 /// The minimum time for which a replaced connection stays open, so that data on its way arrives.
 const MIN_REPLACED_TIME: Duration = Duration::from_secs(2);
@@ -64,12 +65,13 @@ pub(crate) async fn follow_keys(weak: Weak<Shared>) {
 }
 
 /// Closes each of these connections as soon as it is unused. One that stays in use is left to the idle timeout.
-pub(crate) async fn release(mut conns: Vec<Arc<Conn>>) {
+pub(crate) async fn release(mut conns: Vec<Arc<Conn>>, counters: Arc<Counters>) {
     let began = Instant::now();
     while !conns.is_empty() && began.elapsed() < MAX_RELEASE_TIME {
         conns.retain(|conn| {
             let is_used = conn.streams() > 0 || conn.last_used().elapsed() < IDLE_TIME;
-            if !is_used {
+            if !is_used && conn.quinn.close_reason().is_none() {
+                counters.connections_released.add_one();
                 CloseCode::Evicted.close(&conn.quinn);
             }
             is_used

@@ -437,5 +437,6 @@ async fn a_release_closes_only_unused_connections_to_other_peers() {
     })
     .await;
     assert_eq!((partner.connections().len(), streaming.connections().len()), (1, 1));
+    assert_eq!(node.stats().connections_released, 1);
     exchange(&unused, &node, b"again").await;
 }
