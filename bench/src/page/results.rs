@@ -13,9 +13,9 @@ use crate::cluster::report::{Machine, median};
 /// The measurements for one table of the page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub enum Slice {
-    /// The join, a broadcast, kills, leaves and restarts among 200 nodes
+    /// The join, a broadcast, kills, leaves and restarts among 100 nodes
     LifeCycle,
-    /// 200 idle nodes, in the first minute and in the steady state
+    /// 100 idle nodes, in the first minute and in the steady state
     Idle,
     /// Mass joins of up to 2,000 nodes
     Join,

@@ -35,15 +35,16 @@ impl Settings {
     pub(super) fn published() -> Self {
         Self {
             is_trial: false,
-            nodes: 200,
+            // With 200 nodes, Go memberlist can overload two cores, and then declares running nodes dead.
+            nodes: 100,
             limit_s: 150,
             settle_s: 5,
             first_window_s: 60,
             // The connections of the join have been closed by then, after 60 s without use.
             steady_from_s: 90,
-            // 200 nodes have a push/pull interval of 120 s. A shorter window could miss all push/pulls.
-            steady_window_s: 120,
-            join_nodes: vec![50, 100, 500, 1000, 2000],
+            // 100 nodes have a push/pull interval of 90 s. A shorter window could miss all push/pulls.
+            steady_window_s: 90,
+            join_nodes: vec![50, 100, 200, 1000, 2000],
             partition_nodes: 50,
             simulated_members: vec![1000, 10_000],
             simulated_s: 10,
