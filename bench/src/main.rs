@@ -40,7 +40,7 @@ enum Command {
     },
     /// Write docs/PERFORMANCE.md and its plot from the stored results, after measuring the slices that have none
     Page(PageFlags),
-    /// Measure slices of docs/PERFORMANCE.md, and replace their results in target/performance. Needs root
+    /// Measure slices of docs/PERFORMANCE.md, and replace their results in bench/results. Needs root
     Measure {
         /// The slices
         #[arg(required = true)]

@@ -69,11 +69,18 @@ impl Machine {
             processor: name.into(),
             cores: std::thread::available_parallelism().map_or(0, usize::from),
             kernel: kernel.trim().into(),
-            commit: output_of(Process::new("git").args(["describe", "--always", "--dirty"])),
+            commit: commit(),
             rustc: output_of(Process::new("rustc").arg("--version")),
             go: output_of(Process::new("go").arg("version")),
         }
     }
+}
+
+/// Returns the checkout's commit, with a mark if files have changed. The results and pages of benchmarks do not count.
+fn commit() -> String {
+    let git = |args: &[&str]| output_of(Process::new("git").args(args));
+    let changed = git(&["diff", "--name-only", "HEAD", "--", ":/", ":!/bench/results", ":!/docs"]);
+    git(&["describe", "--always"]) + if changed.is_empty() { "" } else { "-dirty" }
 }
 
 fn output_of(program: &mut Process) -> String {

@@ -37,11 +37,11 @@ pub struct Page {
 }
 
 impl Page {
-    /// Returns the page in `docs`.
+    /// Returns the page in `docs`. Its results are part of the repository, so that any checkout can repeat one slice.
     pub fn published() -> Self {
-        let store = Programs::of_this_workspace().target_directory().join("performance");
-        let output = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs");
-        Self { settings: Settings::published(), store, output }
+        let bench = Path::new(env!("CARGO_MANIFEST_DIR"));
+        let store = bench.join("results");
+        Self { settings: Settings::published(), store, output: bench.join("../docs") }
     }
 
     /// Returns a page with tiny clusters, which stays in the target directory.
