@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use memberlist_transport::{EcoString, Share, canonical_addr, lock};
 use memberlist_transport_tls::name_of;
-use quinn::ConnectionError;
+use quinn::{ConnectionError, StreamId};
 use rustls::pki_types::CertificateDer;
 use tokio::time::{Instant, timeout};
 
@@ -51,6 +51,8 @@ pub(crate) struct Conn {
     send_buffer_bytes: usize,
     /// The number of open streams, without those that carry one packet.
     streams: AtomicUsize,
+    /// The ID of the stream that wrote last.
+    last_writer: AtomicU64,
     /// The number of open streams that carry one packet.
     packet_streams: AtomicUsize,
     /// Whether packets and new streams are refused, because the certificates of the handshake are no longer accepted.
@@ -135,6 +137,7 @@ impl Conn {
             has_received: AtomicBool::new(false),
             last_used: AtomicU64::new(0),
             streams: AtomicUsize::new(0),
+            last_writer: AtomicU64::new(0),
             packet_streams: AtomicUsize::new(0),
             revoked: AtomicBool::new(false),
             dropped: AtomicU64::new(0),
@@ -314,6 +317,12 @@ impl StreamGuard {
     /// Returns the token that a closing transport waits for. `None` if the transport is gone.
     pub(crate) fn lingering(&self) -> Option<Arc<()>> {
         self.lingering.upgrade()
+    }
+
+    /// Records a write, and returns whether the connection's previous write came from the same stream.
+    pub(crate) fn record_write(&self, stream: StreamId) -> bool {
+        let stream = u64::from(stream);
+        self.conn.last_writer.swap(stream, Ordering::Relaxed) == stream
     }
 
     /// Returns the reason why the connection ended, if it has ended.

@@ -12,12 +12,14 @@ use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::crypto::{CryptoError, HmacKey};
 use quinn::{
     AsyncUdpSocket, ClientConfig, Endpoint, EndpointConfig, IdleTimeout, MtuDiscoveryConfig,
-    ServerConfig, TokioRuntime, TransportConfig, VarInt,
+    ServerConfig, TransportConfig, VarInt,
 };
 use rand::TryRng;
 use rand::rngs::SysRng;
 use tokio::net::TcpListener;
+use tokio::runtime::Handle;
 
+use crate::driver::Drivers;
 use crate::key_proof::{KeyProofs, MAX_PROOF_BYTES};
 use crate::socket::{CountingIds, Socket};
 use crate::stats::Counters;
@@ -153,7 +155,7 @@ pub(crate) fn open(
         endpoint_config(config, advertised.get(), proofs, counters).map_err(failed)?,
         Some(server.clone()),
         Arc::clone(&socket) as Arc<dyn AsyncUdpSocket>,
-        Arc::new(TokioRuntime),
+        Arc::new(Drivers(Handle::current())),
     )
     .map_err(failed)?;
     Ok(Opened { endpoint, local, advertised, socket, tcp })

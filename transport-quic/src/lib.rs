@@ -26,6 +26,7 @@
 
 mod config;
 mod connection;
+mod driver;
 mod endpoint;
 mod error;
 #[cfg(any(test, feature = "fuzzing"))]

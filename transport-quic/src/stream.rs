@@ -13,6 +13,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::timeout;
 
 use crate::connection::StreamGuard;
+use crate::driver::defer_wake;
 use crate::error::describe;
 
 /// A stream of [`QuicTransport`](crate::QuicTransport) with timeouts.
@@ -33,6 +34,8 @@ pub struct BiStream {
 
 /// How long a closing transport waits for the last bytes of a dropped stream.
 const MAX_LINGER_WAIT: Duration = Duration::from_secs(1);
+/// The largest write that fills about one datagram. The driver's task sends larger ones, while the writer continues.
+const MAX_SMALL_WRITE_BYTES: usize = 1200;
 
 impl BiStream {
     pub(crate) fn new(send: SendStream, recv: RecvStream, guard: StreamGuard) -> Self {
@@ -98,7 +101,16 @@ impl AsyncWrite for BiStream {
         cx: &mut Context<'_>,
         data: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let outcome = AsyncWrite::poll_write(self.send()?, cx, data);
+        let is_only_writer = self.guard.record_write(self.recv.id());
+        let send = self.send()?;
+        let write = || AsyncWrite::poll_write(send, cx, data);
+        let (outcome, driver) =
+            if data.len() <= MAX_SMALL_WRITE_BYTES { defer_wake(write) } else { (write(), None) };
+        match driver {
+            Some(driver) if is_only_writer => driver.send_now(),
+            Some(driver) => driver.send_with_others(),
+            None => {}
+        }
         self.with_close_reason(outcome)
     }
 

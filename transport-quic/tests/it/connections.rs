@@ -440,3 +440,25 @@ async fn a_release_closes_only_unused_connections_to_other_peers() {
     assert_eq!(node.stats().connections_released, 1);
     exchange(&unused, &node, b"again").await;
 }
+
+/// On this single thread, no other task can send while a write is polled.
+#[tokio::test]
+async fn small_writes_of_a_single_stream_leave_without_another_task() {
+    let tls = ca().tls("node").unwrap();
+    let [a, b] = [(); 2].map(|()| bind(tls.clone()));
+    let mut near = a.open_stream(&to(&b), TIMEOUT).await.unwrap();
+    near.write_u8(0).await.unwrap();
+    let (mut far, _) = within("the stream", b.accept_stream()).await.unwrap();
+    // The driver's task sends the write if it is runnable already, as it is just after the handshake.
+    within("a write that leaves at once", async {
+        loop {
+            far.read_u8().await.unwrap();
+            let before = a.stats().udp_datagrams_sent;
+            tokio::task::unconstrained(near.write_u8(0)).await.unwrap();
+            if a.stats().udp_datagrams_sent > before {
+                return;
+            }
+        }
+    })
+    .await;
+}

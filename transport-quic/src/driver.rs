@@ -1,0 +1,252 @@
+//! Runs quinn's drivers, and decides when the bytes of a small write leave.
+//!
+//! A write only stores its bytes, and wakes the connection's driver, which sends them. The writer has often woken a task of
+//! the application too. With two runnable tasks, tokio wakes another thread, which costs more than the datagram. So a
+//! writer can [take over the wake-up](defer_wake), and run the driver itself or let it wait for further writes.
+
+use std::cell::{Cell, RefCell};
+use std::future::poll_fn;
+use std::io;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::task::{Context, Poll, Wake, Waker, ready};
+use std::time::Instant;
+
+use memberlist_transport::lock;
+use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime};
+use tokio::runtime::Handle;
+use tokio::task::yield_now;
+
+type DriverFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
+
+thread_local! {
+    /// Whether this thread is within [`defer_wake`], and no driver was woken yet.
+    static DEFERS: Cell<bool> = const { Cell::new(false) };
+    static DEFERRED: RefCell<Option<Arc<Driver>>> = const { RefCell::new(None) };
+}
+
+/// Spawns each of quinn's drivers as a [`Driver`], in the runtime in which the socket was bound.
+#[derive(Debug)]
+pub(crate) struct Drivers(pub(crate) Handle);
+
+impl Runtime for Drivers {
+    fn spawn(&self, future: DriverFuture) {
+        let driver = Driver {
+            future: Mutex::new(Some(future)),
+            runtime: self.0.clone(),
+            task: OnceLock::new(),
+            yields: AtomicBool::new(false),
+        };
+        self.0.spawn(Task(Arc::new(driver)).run());
+    }
+
+    fn new_timer(&self, at: Instant) -> Pin<Box<dyn AsyncTimer>> {
+        TokioRuntime.new_timer(at)
+    }
+
+    fn wrap_udp_socket(&self, socket: std::net::UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
+        TokioRuntime.wrap_udp_socket(socket)
+    }
+
+    fn now(&self) -> Instant {
+        TokioRuntime.now()
+    }
+}
+
+/// A future of quinn that has a task, and that a writer can also poll.
+struct Driver {
+    /// `None` once the future or its task has ended.
+    future: Mutex<Option<DriverFuture>>,
+    runtime: Handle,
+    /// The waker of the task, from its first poll on.
+    task: OnceLock<Waker>,
+    /// Whether the task lets other tasks run before its next poll.
+    yields: AtomicBool,
+}
+
+impl Driver {
+    fn poll(self: &Arc<Self>, future: &mut Option<DriverFuture>) -> Poll<()> {
+        if let Some(running) = future {
+            let waker = Waker::from(Arc::clone(self));
+            ready!(running.as_mut().poll(&mut Context::from_waker(&waker)));
+            *future = None;
+        }
+        Poll::Ready(())
+    }
+
+    fn wake_task(&self) {
+        if let Some(task) = self.task.get() {
+            task.wake_by_ref();
+        }
+    }
+}
+
+impl Wake for Driver {
+    fn wake(self: Arc<Self>) {
+        if DEFERS.replace(false) {
+            DEFERRED.set(Some(self));
+        } else {
+            self.wake_task();
+        }
+    }
+}
+
+/// The task of a driver.
+struct Task(Arc<Driver>);
+
+impl Task {
+    async fn run(self) {
+        let driver = &self.0;
+        let mut must_yield = |cx: &mut Context<'_>| {
+            driver.task.get_or_init(|| cx.waker().clone());
+            if driver.yields.swap(false, Ordering::Relaxed) {
+                return Poll::Ready(true);
+            }
+            driver.poll(&mut lock(&driver.future)).map(|()| false)
+        };
+        while poll_fn(&mut must_yield).await {
+            yield_now().await;
+        }
+    }
+}
+
+/// Drops the future, which holds its own waker. Writers then cannot poll it in a runtime that has shut down.
+impl Drop for Task {
+    fn drop(&mut self) {
+        lock(&self.0.future).take();
+    }
+}
+
+/// A driver that has bytes to send, and was not woken yet.
+#[must_use]
+pub(crate) struct DeferredWake(Arc<Driver>);
+
+impl DeferredWake {
+    /// Sends the bytes in the caller's task, unless the driver is running elsewhere.
+    pub(crate) fn send_now(self) {
+        let driver = self.0;
+        // The driver's timer must not belong to the runtime of the caller.
+        let _entered = driver.runtime.enter();
+        let polled = driver.future.try_lock().map(|mut future| driver.poll(&mut future));
+        if !matches!(polled, Ok(Poll::Pending)) {
+            driver.wake_task();
+        }
+    }
+
+    /// Sends the bytes after the other runnable tasks have run, so that their writes share the datagram.
+    pub(crate) fn send_with_others(self) {
+        self.0.yields.store(true, Ordering::Relaxed);
+        self.0.wake_task();
+    }
+}
+
+/// Calls `write`, and returns the driver that it would have woken. A driver that was woken earlier is not returned.
+pub(crate) fn defer_wake<R>(write: impl FnOnce() -> R) -> (R, Option<DeferredWake>) {
+    DEFERS.set(true);
+    let outcome = write();
+    DEFERS.set(false);
+    (outcome, DEFERRED.take().map(DeferredWake))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use tokio::runtime::Builder;
+    use tokio::sync::mpsc;
+    use tokio::time::sleep;
+
+    use super::*;
+
+    /// A connection whose driver turns the waiting numbers into one datagram, and ends with the connection.
+    struct Connection {
+        writes: mpsc::UnboundedSender<u8>,
+        datagrams: Arc<Mutex<Vec<Vec<u8>>>>,
+    }
+
+    impl Connection {
+        /// Returns when the driver waits for the first write.
+        async fn open() -> Self {
+            let (writes, mut written) = mpsc::unbounded_channel();
+            let datagrams = Arc::new(Mutex::new(Vec::new()));
+            let sent = Arc::clone(&datagrams);
+            Drivers(Handle::current()).spawn(Box::pin(async move {
+                let mut datagram = Vec::new();
+                while written.recv_many(&mut datagram, usize::MAX).await > 0 {
+                    // Like quinn's driver, this one needs a runtime for its timer.
+                    drop(sleep(Duration::ZERO));
+                    lock(&sent).push(std::mem::take(&mut datagram));
+                }
+            }));
+            until_idle().await;
+            Self { writes, datagrams }
+        }
+
+        fn write(&self, number: u8) -> Option<DeferredWake> {
+            defer_wake(|| self.writes.send(number).unwrap()).1
+        }
+
+        fn sent(&self) -> Vec<Vec<u8>> {
+            lock(&self.datagrams).clone()
+        }
+    }
+
+    /// The paused clock advances only when no task is runnable.
+    async fn until_idle() {
+        sleep(Duration::from_secs(1)).await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_writer_outside_the_runtime_sends_and_the_task_continues() {
+        let connection = Connection::open().await;
+        std::thread::scope(|scope| drop(scope.spawn(|| connection.write(1).unwrap().send_now())));
+        assert_eq!(connection.sent(), [[1]]);
+        connection.writes.send(2).unwrap();
+        until_idle().await;
+        assert_eq!(connection.sent(), [[1], [2]]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_task_sends_if_the_driver_was_running_elsewhere() {
+        let connection = Connection::open().await;
+        let woken = connection.write(1).unwrap();
+        let driver = Arc::clone(&woken.0);
+        let running = lock(&driver.future);
+        woken.send_now();
+        drop(running);
+        assert!(connection.sent().is_empty());
+        until_idle().await;
+        assert_eq!(connection.sent(), [[1]]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn writes_of_runnable_tasks_share_a_datagram() {
+        let connection = Arc::new(Connection::open().await);
+        connection.write(1).unwrap().send_with_others();
+        let other = Arc::clone(&connection);
+        tokio::spawn(async move { other.writes.send(2).unwrap() });
+        until_idle().await;
+        assert_eq!(connection.sent(), [[1, 2]]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_task_ends_if_the_driver_ends_in_a_writer() {
+        let connection = Connection::open().await;
+        defer_wake(|| drop(connection)).1.unwrap().send_now();
+        until_idle().await;
+        assert_eq!(Handle::current().metrics().num_alive_tasks(), 0);
+    }
+
+    #[test]
+    fn a_writer_does_not_poll_a_driver_whose_runtime_has_shut_down() {
+        let runtime =
+            Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
+        let connection = runtime.block_on(Connection::open());
+        let woken = connection.write(1).unwrap();
+        drop(runtime);
+        assert!(connection.writes.is_closed());
+        woken.send_now();
+        assert!(connection.sent().is_empty());
+    }
+}
