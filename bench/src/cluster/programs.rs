@@ -42,6 +42,8 @@ impl Library {
     pub fn files_a_node(self) -> u64 {
         match self {
             Self::Tcp => 24,
+            // Each node has two sockets, and six ends of idle streams.
+            Self::Net | Self::Quic => 9,
             _ => 6,
         }
     }

@@ -14,8 +14,10 @@ use crate::page::figure::{Column, Figure};
 use crate::page::results::{Results, Spread};
 use crate::page::settings::{RUNS, Settings};
 
-/// The time between the starts of clusters that run side by side. It exceeds the time to fill a cluster.
-const STAGGER: Duration = Duration::from_secs(8);
+/// The time between the starts of clusters that run side by side. It must exceed the time to fill a cluster, which takes
+/// all cores.
+const SMALL_STAGGER: Duration = Duration::from_secs(8);
+const LARGE_STAGGER: Duration = Duration::from_secs(20);
 
 /// The results of one cluster. A figure may have several samples.
 #[derive(Deserialize)]
@@ -99,14 +101,18 @@ impl Cluster {
 }
 
 /// Runs the batches one after the other, and the clusters of a batch side by side.
-fn measure(batches: &[Vec<Cluster>], results: &mut Results) -> Result<(), String> {
+fn measure(
+    batches: &[Vec<Cluster>],
+    stagger: Duration,
+    results: &mut Results,
+) -> Result<(), String> {
     let program = &Programs::of_this_workspace().member_state()?;
     let settings = &results.settings.clone();
     for batch in batches {
         let outcomes = scope(|scope| {
             let start = |(position, &cluster): (u32, &Cluster)| {
                 scope.spawn(move || {
-                    sleep(STAGGER * position);
+                    sleep(stagger * position);
                     cluster.run(program, settings)
                 })
             };
@@ -124,7 +130,7 @@ pub(super) fn small(results: &mut Results) -> Result<(), String> {
     let runs = |column| vec![Cluster { column, members, has_partitions: true }; RUNS as usize];
     // At 100 ms, chitchat uses enough CPU time to delay the other clusters.
     let light = [runs(Column::Net), runs(Column::Chitchat1s)].concat();
-    measure(&[light, runs(Column::Chitchat100ms)], results)
+    measure(&[light, runs(Column::Chitchat100ms)], SMALL_STAGGER, results)
 }
 
 pub(super) fn large(results: &mut Results) -> Result<(), String> {
@@ -133,7 +139,7 @@ pub(super) fn large(results: &mut Results) -> Result<(), String> {
     let mut batches = vec![vec![cluster(Column::Net); RUNS as usize]];
     // One cluster of chitchat uses most of a core while it is idle.
     batches.extend((0..RUNS).map(|_| vec![cluster(Column::Chitchat1s)]));
-    measure(&batches, results)
+    measure(&batches, LARGE_STAGGER, results)
 }
 
 #[cfg(test)]
