@@ -19,8 +19,10 @@ const ENTRY_BYTES: usize = 8;
 #[derive(Default)]
 pub(super) struct Chunk {
     bytes: Box<[u8]>,
+    /// The lowest version of an entry.
+    oldest: u64,
     /// The highest version of an entry.
-    pub(super) version: u64,
+    newest: u64,
     /// The number of entries with a value.
     pub(super) keys: usize,
     pub(super) live_bytes: usize,
@@ -29,11 +31,12 @@ pub(super) struct Chunk {
 
 impl Chunk {
     fn new(entries: &[Entry<'_>]) -> Arc<Self> {
-        let mut chunk = Self::default();
+        let mut chunk = Self { oldest: u64::MAX, ..Self::default() };
         let mut bytes = Vec::with_capacity(entries.iter().map(Entry::encoded_len).sum());
         for entry in entries {
             entry.write(&mut bytes);
-            chunk.version = chunk.version.max(entry.version);
+            chunk.oldest = chunk.oldest.min(entry.version);
+            chunk.newest = chunk.newest.max(entry.version);
             chunk.keys += usize::from(entry.value.is_some());
             match entry.value {
                 Some(_) => chunk.live_bytes += size(entry),
@@ -45,6 +48,13 @@ impl Chunk {
 
     pub(super) fn entries(&self) -> impl Iterator<Item = Entry<'_>> {
         member_state::entries(&self.bytes)
+    }
+
+    /// Returns the encoded entries whose versions are above `since`. If all are, they form one piece, and none is parsed.
+    pub(super) fn changes_since(&self, since: u64) -> impl Iterator<Item = &[u8]> {
+        let whole = (since < self.oldest).then_some(&*self.bytes);
+        let mixed = if (self.oldest..self.newest).contains(&since) { &*self.bytes } else { &[] };
+        whole.into_iter().chain(member_state::entries_since(mixed, since))
     }
 
     pub(super) fn first_key(&self) -> &str {

@@ -158,13 +158,11 @@ impl MemberState {
         Self { version: self.version, floor: self.version, chunks: chunk::merge(&[], &live) }
     }
 
-    /// Returns the span and the entries that bring a reader from version `since` to this map.
-    pub(crate) fn changes_since(&self, since: u64) -> (Span, impl Iterator<Item = Entry<'_>>) {
+    /// Returns the span and the encoded entries that bring a reader from version `since` to this map.
+    pub(crate) fn changes_since(&self, since: u64) -> (Span, impl Iterator<Item = &[u8]>) {
         let since = if since < self.floor { 0 } else { since };
-        let chunks = self.chunks.iter().filter(move |chunk| chunk.version > since);
-        let entries = chunks.flat_map(|chunk| chunk.entries());
         let span = Span { since, version: self.version, floor: self.floor };
-        (span, entries.filter(move |entry| entry.version > since))
+        (span, self.chunks.iter().flat_map(move |chunk| chunk.changes_since(since)))
     }
 }
 

@@ -16,8 +16,12 @@ fn catch_up(reader: &MemberState, source: &MemberState) -> MemberState {
     if reader.version() >= source.version() {
         return reader.clone();
     }
-    let (span, entries) = source.changes_since(reader.version());
-    reader.with_changes(span, &entries.collect::<Vec<_>>())
+    let (span, _) = source.changes_since(reader.version());
+    reader.with_changes(span, &changed_entries(source, reader.version()))
+}
+
+fn changed_entries(state: &MemberState, since: u64) -> Vec<Entry<'_>> {
+    state.changes_since(since).1.flat_map(crate::wire::member_state::entries).collect()
 }
 
 fn model(state: &MemberState) -> Model {
@@ -55,7 +59,7 @@ fn a_change_copies_one_chunk() {
     let old = filled(2000);
     let new = apply(&old, StateBatch::new().delete("k1000"));
     assert_eq!(new.chunks.iter().filter(|chunk| !old.has_chunk(chunk)).count(), 1);
-    assert_eq!(new.changes_since(1).1.count(), 1);
+    assert_eq!(changed_entries(&new, 1).len(), 1);
 }
 
 #[test]
@@ -65,7 +69,7 @@ fn deleted_keys_use_bounded_memory_and_an_old_reader_gets_the_whole_map() {
     for i in 0..1000 {
         owner = apply(&owner, StateBatch::new().set(format!("t{i}"), "x"));
         owner = apply(&owner, StateBatch::new().delete(format!("t{i}")));
-        assert!(owner.changes_since(0).1.count() < 120);
+        assert!(changed_entries(&owner, 0).len() < 120);
     }
     assert_eq!(owner.changes_since(reader.version()).0.since, 0);
     assert_eq!(catch_up(&reader, &owner), owner);

@@ -39,7 +39,7 @@ impl<'a> Changed<'a> {
     /// Returns `None` if the copy has no changes since this version.
     fn new(member: &'a str, copy: &'a Replica, since: u64) -> Option<Self> {
         (copy.state.version() > since).then(|| {
-            let mut sizes = copy.state.changes_since(since).1.map(|entry| entry.encoded_len());
+            let mut sizes = copy.state.changes_since(since).1.map(<[u8]>::len);
             let is_large = sizes.try_fold(SMALL_BYTES, usize::checked_sub).is_none();
             Self { member, copy, since, is_large }
         })

@@ -17,8 +17,9 @@ fn announce(one: &mut SingleNode, incarnation: u32, run: Option<RunId>) {
 
 /// Returns a push by `n2` that sets one key in a member's map.
 fn push_of(member: &str, run: RunId, since: u64, version: u64) -> Vec<u8> {
-    let entry = Entry { key: "k", version, value: Some(b"v") };
-    let changes = (Span { since, version, floor: 0 }, [entry].into_iter());
+    let mut entry = Vec::new();
+    Entry { key: "k", version, value: Some(b"v") }.write(&mut entry);
+    let changes = (Span { since, version, floor: 0 }, [&*entry].into_iter());
     let mut deltas = Vec::new();
     assert!(Delta::write((member, run), changes, 1000, &mut deltas));
     Push { digest: [0; 3], compare: Compare::No, sender: "n2" }.encode(&deltas)

@@ -59,6 +59,17 @@ pub(crate) fn entries(bytes: &[u8]) -> impl Iterator<Item = Entry<'_>> {
     std::iter::from_fn(move || Entry::read(&mut fields).ok())
 }
 
+/// Returns the bytes of each of these entries whose version is above `since`.
+pub(crate) fn entries_since(bytes: &[u8], since: u64) -> impl Iterator<Item = &[u8]> {
+    let mut fields = Fields(bytes);
+    let encoded = std::iter::from_fn(move || {
+        let rest = fields.0;
+        let entry = Entry::read(&mut fields).ok()?;
+        Some((entry.version, &rest[..rest.len() - fields.0.len()]))
+    });
+    encoded.filter_map(move |(version, bytes)| (version > since).then_some(bytes))
+}
+
 /// The versions that a list of entries covers: those above `since`, up to `version`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Span {
@@ -107,9 +118,11 @@ pub(crate) struct Delta<'a> {
 
 impl<'a> Delta<'a> {
     /// Appends a delta if `out` then has at most `limit` bytes. Otherwise returns `false`, without a change.
+    ///
+    /// Each piece consists of encoded entries.
     pub(crate) fn write<'e>(
         (member, run): (&str, RunId),
-        (span, entries): (Span, impl Iterator<Item = Entry<'e>>),
+        (span, pieces): (Span, impl Iterator<Item = &'e [u8]>),
         limit: usize,
         out: &mut Vec<u8>,
     ) -> bool {
@@ -117,8 +130,8 @@ impl<'a> Delta<'a> {
         Head { member, run, version: span.version }.write(out);
         span.since.write(out);
         span.floor.write(out);
-        for entry in entries {
-            entry.write(out);
+        for piece in pieces {
+            out.extend_from_slice(piece);
             if out.len() >= limit {
                 break;
             }
@@ -310,8 +323,10 @@ mod tests {
     ];
 
     fn delta(span: Span, entries: &[Entry<'_>], limit: usize) -> Vec<u8> {
+        let mut encoded = Vec::new();
+        entries.iter().for_each(|entry| entry.write(&mut encoded));
         let mut out = Vec::new();
-        Delta::write(("m", RUN), (span, entries.iter().copied()), limit, &mut out);
+        Delta::write(("m", RUN), (span, [&*encoded].into_iter()), limit, &mut out);
         out
     }
 
