@@ -59,6 +59,8 @@ pub(super) struct Pulls {
     pub(super) backoff_until: Option<Instant>,
     /// The number of comparisons since a map last changed.
     ineffective: u32,
+    /// No pull for large changes starts beside another one before this time, because an answer was slow.
+    pub(super) slow_until: Option<Instant>,
     /// No pull for rejected changes starts before this time.
     pub(super) retry_rejected_at: Option<Instant>,
 }
@@ -296,6 +298,9 @@ impl Membership {
             return self.confirmation_answered(id, answer.map(|(_, deltas)| deltas));
         };
         let pull = running.remove(index);
+        if answer.is_some() {
+            self.maps.pulls.note_answer(&pull, now);
+        }
         let error = match &response {
             StreamResponse::Failed(error) => Some(error),
             _ => None,

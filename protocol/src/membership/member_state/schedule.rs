@@ -7,6 +7,8 @@
 //! - A pull that starts beside others asks only for small changes, so it waits only `w`/10 for them.
 //! - One pull at a time may bring large changes, so that they are not loaded twice. A pull that takes longer than `w`
 //!   may be behind a partition, so another one can start beside it. The same holds for comparisons, and for each map.
+//! - On a slow link or a busy host, all large pulls take longer than `w`. So after an answer, no large pull starts
+//!   beside another one for twice the time that the answer took.
 //! - While no map changes, the time between comparisons doubles. Notices have no backoff.
 
 use std::time::{Duration, Instant};
@@ -49,6 +51,20 @@ impl Pulls {
         let others = self.running.iter().filter(|running| counts(running));
         let start = others.clone().map(|running| running.began + spacing).fold(now, Instant::max);
         (others.count() < most).then_some(start)
+    }
+
+    /// Returns the earliest start of a pull for large changes. `None` if a running one must end first.
+    fn next_large_start(&self, w: Duration, now: Instant) -> Option<Instant> {
+        let start = self.start_beside(|it| it.allows_large, MAX_LARGE, w, now)?;
+        let is_beside = self.running.iter().any(|it| it.allows_large);
+        Some(self.slow_until.filter(|_| is_beside).map_or(start, |until| until.max(start)))
+    }
+
+    /// Records the duration of a pull that has got its answer.
+    pub(super) fn note_answer(&mut self, pull: &Running, now: Instant) {
+        if pull.allows_large {
+            self.slow_until = self.slow_until.max(Some(now + (now - pull.began) * 2));
+        }
     }
 
     /// Returns the earliest start of a pull that is not for large changes.
@@ -128,7 +144,7 @@ impl Membership {
             let is_same = |it: &Running| it.source == *source && it.allows_large == allows_large;
             self.can_serve_maps(source) && !pulls.running.iter().any(is_same)
         };
-        let large_at = pulls.start_beside(|it| it.allows_large, MAX_LARGE, w, now);
+        let large_at = pulls.next_large_start(w, now);
         let wanted = pulls.wants.iter().filter_map(|((member, run), want)| {
             let is_large = want.size != Size::Unknown;
             let mut sources = want.sources.iter().rev().map(|(source, _)| source);

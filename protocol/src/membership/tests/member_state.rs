@@ -68,6 +68,20 @@ fn a_small_change_needs_no_stream_and_a_large_one_is_pulled_once_by_each_member(
 }
 
 #[test]
+fn slow_pulls_do_not_load_the_same_maps_again() {
+    const N: usize = 24;
+    for delay in [ms(200), ms(450)] {
+        let mut net = Net::complete(N, Config::lan(), false, 1);
+        net.run(secs(5));
+        net.delay = delay;
+        (0..N).for_each(|i| set(&mut net, i, "large", 60_000));
+        converge(&mut net, secs(60));
+        let percent = net.pulled_bytes * 100 / (N * (N - 1) * 60_000);
+        assert!(percent <= 150, "{percent} % of the maps' size with {delay:?}");
+    }
+}
+
+#[test]
 fn an_idle_cluster_adds_five_bytes_to_each_ping_and_nothing_without_state() {
     let idle = |mut net: Net| {
         let pulled = pulls(&net);

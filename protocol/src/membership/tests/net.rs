@@ -90,6 +90,8 @@ pub(super) struct Net {
     pub(super) slow: Option<(usize, Duration)>,
     /// Every packet with the index of its sender.
     pub(super) log: Vec<(usize, Sent)>,
+    /// The bytes of all answers to pulls of member state.
+    pub(super) pulled_bytes: usize,
     /// The nodes of the release before the extension field.
     pub(super) released: Vec<usize>,
     config: Config,
@@ -152,6 +154,7 @@ impl Net {
             delay: ms(5),
             slow: None,
             log: Vec::new(),
+            pulled_bytes: 0,
             released: Vec::new(),
             zones: 0,
             config,
@@ -381,6 +384,9 @@ impl Net {
                     let (peer, message) = (request.to.clone(), "connection refused".to_owned());
                     StreamResponse::Failed(ExchangeError::Io { peer, message, refused: true })
                 };
+                if let StreamResponse::MemberState(body) = &response {
+                    self.pulled_bytes += body.len();
+                }
                 let id = request.id;
                 self.fly(self.delay, Flight::Response { from: to, to: from, id, response });
             }
