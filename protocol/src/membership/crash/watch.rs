@@ -3,7 +3,8 @@
 //! The names of all members form a ring, in the order of their hashes. A node keeps a stream to each of the next three
 //! members, so three others keep one to it, and six members see each crash. The ring is computed 400 ms after a change. It
 //! waits while the number of members changes quickly, as in a join burst, so that few unneeded streams are opened. With a
-//! mesh, it also waits for the first partners, because the connections of the join are released then.
+//! mesh, it also waits for the first partners, because the connections of the join are released then. The third stream
+//! then goes to the next member on the mesh's second ring, which is a partner.
 
 use std::time::{Duration, Instant};
 

@@ -4,7 +4,7 @@
 //! over such a transport, gossip, probes and view requests go to *partners*.
 //!
 //! The partners are neighbours on rings. Each ring has all live members, in the order of a hash of their names. Partners
-//! on the first ring are the next three members and the three before this node. On each further ring, they are the next
+//! on the first ring are the next two members and the two before this node. On each further ring, they are the next
 //! member and the one before.
 //!
 //! - Nodes with the same member table agree on the partners. So both ends use a connection, and it stays open.
@@ -18,7 +18,7 @@
 //! it. From time to time, a packet goes to a random other member. If no other member has the same view for a while, the
 //! node probes all members in turn. This finds dead members whose death the node has missed.
 //!
-//! Push/pulls and delta syncs can still open a connection to any member.
+//! Delta syncs, and one in ten periodic push/pulls, can still open a connection to any member.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -26,17 +26,19 @@ use std::time::{Duration, Instant};
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 
-use super::Selector;
 use super::probes::Reap;
 use super::ring::{distance_from, nearest};
+use super::{SUCCESSORS, Selector};
 use crate::membership::table::digest::{self, ViewDigest};
 use crate::membership::table::members::Record;
 use crate::membership::table::zones::ZoneId;
 use crate::node::NodeId;
 
+/// The hash key of the second ring.
+pub(super) const SECOND_RING_KEY: (u64, u64) = key(*b"ring2");
 /// For each ring, its hash key and the number of partners in each direction.
 const RINGS: [((u64, u64), usize); 3] =
-    [(digest::RING_KEY, 3), (key(*b"ring2"), 1), (key(*b"ring3"), 1)];
+    [(digest::RING_KEY, SUCCESSORS), (SECOND_RING_KEY, 1), (key(*b"ring3"), 1)];
 /// Up to this number of live members, all of them are partners.
 const SMALL_CLUSTER: usize = 16;
 /// How long the members must be the same before the partners are computed. A join burst changes them with each new

@@ -2,15 +2,16 @@
 
 use rand::RngExt;
 
+use super::mesh::SECOND_RING_KEY;
 use super::ring::{distance_from, nearest};
-use super::{Selector, is_in};
+use super::{SUCCESSORS, Selector, is_in};
 use crate::extensions::Capability;
 use crate::membership::table::digest::RING_KEY;
 use crate::membership::table::members::Record;
 use crate::membership::table::zones::ZoneId;
-use crate::node::NodeId;
+use crate::node::{NodeId, NodeState};
 
-/// The share of the periodic state exchanges that may go to other zones.
+/// The share of the periodic state exchanges that may go to any member. The others stay in the own zone and in the mesh.
 const CROSSING_EXCHANGES: f64 = 0.1;
 /// The number of members that a node watches.
 const WATCHED: usize = 3;
@@ -20,24 +21,35 @@ const MAX_FAR_WATCHERS: usize = 32;
 impl Selector<'_> {
     /// Chooses the peer of a periodic state exchange.
     pub(crate) fn push_pull(&mut self) -> Option<usize> {
-        let zone = self.zone.filter(|_| self.rng.random::<f64>() >= CROSSING_EXCHANGES);
-        self.any_alive(1, |record| is_in(zone, record)).pop()
+        let has_mesh = self.has_mesh();
+        let has_near_members = has_mesh || self.zone.is_some();
+        let stays_near = has_near_members && self.rng.random::<f64>() >= CROSSING_EXCHANGES;
+        let zone = self.zone.filter(|_| stays_near);
+        let is_wanted = |record: &Record| record.state() == NodeState::Alive && is_in(zone, record);
+        let partner = (stays_near && has_mesh).then(|| self.partner_that(is_wanted)).flatten();
+        partner.or_else(|| self.any_alive(1, is_wanted).pop())
     }
 
     /// Returns the members to which this node keeps idle streams.
     pub(crate) fn watched(&self) -> Vec<NodeId> {
         // Most idle streams stay in the own zone, unless the zone has too few members.
         let zone = self.zone.filter(|zone| self.members.zones().live(*zone) > WATCHED);
-        let distance = distance_from(self.id, RING_KEY);
-        let next = |zone, count| {
+        let next = |key, zone, count| {
+            let distance = distance_from(self.id, key);
             let others = self.live_beside(self.id, zone).filter(|record| shows_crashes(record));
             nearest(others.map(|record| (distance(&record.id), &record.id)), count)
         };
-        let mut watched = next(zone, WATCHED);
+        let mut watched = next(RING_KEY, zone, WATCHED);
+        // The third member on the first ring is no partner, so it would cost a further connection.
+        if self.has_mesh() {
+            watched.truncate(SUCCESSORS);
+            let mut on_second = next(SECOND_RING_KEY, zone, WATCHED).into_iter();
+            watched.extend(on_second.find(|name| !watched.contains(name)));
+        }
         // One stream leaves the zone, since all processes of a zone may exit together.
         if let Some(own) = zone {
             let is_far = |name: &NodeId| ![own, ZoneId::NONE].contains(&self.zone_of(name));
-            watched.extend(next(None, MAX_FAR_WATCHERS).into_iter().find(is_far));
+            watched.extend(next(RING_KEY, None, MAX_FAR_WATCHERS).into_iter().find(is_far));
         }
         watched
     }

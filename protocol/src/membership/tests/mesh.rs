@@ -67,13 +67,26 @@ fn nodes_with_the_same_table_agree_on_their_partners() {
     for n in [17, 40, 100] {
         let mesh = mesh_of(n);
         for (i, partners) in mesh.iter().enumerate() {
-            assert!((6..=10).contains(&partners.len()), "n{i} of {n}: {partners:?}");
+            assert!((4..=8).contains(&partners.len()), "n{i} of {n}: {partners:?}");
             for (j, theirs) in mesh.iter().enumerate() {
                 let is_mutual = partners.contains(&name(j)) == theirs.contains(&name(i));
                 assert!(is_mutual, "n{i} and n{j} of {n}");
             }
         }
     }
+}
+
+#[test]
+fn nine_of_ten_periodic_exchanges_need_no_further_connection() {
+    let now = Instant::now();
+    let mut machine = member_of(0, 200, now);
+    let partners = partners_of(&mut machine, now);
+    let to_others = (0..1000).filter(|_| {
+        let position = machine.select(now + secs(60)).push_pull().unwrap();
+        !partners.contains(machine.members.at(position).id.as_str())
+    });
+    let count = to_others.count();
+    assert!((50..150).contains(&count), "{count} of 1000");
 }
 
 #[test]
@@ -103,7 +116,7 @@ fn each_member_is_probed_by_its_partners_only() {
         receivers(&net, &[MessageKind::Ping, MessageKind::Ack]).into_iter().enumerate()
     {
         // One of two partners pings the other one. At most one of 128 probes goes to another member.
-        assert!((6..=11).contains(&receivers.len()), "n{i}: {receivers:?}");
+        assert!((4..=9).contains(&receivers.len()), "n{i}: {receivers:?}");
         probed.extend(receivers);
     }
     assert_eq!(probed.len(), N);
@@ -125,10 +138,10 @@ fn a_node_with_another_view_probes_all_members() {
         let pings = one.sent_first(MessageKind::Ping);
         pings.iter().map(|ping| ping.to_name().to_owned()).collect::<BTreeSet<String>>().len()
     };
-    assert!(probed_in(30, false) <= 12);
+    assert!(probed_in(30, false) <= 10);
     probed_in(10, true);
     assert_eq!(probed_in(2 * N, true), N - 1);
-    assert!(probed_in(30, false) <= 12);
+    assert!(probed_in(30, false) <= 10);
 }
 
 /// Further connections would delay the joins.
@@ -164,8 +177,8 @@ fn updates_reach_all_members_over_few_connections() {
         .filter(|(_, sent)| sent.at >= began - net.began)
         .map(|(from, sent)| (*from, sent.to_name().to_owned()))
         .collect();
-    // Ten partners, and now and then a random other member.
-    assert!(connections.len() <= 14 * N, "{}", connections.len());
+    // Eight partners, and now and then a random other member.
+    assert!(connections.len() <= 12 * N, "{}", connections.len());
 }
 
 #[test]
@@ -255,7 +268,8 @@ fn a_crashed_partner_is_detected_and_replaced() {
     net.run(secs(5 * 12));
     let pinged = receivers(&net, &[MessageKind::Ping]);
     assert!(pinged.iter().all(|receivers| !receivers.contains("n5")));
-    assert!(others.iter().all(|i| pinged[*i].len() >= 6), "{pinged:?}");
+    // Of two partners, only one needs to ping the other.
+    assert!(others.iter().all(|i| pinged[*i].len() >= 4), "{pinged:?}");
 }
 
 /// The first partners form no ring, so a member may have no other way to get the broadcast soon.
