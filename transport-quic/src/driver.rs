@@ -28,9 +28,9 @@ thread_local! {
 
 /// Spawns each of quinn's drivers as a [`Driver`], in the runtime in which the socket was bound.
 #[derive(Debug)]
-pub(crate) struct Drivers(pub(crate) Handle);
+pub(crate) struct DriverRuntime(pub(crate) Handle);
 
-impl Runtime for Drivers {
+impl Runtime for DriverRuntime {
     fn spawn(&self, future: DriverFuture) {
         let driver = Driver {
             future: Mutex::new(Some(future)),
@@ -171,7 +171,7 @@ mod tests {
             let (writes, mut written) = mpsc::unbounded_channel();
             let datagrams = Arc::new(Mutex::new(Vec::new()));
             let sent = Arc::clone(&datagrams);
-            Drivers(Handle::current()).spawn(Box::pin(async move {
+            DriverRuntime(Handle::current()).spawn(Box::pin(async move {
                 let mut datagram = Vec::new();
                 while written.recv_many(&mut datagram, usize::MAX).await > 0 {
                     // Like quinn's driver, this one needs a runtime for its timer.

@@ -19,7 +19,7 @@ use rand::rngs::SysRng;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 
-use crate::driver::Drivers;
+use crate::driver::DriverRuntime;
 use crate::key_proof::{KeyProofs, MAX_PROOF_BYTES};
 use crate::socket::{CountingIds, Socket};
 use crate::stats::Counters;
@@ -155,7 +155,7 @@ pub(crate) fn open(
         endpoint_config(config, advertised.get(), proofs, counters).map_err(failed)?,
         Some(server.clone()),
         Arc::clone(&socket) as Arc<dyn AsyncUdpSocket>,
-        Arc::new(Drivers(Handle::current())),
+        Arc::new(DriverRuntime(Handle::current())),
     )
     .map_err(failed)?;
     Ok(Opened { endpoint, local, advertised, socket, tcp })

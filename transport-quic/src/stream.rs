@@ -101,13 +101,13 @@ impl AsyncWrite for BiStream {
         cx: &mut Context<'_>,
         data: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let is_only_writer = self.guard.record_write(self.recv.id());
+        let wrote_last = self.guard.record_write(self.recv.id());
         let send = self.send()?;
         let write = || AsyncWrite::poll_write(send, cx, data);
         let (outcome, driver) =
             if data.len() <= MAX_SMALL_WRITE_BYTES { defer_wake(write) } else { (write(), None) };
         match driver {
-            Some(driver) if is_only_writer => driver.send_now(),
+            Some(driver) if wrote_last => driver.send_now(),
             Some(driver) => driver.send_with_others(),
             None => {}
         }

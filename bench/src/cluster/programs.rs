@@ -42,7 +42,7 @@ impl Library {
     pub fn files_a_node(self) -> u64 {
         match self {
             Self::Tcp => 24,
-            // Each node has two sockets, and six ends of idle streams.
+            // Each node has two sockets, six ends of idle streams, and one file for the streams of its join.
             Self::Net | Self::Quic => 9,
             _ => 6,
         }
