@@ -4,7 +4,7 @@
 //! members, so three others keep one to it, and six members see each crash. The ring is computed 400 ms after a change. It
 //! waits while the number of members changes quickly, as in a join burst, so that few unneeded streams are opened. With a
 //! mesh, it also waits for the first partners, because the connections of the join are released then. The third stream
-//! then goes to the next member on the mesh's second ring, which is a partner.
+//! then goes to the next member on the mesh's second ring that has no stream yet. In most cases, that member is a partner.
 
 use std::time::{Duration, Instant};
 

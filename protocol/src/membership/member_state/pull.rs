@@ -59,8 +59,8 @@ pub(super) struct Pulls {
     pub(super) backoff_until: Option<Instant>,
     /// The number of comparisons since a map last changed.
     ineffective: u32,
-    /// No pull for large changes starts beside another one before this time, because an answer was slow.
-    pub(super) slow_until: Option<Instant>,
+    /// No pull for large changes starts beside another one before this time. Slow answers make it later.
+    pub(super) single_large_until: Option<Instant>,
     /// No pull for rejected changes starts before this time.
     pub(super) retry_rejected_at: Option<Instant>,
 }

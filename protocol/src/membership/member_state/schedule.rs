@@ -57,13 +57,14 @@ impl Pulls {
     fn next_large_start(&self, w: Duration, now: Instant) -> Option<Instant> {
         let start = self.start_beside(|it| it.allows_large, MAX_LARGE, w, now)?;
         let is_beside = self.running.iter().any(|it| it.allows_large);
-        Some(self.slow_until.filter(|_| is_beside).map_or(start, |until| until.max(start)))
+        Some(self.single_large_until.filter(|_| is_beside).map_or(start, |until| until.max(start)))
     }
 
     /// Records the duration of a pull that has got its answer.
     pub(super) fn note_answer(&mut self, pull: &Running, now: Instant) {
         if pull.allows_large {
-            self.slow_until = self.slow_until.max(Some(now + (now - pull.began) * 2));
+            self.single_large_until =
+                self.single_large_until.max(Some(now + (now - pull.began) * 2));
         }
     }
 

@@ -12,7 +12,7 @@ use crate::membership::table::zones::ZoneId;
 use crate::node::{NodeId, NodeState};
 
 /// The share of the periodic state exchanges that may go to any member. The others stay in the own zone and in the mesh.
-const CROSSING_EXCHANGES: f64 = 0.1;
+const UNRESTRICTED_EXCHANGES: f64 = 0.1;
 /// The number of members that a node watches.
 const WATCHED: usize = 3;
 /// The maximum number of members of other zones that watch one member. This protects the members of small zones.
@@ -23,7 +23,7 @@ impl Selector<'_> {
     pub(crate) fn push_pull(&mut self) -> Option<usize> {
         let has_mesh = self.has_mesh();
         let has_near_members = has_mesh || self.zone.is_some();
-        let stays_near = has_near_members && self.rng.random::<f64>() >= CROSSING_EXCHANGES;
+        let stays_near = has_near_members && self.rng.random::<f64>() >= UNRESTRICTED_EXCHANGES;
         let zone = self.zone.filter(|_| stays_near);
         let is_wanted = |record: &Record| record.state() == NodeState::Alive && is_in(zone, record);
         let partner = (stays_near && has_mesh).then(|| self.partner_that(is_wanted)).flatten();
