@@ -82,6 +82,30 @@ fn slow_pulls_do_not_load_the_same_maps_again() {
 }
 
 #[test]
+fn a_host_lost_after_a_slow_answer_delays_only_large_changes_and_for_twice_that_time() {
+    const N: usize = 8;
+    const LOST: usize = N - 1;
+    let mut net = Net::complete(N, Config::lan(), false, 1);
+    net.run(secs(5));
+    let (usual, slow) = (net.delay, ms(450));
+    net.delay = slow;
+    set(&mut net, 0, "large", 60_000);
+    converge(&mut net, secs(10));
+    net.delay = usual;
+    let before = pulls(&net);
+    set(&mut net, LOST, "large", 60_000);
+    assert!(net.until(secs(1), |net| pulls(net) > before).is_some());
+    net.pause(LOST);
+    set(&mut net, 1, "small", 100);
+    set(&mut net, 2, "large", 60_000);
+    let survivors_have =
+        |of: usize| move |net: &Net| (0..LOST).all(|at| copy(net, at, of) == copy(net, of, of));
+    assert!(net.until(ms(100), survivors_have(1)).is_some());
+    let round_trip = 2 * slow;
+    assert!(net.until(2 * round_trip, survivors_have(2)).is_some());
+}
+
+#[test]
 fn an_idle_cluster_adds_five_bytes_to_each_ping_and_nothing_without_state() {
     let idle = |mut net: Net| {
         let pulled = pulls(&net);

@@ -67,7 +67,7 @@ fn nodes_with_the_same_table_agree_on_their_partners() {
     for n in [17, 40, 100] {
         let mesh = mesh_of(n);
         for (i, partners) in mesh.iter().enumerate() {
-            assert!((4..=8).contains(&partners.len()), "n{i} of {n}: {partners:?}");
+            assert!((6..=8).contains(&partners.len()), "n{i} of {n}: {partners:?}");
             for (j, theirs) in mesh.iter().enumerate() {
                 let is_mutual = partners.contains(&name(j)) == theirs.contains(&name(i));
                 assert!(is_mutual, "n{i} and n{j} of {n}");
@@ -116,7 +116,7 @@ fn each_member_is_probed_by_its_partners_only() {
         receivers(&net, &[MessageKind::Ping, MessageKind::Ack]).into_iter().enumerate()
     {
         // One of two partners pings the other one. At most one of 128 probes goes to another member.
-        assert!((4..=9).contains(&receivers.len()), "n{i}: {receivers:?}");
+        assert!((6..=9).contains(&receivers.len()), "n{i}: {receivers:?}");
         probed.extend(receivers);
     }
     assert_eq!(probed.len(), N);
