@@ -1,10 +1,10 @@
-//! The recent failed probes of a few members. `judge` decides from them whether a probe is repeated.
+//! The recent failed probes and lost pings. `judge` decides from them whether a probe is repeated.
 
 use std::time::{Duration, Instant};
 
 use crate::node::NodeId;
 
-/// The number of probe intervals for which a failed probe counts as recent.
+/// The number of probe intervals for which a failed probe or a lost ping counts as recent.
 const RECENT_INTERVALS: u32 = 10;
 /// The maximum number of members whose failed probes are stored. It exceeds the number of probes in a round.
 const MAX_MEMBERS: usize = 32;
@@ -18,27 +18,38 @@ struct Failure {
     in_a_row: u32,
 }
 
-/// The last failed probe of a few members, the oldest first.
 #[derive(Debug, Default)]
-pub(super) struct Failures(Vec<Failure>);
+pub(super) struct Failures {
+    /// The last failed probe of a few members, the oldest first.
+    probes: Vec<Failure>,
+    /// Until when the last lost ping to a running member is recent.
+    lost_ping_until: Option<Instant>,
+}
 
 impl Failures {
     pub(super) fn has_recent(&self, member: &NodeId, now: Instant) -> bool {
-        self.0.iter().any(|failure| failure.member == *member && now < failure.recent_until)
+        self.probes.iter().any(|failure| failure.member == *member && now < failure.recent_until)
     }
 
-    /// Returns whether a member has answered after a recent failed probe.
-    pub(super) fn has_false_alarm(&self, now: Instant) -> bool {
-        self.0.iter().any(|failure| failure.in_a_row == 0 && now < failure.recent_until)
+    /// Returns whether a recent silence has proved wrong: any member has answered after it, or this member has refuted it.
+    pub(super) fn has_false_alarm(&self, member: &NodeId, incarnation: u32, now: Instant) -> bool {
+        let is_refuted = |it: &Failure| it.member == *member && it.incarnation != incarnation;
+        let mut recent = self.probes.iter().filter(|failure| now < failure.recent_until);
+        Some(now) < self.lost_ping_until || recent.any(|it| it.in_a_row == 0 || is_refuted(it))
+    }
+
+    /// Records that a member has answered only through a relay or over a stream.
+    pub(super) fn note_lost_ping(&mut self, interval: Duration, now: Instant) {
+        self.lost_ping_until = Some(now + interval * RECENT_INTERVALS);
     }
 
     /// Returns the members whose last probe has failed, and their incarnations at that time.
     pub(super) fn unanswered(&self) -> impl Iterator<Item = (&NodeId, u32)> {
-        self.0.iter().filter(|it| it.in_a_row > 0).map(|it| (&it.member, it.incarnation))
+        self.probes.iter().filter(|it| it.in_a_row > 0).map(|it| (&it.member, it.incarnation))
     }
 
     pub(super) fn note_answer(&mut self, member: &NodeId) {
-        if let Some(failure) = self.0.iter_mut().find(|failure| failure.member == *member) {
+        if let Some(failure) = self.probes.iter_mut().find(|failure| failure.member == *member) {
             failure.in_a_row = 0;
         }
     }
@@ -51,14 +62,15 @@ impl Failures {
         interval: Duration,
         now: Instant,
     ) -> u32 {
-        let known = self.0.iter().position(|failure| failure.member == member);
-        let last = known.map(|at| self.0.remove(at)).filter(|it| it.incarnation == incarnation);
+        let known = self.probes.iter().position(|failure| failure.member == member);
+        let last =
+            known.map(|at| self.probes.remove(at)).filter(|it| it.incarnation == incarnation);
         let in_a_row = last.map_or(0, |last| last.in_a_row).saturating_add(1);
-        if self.0.len() == MAX_MEMBERS {
-            self.0.remove(0);
+        if self.probes.len() == MAX_MEMBERS {
+            self.probes.remove(0);
         }
         let recent_until = now + interval * RECENT_INTERVALS;
-        self.0.push(Failure { member, incarnation, recent_until, in_a_row });
+        self.probes.push(Failure { member, incarnation, recent_until, in_a_row });
         in_a_row
     }
 }

@@ -3,8 +3,6 @@
 /// The number of failed probes in a row that a suspicion needs, if other packets are lost too. Each point of the health
 /// score adds one, since a degraded node is probably the cause.
 const PROBES_IF_LOSSY: u32 = 3;
-/// The same number after a false alarm, which a short pause or the loss of a few packets can cause.
-const PROBES_AFTER_FALSE_ALARM: u32 = 2;
 
 /// The circumstances of a probe without an answer.
 #[derive(Clone, Copy, Debug)]
@@ -23,7 +21,8 @@ pub(super) struct Silence {
     pub(super) silent_relays: u32,
     /// The number of failed probes of the member in a row, including this one.
     pub(super) in_a_row: u32,
-    /// Whether a recent failed probe has proved wrong, because its member has answered or refuted since.
+    /// Whether a recent ping or probe got no answer from a running member. A short pause or packet loss can cause that
+    /// again, so a suspicion needs one more failed probe.
     pub(super) had_false_alarm: bool,
     /// Whether the next round can probe the member again. That needs ring probes, and a member that is not suspect.
     pub(super) can_repeat: bool,
@@ -40,13 +39,13 @@ pub(super) enum Verdict {
 
 /// Returns the verdict, and the change of this node's health score.
 pub(super) fn judge(silence: &Silence) -> (Verdict, i32) {
+    let caution = u32::from(silence.had_false_alarm);
     let needed = match silence {
         Silence { can_repeat: false, .. } => 1,
         Silence { silent_relays: 1.., had_answer: true, .. } => {
-            PROBES_IF_LOSSY + silence.health_score
+            PROBES_IF_LOSSY + silence.health_score + caution
         }
-        Silence { had_false_alarm: true, .. } => PROBES_AFTER_FALSE_ALARM,
-        _ => 1,
+        _ => 1 + caution,
     };
     let verdict = match silence.is_trusted {
         false => Verdict::Isolated,
@@ -92,6 +91,8 @@ mod tests {
             (LOSSY, ProbeAgain, 2),
             (Silence { in_a_row: 2, ..LOSSY }, ProbeAgain, 2),
             (Silence { in_a_row: 3, ..LOSSY }, Suspect, 2),
+            (Silence { in_a_row: 3, had_false_alarm: true, ..LOSSY }, ProbeAgain, 2),
+            (Silence { in_a_row: 4, had_false_alarm: true, ..LOSSY }, Suspect, 2),
             (Silence { in_a_row: 4, health_score: 2, ..LOSSY }, ProbeAgain, 2),
             (Silence { in_a_row: 5, health_score: 2, ..LOSSY }, Suspect, 2),
             (Silence { had_answer: false, ..LOSSY }, Suspect, 2),

@@ -488,7 +488,7 @@ impl Membership {
             return silence;
         }
         let failures = &mut self.prober.schedule.failures;
-        let had_false_alarm = failures.has_recent(member, now) || failures.has_false_alarm(now);
+        let had_false_alarm = failures.has_false_alarm(member, incarnation, now);
         let in_a_row =
             failures.note_failure(member.clone(), incarnation, self.config.probe_interval, now);
         Silence {
@@ -529,6 +529,9 @@ impl Membership {
         }
         if outcome.is_answered() {
             self.prober.schedule.failures.note_answer(&node);
+        }
+        if matches!(outcome, ProbeOutcome::Relayed { .. } | ProbeOutcome::StreamOnly { .. }) {
+            self.prober.schedule.failures.note_lost_ping(self.config.probe_interval, now);
         }
         probe.cancel_timers(&mut self.timers);
         let has_ack = outcome.is_by_packet();

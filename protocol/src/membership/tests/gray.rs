@@ -1,5 +1,8 @@
 //! Networks that half work: slow, lossy, flapping or half blocked. The simulator's experiment `gray` has large clusters.
 
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+
 use super::member_state::{converge, copy, set};
 use super::*;
 use crate::{AddressFault, Finding, StateBatch};
@@ -184,6 +187,23 @@ fn a_member_with_a_flapping_link_is_not_steady_until_five_minutes_after_its_repa
     assert_eq!(marks(&net), 6);
     net.run(secs(30));
     assert_eq!((marks(&net), count_events(&net, |it| matches!(it, Event::Updated(_)))), (0, 0));
+}
+
+/// Three wrong suspicions would mark a member as not steady.
+#[test]
+fn steady_packet_loss_causes_hardly_any_suspicion_and_hides_no_lost_host() {
+    const N: usize = 20;
+    for seed in 0..3 {
+        let mut net = running(N, seed);
+        let mut dice = StdRng::seed_from_u64(seed);
+        net.lose(move |_, _, kind| kind == Kind::Stream || dice.random_bool(0.15));
+        net.run(secs(300));
+        let refutations = count_events(&net, |event| matches!(event, Event::Refuted { .. }));
+        assert!(refutations < 3, "seed {seed}: {refutations} refutations");
+        net.crash(0);
+        let is_suspect = |net: &Net| (1..N).all(|i| net.state(i, 0) != Some(NodeState::Alive));
+        assert!(net.until(secs(10), is_suspect).is_some(), "seed {seed}");
+    }
 }
 
 #[test]
