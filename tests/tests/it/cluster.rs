@@ -158,10 +158,12 @@ macro_rules! every_scenario {
             ],
             streams: [
                 a_slow_application_delays_reliable_senders,
-                large_messages_wait_for_memory,
                 waiting_messages_leave_streams_for_the_protocol,
                 many_senders_share_few_connections,
             ],
+        });
+        section!(large_messages, $setup, paced, [$($no_native_format)?], {
+            streams: [large_messages_wait_for_memory],
         });
         every_scenario!(@blocking blocked_threads, $setup, real, [$($no_real_time)?]);
         every_scenario!(@blocking blocked_only_thread, $setup, single, [$($no_real_time)?]);
@@ -180,7 +182,6 @@ macro_rules! every_scenario {
         section!(keys, $setup, $runtime, [$($no_keys)?], {
             encryption: [
                 nodes_with_another_key_or_none_cannot_join_and_report_the_reason,
-                a_node_with_a_large_state_and_another_key_receives_the_reason,
                 rejected_packets_are_counted_by_reason,
                 clusters_with_different_labels_do_not_mix,
                 a_running_cluster_gets_a_label,
@@ -203,6 +204,9 @@ macro_rules! every_scenario {
             ],
             streams: [a_removed_key_ends_the_reuse_of_a_stream],
             replay: [recorded_traffic_has_no_effect, a_packet_reaches_a_non_member_once],
+        });
+        section!(large_state_with_keys, $setup, paced, [$($no_keys)?], {
+            encryption: [a_node_with_a_large_state_and_another_key_receives_the_reason],
         });
         section!(certificates, $setup, $runtime, [$($no_certificates)?], {
             certificates: [
