@@ -17,6 +17,14 @@ fn runtime() -> tokio::runtime::Runtime {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap()
 }
 
+/// Returns a runtime whose clock omits stalls of the thread. A stall would make waiting packets too old for a dial.
+fn paced_runtime() -> tokio::runtime::Runtime {
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    let runtime = builder.enable_all().start_paused(true).build().unwrap();
+    runtime.block_on(async { pace_paused_clock() });
+    runtime
+}
+
 /// Returns an address without a node.
 fn silent(number: u32) -> Destination {
     let ip = std::net::Ipv4Addr::from_bits(0x7F10_0001 + number);
@@ -180,7 +188,7 @@ async fn silent_connections_delay_only_each_other() {
 fn peers_that_dial_a_closing_node_are_refused_at_once() {
     let ca = ca();
     // This runtime is idle until the node closes.
-    let own = runtime();
+    let own = paced_runtime();
     let node = own.block_on(async {
         bind_with(ca.tls("node").unwrap(), |config| {
             config.max_handshakes_per_source = 256;
@@ -194,7 +202,7 @@ fn peers_that_dial_a_closing_node_are_refused_at_once() {
             config.idle_timeout = 2 * TIMEOUT;
         })
     };
-    let others = runtime();
+    let others = paced_runtime();
     let peers: Vec<_> = others.block_on(async { (0..60).map(|_| with_long_timeouts()).collect() });
     others.block_on(async {
         for peer in &peers {
