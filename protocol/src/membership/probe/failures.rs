@@ -22,8 +22,8 @@ struct Failure {
 pub(super) struct Failures {
     /// The last failed probe of a few members, the oldest first.
     probes: Vec<Failure>,
-    /// Until when the last lost ping to a running member is recent.
-    lost_ping_until: Option<Instant>,
+    /// Until when the last false alarm is recent.
+    false_alarm_until: Option<Instant>,
 }
 
 impl Failures {
@@ -31,16 +31,18 @@ impl Failures {
         self.probes.iter().any(|failure| failure.member == *member && now < failure.recent_until)
     }
 
-    /// Returns whether a recent silence has proved wrong: any member has answered after it, or this member has refuted it.
-    pub(super) fn has_false_alarm(&self, member: &NodeId, incarnation: u32, now: Instant) -> bool {
-        let is_refuted = |it: &Failure| it.member == *member && it.incarnation != incarnation;
-        let mut recent = self.probes.iter().filter(|failure| now < failure.recent_until);
-        Some(now) < self.lost_ping_until || recent.any(|it| it.in_a_row == 0 || is_refuted(it))
+    /// Returns whether a recent silence has proved wrong, because its member has answered or refuted since.
+    pub(super) fn has_false_alarm(&self, now: Instant) -> bool {
+        Some(now) < self.false_alarm_until
+    }
+
+    fn note_false_alarm(&mut self, recent_until: Instant) {
+        self.false_alarm_until = self.false_alarm_until.max(Some(recent_until));
     }
 
     /// Records that a member has answered only through a relay or over a stream.
     pub(super) fn note_lost_ping(&mut self, interval: Duration, now: Instant) {
-        self.lost_ping_until = Some(now + interval * RECENT_INTERVALS);
+        self.note_false_alarm(now + interval * RECENT_INTERVALS);
     }
 
     /// Returns the members whose last probe has failed, and their incarnations at that time.
@@ -51,6 +53,8 @@ impl Failures {
     pub(super) fn note_answer(&mut self, member: &NodeId) {
         if let Some(failure) = self.probes.iter_mut().find(|failure| failure.member == *member) {
             failure.in_a_row = 0;
+            let recent_until = failure.recent_until;
+            self.note_false_alarm(recent_until);
         }
     }
 
@@ -63,8 +67,10 @@ impl Failures {
         now: Instant,
     ) -> u32 {
         let known = self.probes.iter().position(|failure| failure.member == member);
-        let last =
-            known.map(|at| self.probes.remove(at)).filter(|it| it.incarnation == incarnation);
+        let mut last = known.map(|at| self.probes.remove(at));
+        if let Some(refuted) = last.take_if(|it| it.incarnation != incarnation) {
+            self.note_false_alarm(refuted.recent_until);
+        }
         let in_a_row = last.map_or(0, |last| last.in_a_row).saturating_add(1);
         if self.probes.len() == MAX_MEMBERS {
             self.probes.remove(0);

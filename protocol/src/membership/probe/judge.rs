@@ -15,6 +15,8 @@ pub(super) struct Silence {
     pub(super) health_score: u32,
     /// Whether the contact check of this probe was answered.
     pub(super) has_contact: bool,
+    /// Whether this node is not [steady](crate::Member::is_steady), and a packet has answered it during the probe.
+    pub(super) has_bad_link: bool,
     /// The number of relays that were asked for a nack.
     pub(super) relays: u32,
     /// The number of these relays that sent none.
@@ -40,8 +42,12 @@ pub(super) enum Verdict {
 /// Returns the verdict, and the change of this node's health score.
 pub(super) fn judge(silence: &Silence) -> (Verdict, i32) {
     let caution = u32::from(silence.had_false_alarm);
+    // A flapping link can lose all packets of any number of probes in a row, and carry other answers in between.
+    let blames_own_link =
+        silence.has_bad_link && !silence.has_contact && silence.silent_relays == silence.relays;
     let needed = match silence {
         Silence { can_repeat: false, .. } => 1,
+        Silence { silent_relays: 1.., had_answer: true, .. } if blames_own_link => u32::MAX,
         Silence { silent_relays: 1.., had_answer: true, .. } => {
             PROBES_IF_LOSSY + silence.health_score + caution
         }
@@ -73,6 +79,7 @@ mod tests {
         is_trusted: true,
         health_score: 0,
         has_contact: true,
+        has_bad_link: false,
         relays: 3,
         silent_relays: 0,
         in_a_row: 1,
@@ -81,6 +88,8 @@ mod tests {
         has_mass_failure: false,
     };
     const LOSSY: Silence = Silence { silent_relays: 2, has_contact: false, ..LOST_HOST };
+    const FLAPPING: Silence =
+        Silence { has_bad_link: true, silent_relays: 3, in_a_row: 99, ..LOSSY };
 
     #[test]
     fn silence_counts_only_if_an_answer_could_have_arrived() {
@@ -95,6 +104,11 @@ mod tests {
             (Silence { in_a_row: 4, had_false_alarm: true, ..LOSSY }, Suspect, 2),
             (Silence { in_a_row: 4, health_score: 2, ..LOSSY }, ProbeAgain, 2),
             (Silence { in_a_row: 5, health_score: 2, ..LOSSY }, Suspect, 2),
+            (FLAPPING, ProbeAgain, 3),
+            (Silence { has_bad_link: false, ..FLAPPING }, Suspect, 3),
+            (Silence { silent_relays: 2, ..FLAPPING }, Suspect, 2),
+            (Silence { has_contact: true, ..FLAPPING }, Suspect, 0),
+            (Silence { had_answer: false, ..FLAPPING }, Suspect, 3),
             (Silence { had_answer: false, ..LOSSY }, Suspect, 2),
             (Silence { can_repeat: false, ..LOSSY }, Suspect, 2),
             (Silence { has_contact: true, ..LOSSY }, ProbeAgain, 0),

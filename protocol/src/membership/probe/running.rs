@@ -438,6 +438,8 @@ impl Membership {
                 self.prober.health_score()
             },
             has_contact: self.prober.isolation.has_passed_check(pings),
+            has_bad_link: self.own_record().node.extensions.is_unsteady()
+                && self.has_answer_after(probe.sent_at),
             relays: relays().count() as u32,
             silent_relays: relays().filter(|relay| !relay.nacked).count() as u32,
             has_mass_failure: self.topology.has_mass_failure(now),
@@ -488,12 +490,11 @@ impl Membership {
             return silence;
         }
         let failures = &mut self.prober.schedule.failures;
-        let had_false_alarm = failures.has_false_alarm(member, incarnation, now);
         let in_a_row =
             failures.note_failure(member.clone(), incarnation, self.config.probe_interval, now);
         Silence {
             in_a_row,
-            had_false_alarm,
+            had_false_alarm: failures.has_false_alarm(now),
             can_repeat: self
                 .members
                 .get(member.as_str())
@@ -530,7 +531,10 @@ impl Membership {
         if outcome.is_answered() {
             self.prober.schedule.failures.note_answer(&node);
         }
-        if matches!(outcome, ProbeOutcome::Relayed { .. } | ProbeOutcome::StreamOnly { .. }) {
+        let has_lost_ping =
+            matches!(outcome, ProbeOutcome::Relayed { .. } | ProbeOutcome::StreamOnly { .. });
+        // A member that is not steady explains its lost pings itself. It keeps its mark only while it is suspected.
+        if has_lost_ping && !probe.node.extensions.is_unsteady() {
             self.prober.schedule.failures.note_lost_ping(self.config.probe_interval, now);
         }
         probe.cancel_timers(&mut self.timers);

@@ -25,6 +25,14 @@ fn findings(net: &Net, at: usize) -> Vec<Finding> {
     net.hosts[at].machine.health(net.now).findings
 }
 
+/// Cuts the link of a member for this time, and then lets it work for as long.
+fn flap(net: &mut Net, member: usize, time: Duration) {
+    net.lose(move |from, to, _| from == member || to == member);
+    net.run(time);
+    net.lose_nothing();
+    net.run(time);
+}
+
 #[test]
 fn a_crash_is_found_while_round_trips_exceed_the_probe_interval() {
     for (n, delay) in [(5, 600), (5, 1500), (20, 1000)] {
@@ -176,10 +184,7 @@ fn a_member_with_a_flapping_link_is_not_steady_until_five_minutes_after_its_repa
         net.hosts.iter().filter(is_marked).count()
     };
     for expected in [0, 0, 6, 6] {
-        net.lose(|from, to, _| from == 1 || to == 1);
-        net.run(secs(15));
-        net.lose_nothing();
-        net.run(secs(15));
+        flap(&mut net, 1, secs(15));
         assert_eq!(marks(&net), expected);
     }
     assert_eq!(net.hosts[0].machine.gauges(net.now).unsteady_members, 1);
@@ -189,9 +194,63 @@ fn a_member_with_a_flapping_link_is_not_steady_until_five_minutes_after_its_repa
     assert_eq!((marks(&net), count_events(&net, |it| matches!(it, Event::Updated(_)))), (0, 0));
 }
 
+/// The link has the period of two probes, so each node meets it in the same phase again and again.
+#[test]
+fn a_link_that_changes_each_second_marks_its_member_for_good_and_no_other() {
+    const N: usize = 10;
+    for phase in (0..1000).step_by(125) {
+        let mut net = running(N, phase);
+        let marked =
+            |net: &Net| Vec::from_iter((0..N).filter(|i| !net.hosts[*i].machine.own().is_steady()));
+        (0..3).for_each(|_| flap(&mut net, 1, secs(15)));
+        net.run(ms(phase));
+        for period in 0..300 {
+            flap(&mut net, 1, secs(1));
+            assert_eq!(marked(&net), [1], "phase {phase} ms, period {period}");
+        }
+    }
+}
+
+#[test]
+fn lost_pings_delay_a_suspicion_only_if_their_member_is_steady() {
+    for (outages, expected) in [(0, NodeState::Alive), (3, NodeState::Suspect)] {
+        let mut net = running(10, 1);
+        (0..outages).for_each(|_| flap(&mut net, 1, secs(15)));
+        let prober = (0..10).find(|i| net.hosts[*i].machine.prober.is_successor("n1")).unwrap();
+        net.lose(move |from, to, _| (from, to) == (prober, 1));
+        net.run(secs(30));
+        // The prober receives no suspicion of another member.
+        net.lose(move |_, to, kind| to == prober && kind == Kind::Packet(MessageKind::Suspect));
+        net.crash(1);
+        let failed = |net: &Net| net.hosts[prober].machine.stats().probes_failed;
+        let before = failed(&net);
+        net.until(secs(3), |net| failed(net) > before).unwrap();
+        assert_eq!(net.state(prober, 1), Some(expected), "{outages} outages");
+    }
+}
+
+#[test]
+fn members_that_are_not_steady_find_a_lost_host_as_soon_as_steady_ones() {
+    const N: usize = 5;
+    for has_packets in [true, false] {
+        let [steady, marked] = [0, 3].map(|outages| {
+            let mut net = running(N, 1);
+            (0..outages * N).for_each(|i| flap(&mut net, i % N, secs(12)));
+            net.lose(move |_, _, kind| !has_packets && kind != Kind::Stream);
+            net.run(secs(20));
+            assert!(net.hosts.iter().all(|host| host.machine.own().is_steady() == (outages == 0)));
+            net.crash(0);
+            let is_removed =
+                |net: &Net| (1..N).all(|i| net.state(i, 0).is_none_or(NodeState::is_gone));
+            net.until(secs(300), is_removed).unwrap()
+        });
+        assert!(marked < steady + secs(10), "packets: {has_packets}, {marked:?}, {steady:?}");
+    }
+}
+
 /// Three wrong suspicions would mark a member as not steady.
 #[test]
-fn steady_packet_loss_causes_hardly_any_suspicion_and_hides_no_lost_host() {
+fn constant_packet_loss_causes_hardly_any_suspicion_and_hides_no_lost_host() {
     const N: usize = 20;
     for seed in 0..3 {
         let mut net = running(N, seed);
