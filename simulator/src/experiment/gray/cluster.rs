@@ -39,6 +39,8 @@ pub(super) struct Figures {
     pub(super) members: f64,
     /// The seconds from the repair until all list the member as steady.
     pub(super) cleared: f64,
+    /// The healthy members that were marked as not steady.
+    pub(super) marked: f64,
 }
 
 /// The counters of a run.

@@ -69,12 +69,14 @@ impl Part {
             }
             Self::Steady => {
                 let sick = Sickness::ALL.map(Case::Sick);
+                let marked = |it: &Figures| it.marked;
                 vec![
                     Row::median("sick member: marked at all, median, s", &sick, seconds, 90.0),
                     row("sick member: marked at all, s", &sick, seconds, 300.0),
                     row("sick member: steady again during the fault", &sick, members, 0.0),
                     row("sick member: steady after the repair, s", &sick, |it| it.cleared, 330.0),
-                    row("healthy members marked", &Incident::ALL.map(Case::Healthy), members, 0.0),
+                    row("sick member: others marked", &sick, marked, 0.0),
+                    row("healthy members marked", &Incident::ALL.map(Case::Healthy), marked, 0.0),
                 ]
             }
             Self::Large => vec![

@@ -55,6 +55,7 @@ pub(super) fn sick_member(mut cluster: Cluster, sickness: Sickness) -> Figures {
     figures.cleared = cluster.seconds_until(|world| {
         Cluster::records(world, &others, sick).filter(|it| it.is_steady()).count() == others.len()
     });
+    figures.marked = cluster.world.watch.marked.iter().filter(|id| **id != sick).count() as f64;
     figures
 }
 
@@ -104,5 +105,5 @@ pub(super) fn healthy_members(mut cluster: Cluster, incident: Incident) -> Figur
     }
     world.network.heal();
     world.run_for(SECOND * 90);
-    Figures { members: world.watch.marked.len() as f64, ..Figures::default() }
+    Figures { marked: world.watch.marked.len() as f64, ..Figures::default() }
 }
