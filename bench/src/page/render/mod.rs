@@ -49,21 +49,25 @@ fn method(all: &AllResults) -> String {
 
 /// Names the commits and the machines of the results.
 fn origins(all: &AllResults) -> String {
-    let mut commits = BTreeMap::<_, BTreeSet<_>>::new();
-    for results in all.values() {
+    let mut hosts = BTreeMap::<_, (Vec<_>, BTreeSet<_>)>::new();
+    for (slice, results) in all {
         let Machine { processor, cores, kernel, commit, rustc, go } = &results.machine;
         // Both compilers print further words after their version.
         let rustc = rustc.split(' ').nth(1).unwrap_or_default();
         let go = go.split(' ').nth(2).unwrap_or_default().trim_start_matches("go");
         let host =
             format!("{cores} cores of {processor}, with Linux {kernel}, Rust {rustc} and Go {go}");
-        commits.entry(host).or_default().insert(commit.clone());
+        let (slices, commits) = hosts.entry(host).or_default();
+        slices.push(format!("`{slice}`"));
+        commits.insert(commit.clone());
     }
-    let sentence = |(host, commits): (String, BTreeSet<String>)| {
+    let has_one_host = hosts.len() == 1;
+    let sentence = |(host, (slices, commits)): (String, (Vec<String>, BTreeSet<String>))| {
+        let of = if has_one_host { String::new() } else { format!(" of {}", list(&slices)) };
         let noun = if commits.len() == 1 { "commit" } else { "commits" };
-        format!("The measurements used {noun} {} on {host}.", list(&Vec::from_iter(commits)))
+        format!("The measurements{of} used {noun} {} on {host}.", list(&Vec::from_iter(commits)))
     };
-    commits.into_iter().map(sentence).collect::<Vec<_>>().join(" ")
+    hosts.into_iter().map(sentence).collect::<Vec<_>>().join(" ")
 }
 
 /// Returns the heading of a slice, and the text before its table.

@@ -131,6 +131,14 @@ fn the_page_names_each_commit_once() {
 }
 
 #[test]
+fn the_page_names_the_slices_of_each_host() {
+    let mut all = made_up();
+    all.get_mut(&Slice::Idle).unwrap().machine.cores = 8;
+    assert_contains(&flowing(&all), "The measurements of `idle` used commit abc1234 on 8 cores");
+    assert_contains(&flowing(&all), "The measurements of `life-cycle`, `join`, ");
+}
+
+#[test]
 fn numbers_have_three_digits_and_a_unit() {
     assert_eq!(quantity(Unit::Seconds, 1.923e-6), "1.92 µs");
     assert_eq!(quantity(Unit::Seconds, 9.999), "10.0 s");
