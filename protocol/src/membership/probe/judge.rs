@@ -42,7 +42,8 @@ pub(super) enum Verdict {
 /// Returns the verdict, and the change of this node's health score.
 pub(super) fn judge(silence: &Silence) -> (Verdict, i32) {
     let caution = u32::from(silence.had_false_alarm);
-    // A flapping link can lose all packets of any number of probes in a row, and carry other answers in between.
+    // A flapping link can lose all packets of any number of probes in a row, and carry other answers in between. So no
+    // number of such probes is enough for a suspicion.
     let blames_own_link =
         silence.has_bad_link && !silence.has_contact && silence.silent_relays == silence.relays;
     let needed = match silence {
