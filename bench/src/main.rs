@@ -114,6 +114,9 @@ struct ClusterFlags {
     /// Simultaneous joins
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u16).range(1..))]
     in_flight: u16,
+    /// Milliseconds between the end of a join and the start of the next one, if the mass join would overload the host
+    #[arg(long, default_value_t = 0)]
+    join_pause_ms: u64,
     /// Bytes of the broadcast
     #[arg(long, default_value_t = 1024, value_parser = clap::value_parser!(u16).range(1..=1024))]
     broadcast_bytes: u16,
@@ -273,6 +276,7 @@ fn cluster(flags: &ClusterFlags) -> Result<(), String> {
         scenario: Scenario {
             parts,
             in_flight: flags.in_flight.into(),
+            join_pause_ms: flags.join_pause_ms,
             limit_s: flags.limit_s,
             settle_s: flags.settle_s,
             idle_s: flags.idle_s,

@@ -40,6 +40,23 @@ fn a_complete_scenario_is_measured_and_saved() {
 }
 
 #[test]
+fn each_join_is_followed_by_the_pause() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let json = dir.path().join("all.json");
+    let output = bench()
+        .args(["cluster", "--nodes", "4", "--runs", "1", "--only", "net", "--parts", "none"])
+        .args(["--in-flight", "1", "--join-pause-ms", "500", "--json"])
+        .arg(&json)
+        .output()
+        .expect("it starts");
+    assert!(output.status.success(), "{}", text(&output.stderr));
+    let report = std::fs::read_to_string(json).expect("the report");
+    let report: serde_json::Value = serde_json::from_str(&report).expect("JSON");
+    let join = &report["cases"][0]["runs"][0]["join"];
+    assert!(join["took_s"].as_f64().is_some_and(|seconds| seconds >= 1.5), "{join}");
+}
+
+#[test]
 fn a_missing_library_is_reported_and_the_others_are_measured() {
     let output = bench()
         .env("PATH", "/nonexistent")

@@ -41,6 +41,7 @@ type fleetCommand struct {
 	Encrypted bool
 	InFlight  int `json:"in_flight"`
 	LimitMs   int `json:"limit_ms"`
+	PauseMs   int `json:"pause_ms"`
 	Bytes     int
 	Boundary  int
 	QuietMs   int `json:"quiet_ms"`
@@ -145,7 +146,8 @@ func (f *fleet) execute(command fleetCommand) (fleetAnswer, error) {
 		for number := 1; number < len(f.slots); number++ {
 			numbers = append(numbers, number)
 		}
-		return f.join(numbers, command.InFlight, time.Now(), deadline)
+		pause := time.Duration(command.PauseMs) * time.Millisecond
+		return f.join(numbers, command.InFlight, pause, time.Now(), deadline)
 	case "broadcast":
 		return f.broadcast(command.Bytes, deadline)
 	case "split":
@@ -202,12 +204,13 @@ func (f *fleet) start(number int) error {
 	return nil
 }
 
-func (f *fleet) join(numbers []int, inFlight int, began, deadline time.Time) (fleetAnswer, error) {
+func (f *fleet) join(numbers []int, inFlight int, pause time.Duration, began, deadline time.Time) (fleetAnswer, error) {
 	seed := net.JoinHostPort("127.0.0.1", strconv.Itoa(f.slots[0].port))
 	done := make(chan int)
 	go func() {
 		done <- atOnce(numbers, inFlight, func(number int) error {
 			_, err := f.slots[number].node.Join([]string{seed})
+			time.Sleep(pause)
 			return err
 		})
 	}()
@@ -389,7 +392,7 @@ func (f *fleet) restart(inFlight int, limit time.Duration) (fleetAnswer, error) 
 			gone = append(gone, number)
 		}
 	}
-	return f.join(gone, inFlight, time.Now(), time.Now().Add(limit))
+	return f.join(gone, inFlight, 0, time.Now(), time.Now().Add(limit))
 }
 
 // atOnce calls a function with each number, with at most inFlight calls at the same time. It returns the

@@ -66,11 +66,11 @@ impl<I: Implementation> Fleet<I> {
                 self.first = first;
                 self.create(nodes, encrypted).await
             }
-            Command::Join { in_flight, limit_ms, seed, total } => {
+            Command::Join { in_flight, limit_ms, pause_ms, seed, total } => {
                 self.total = total;
                 let own = self.slots.first().map(|slot| slot.addr);
                 let all = (usize::from(seed.is_none() || seed == own)..self.slots.len()).collect();
-                self.join(all, seed, in_flight, limit(limit_ms)).await
+                self.join(all, seed, in_flight, limit(pause_ms), limit(limit_ms)).await
             }
             Command::Broadcast { bytes, limit_ms } => self.broadcast(bytes, limit(limit_ms)).await,
             Command::Kill { nodes, limit_ms } => self.kill(&nodes, limit(limit_ms)).await,
@@ -118,12 +118,20 @@ impl<I: Implementation> Fleet<I> {
         numbers: Vec<usize>,
         seed: Option<SocketAddr>,
         in_flight: usize,
+        pause: Duration,
         limit: Duration,
     ) -> Result<Answer, String> {
         let (began, deadline) = (Instant::now(), tokio::time::Instant::now() + limit);
         let seed = seed.or(self.slots.first().map(|slot| slot.addr));
         let seed = seed.ok_or("join: there are no nodes")?;
-        let each = move |node: Arc<I::Node>| async move { node.join(seed).await };
+        let each = move |node: Arc<I::Node>| async move {
+            let joined = node.join(seed).await;
+            // A sleep of zero would wait for the timer's next tick.
+            if !pause.is_zero() {
+                tokio::time::sleep(pause).await;
+            }
+            joined
+        };
         let joining = at_once(self.running(&numbers), in_flight.max(1), each);
         // Joins that are cancelled at the limit do not count as failed. `missing` shows their effect.
         let failed = tokio::time::timeout_at(deadline, joining).await.unwrap_or_default();
@@ -216,7 +224,7 @@ impl<I: Implementation> Fleet<I> {
             let node = self.start(*number, self.slots[*number].addr).await?;
             self.slots[*number].node = Some(node);
         }
-        self.join(gone, None, in_flight, limit).await
+        self.join(gone, None, in_flight, Duration::ZERO, limit).await
     }
 
     async fn heal(&self, quiet: Duration, limit: Duration) -> Answer {

@@ -36,6 +36,9 @@ pub enum Command {
         in_flight: usize,
         /// The limit.
         limit_ms: u64,
+        /// The time between the end of a join and the start of the next one.
+        #[serde(default)]
+        pause_ms: u64,
         /// The address of the seed, if it may run in another process.
         #[serde(default)]
         seed: Option<SocketAddr>,

@@ -330,6 +330,7 @@ mod tests {
         let scenario = Scenario {
             parts: Vec::new(),
             in_flight: 16,
+            join_pause_ms: 0,
             limit_s: 1,
             settle_s: 0,
             idle_s: 1,

@@ -51,6 +51,8 @@ pub struct Scenario {
     pub parts: Vec<Part>,
     /// The number of joins that run at the same time.
     pub in_flight: usize,
+    /// The milliseconds between the end of a join and the start of the next one, in the mass join.
+    pub join_pause_ms: u64,
     /// The seconds after which a part counts as not completed.
     pub limit_s: u64,
     /// The seconds between the mass join and the next part.
@@ -181,9 +183,9 @@ impl Scenario {
         self.ask(worker, Command::Create { nodes, encrypted, first: 0 })?;
         let created = worker.usage()?;
         show_part("join");
-        let in_flight = self.in_flight;
-        let answer =
-            self.ask(worker, Command::Join { in_flight, limit_ms, seed: None, total: None })?;
+        let (in_flight, pause_ms) = (self.in_flight, self.join_pause_ms);
+        let join = Command::Join { in_flight, limit_ms, pause_ms, seed: None, total: None };
+        let answer = self.ask(worker, join)?;
         let joined = worker.usage()?;
         run.false_deaths = answer.false_deaths;
         run.join = Some(step(&answer));

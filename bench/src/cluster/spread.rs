@@ -44,6 +44,7 @@ impl Scenario {
         let created = total(&workers)?;
         let join = Command::Join {
             in_flight: (self.in_flight / self.processes).max(1),
+            pause_ms: self.join_pause_ms,
             limit_ms: self.limit_s * 1000,
             seed,
             total: Some(nodes),

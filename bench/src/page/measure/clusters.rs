@@ -72,6 +72,7 @@ fn scenario(settings: &Settings, parts: &[Part]) -> Scenario {
     Scenario {
         parts: parts.to_vec(),
         in_flight: 16,
+        join_pause_ms: 0,
         limit_s: settings.limit_s,
         settle_s: settings.settle_s,
         idle_s: settings.first_window_s,
