@@ -4,6 +4,7 @@ use std::fmt;
 use std::io::{self, IoSliceMut};
 use std::net::SocketAddr;
 use std::pin::Pin;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 use std::task::{Context, Poll, ready};
 
@@ -20,6 +21,15 @@ const LONG_HEADER: u8 = 0x80;
 /// The "fixed bit", which every QUIC packet has, since greasing (RFC 9287) is off.
 const FIXED_BIT: u8 = 0x40;
 const QUIC_VERSION_1: [u8; 4] = [0, 0, 0, 1];
+/// A datagram of this size counts as full. Every path of QUIC carries it.
+const FULL_DATAGRAM_BYTES: usize = 1200;
+/// The surplus of full datagrams from which connections send batches.
+///
+/// quinn keeps a buffer of 14 kB for each connection that has once sent a batch. A push/pull of a few datagrams gains
+/// nothing from that buffer.
+const BATCHES_FROM_SURPLUS: usize = 32;
+/// The limit of the surplus, so that batches end some minutes after a large transfer.
+const MAX_SURPLUS: usize = 256;
 
 /// A UDP socket that can be closed while it is shared.
 ///
@@ -30,6 +40,8 @@ pub(crate) struct Socket {
     /// The features that the system supports on this socket. Segmentation offload is disabled at its first error.
     state: UdpSocketState,
     local: SocketAddr,
+    /// How many more full datagrams than short ones were sent recently.
+    surplus: AtomicUsize,
     counters: Arc<Counters>,
 }
 
@@ -42,6 +54,7 @@ impl Socket {
             local: socket.local_addr()?,
             udp: RwLock::new(Some(Arc::new(socket))),
             state,
+            surplus: AtomicUsize::new(0),
             counters,
         })
     }
@@ -76,6 +89,20 @@ impl Socket {
             }
         }
         Ok(())
+    }
+
+    fn count_sent(&self, transmit: &Transmit<'_>) {
+        let len = transmit.contents.len();
+        let segment = transmit.segment_size.unwrap_or(len).max(1);
+        let datagrams = len.div_ceil(segment);
+        self.counters.udp_bytes_sent.add(len);
+        self.counters.udp_datagrams_sent.add(datagrams);
+        // Concurrent senders can lose an update, which only moves the start or the end of the batches.
+        let surplus = match self.surplus.load(Ordering::Relaxed) {
+            surplus if segment >= FULL_DATAGRAM_BYTES => (surplus + datagrams).min(MAX_SURPLUS),
+            surplus => surplus.saturating_sub(datagrams),
+        };
+        self.surplus.store(surplus, Ordering::Relaxed);
     }
 
     fn count_received(&self, bufs: &[IoSliceMut<'_>], metas: &[RecvMeta]) {
@@ -145,10 +172,7 @@ impl AsyncUdpSocket for Socket {
         let udp = self.udp();
         let Some(udp) = &*udp else { return Ok(()) };
         udp.try_io(Interest::WRITABLE, || self.send(udp, transmit))?;
-        let len = transmit.contents.len();
-        self.counters.udp_bytes_sent.add(len);
-        let segment = transmit.segment_size.unwrap_or(len).max(1);
-        self.counters.udp_datagrams_sent.add(len.div_ceil(segment));
+        self.count_sent(transmit);
         Ok(())
     }
 
@@ -175,7 +199,8 @@ impl AsyncUdpSocket for Socket {
     }
 
     fn max_transmit_segments(&self) -> usize {
-        self.state.max_gso_segments()
+        let sends_batches = self.surplus.load(Ordering::Relaxed) >= BATCHES_FROM_SURPLUS;
+        if sends_batches { self.state.max_gso_segments() } else { 1 }
     }
 
     fn max_receive_segments(&self) -> usize {
@@ -263,6 +288,7 @@ mod tests {
             segment_size: Some(1),
             src_ip: None,
         };
+        socket.surplus.store(MAX_SURPLUS, Ordering::Relaxed);
         let mut poller = Arc::clone(&socket).create_io_poller();
         std::future::poll_fn(|cx| poller.as_mut().poll_writable(cx)).await.unwrap();
         socket.try_send(&transmit).unwrap();
@@ -270,6 +296,32 @@ mod tests {
         for _ in 0..SEGMENTS {
             assert_eq!(receiver.recv(&mut [0; 9]).unwrap(), 1);
         }
+    }
+
+    #[tokio::test]
+    async fn connections_send_batches_only_during_a_large_transfer() {
+        let udp = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+        let socket = Socket::new(udp, Arc::default()).unwrap();
+        let segments_after = |datagrams: usize, bytes: usize| {
+            let transmit = Transmit {
+                destination: socket.local,
+                ecn: None,
+                contents: &vec![7; bytes],
+                segment_size: None,
+                src_ip: None,
+            };
+            (0..datagrams).for_each(|_| socket.count_sent(&transmit));
+            socket.max_transmit_segments()
+        };
+        // An idle node alternates push/pulls and probes.
+        for _ in 0..100 {
+            assert_eq!(segments_after(10, 1452), 1);
+            assert_eq!(segments_after(30, 60), 1);
+        }
+        let batch = socket.state.max_gso_segments();
+        assert_eq!(segments_after(10_000, 1452), batch);
+        assert_eq!(segments_after(100, 60), batch, "acknowledgements do not end the batches");
+        assert_eq!(segments_after(200, 60), 1);
     }
 
     #[test]
