@@ -2,9 +2,9 @@
 
 use std::time::Instant;
 
-use super::ring::nearest;
+use super::ring::{distance_from, nearest};
 use super::{Selector, is_in};
-use crate::membership::table::digest::ViewDigest;
+use crate::membership::table::digest::{RING_KEY, ViewDigest};
 use crate::membership::table::members::Record;
 use crate::node::{NodeId, NodeState};
 use crate::wire::WireFormat;
@@ -12,7 +12,7 @@ use crate::wire::WireFormat;
 /// The number of members after this one, in the order of names, that are in each round of broadcasts.
 pub(crate) const SUCCESSORS: usize = 2;
 
-/// The next two live members in the order of names.
+/// The next two live members on the ring of broadcasts.
 #[derive(Debug)]
 pub(super) struct Successors {
     view: ViewDigest,
@@ -45,9 +45,9 @@ impl Selector<'_> {
         let Self { id, zone, config, .. } = *self;
         let reads =
             |record: &Record| config.wire_format == WireFormat::Native || record.reads_native();
-        let successors = match self.has_mesh() {
-            true => self.next_partners(SUCCESSORS),
-            false => self.successors(),
+        let successors = match self.is_stable() {
+            true => self.successors(),
+            false => self.next_partners(SUCCESSORS),
         };
         let mut chosen = self.positions(&successors);
         chosen.retain(|at| reads(self.members.at(*at)));
@@ -69,8 +69,8 @@ impl Selector<'_> {
         chosen
     }
 
-    /// Returns the next two live members in the order of names. After the last name, the order continues with the
-    /// first.
+    /// Returns the next two live members in the order of names, or on the first ring of a mesh. The partners lag behind
+    /// the member table, so they would omit a new member.
     ///
     /// The search reads the whole member table. While members change, it runs at most once per gossip interval.
     fn successors(&mut self) -> Vec<NodeId> {
@@ -83,8 +83,12 @@ impl Selector<'_> {
             }
         }
         let others = self.live_beside(self.id, self.zone).map(|record| &record.id);
-        let distances = others.map(|id| ((id.as_str() < self.id.as_str(), id.as_str()), id));
-        let names = nearest(distances, SUCCESSORS);
+        let on_ring = distance_from(self.id, RING_KEY);
+        let by_name = |id| ((NodeId::as_str(id) < self.id.as_str(), NodeId::as_str(id)), id);
+        let names = match self.has_mesh() {
+            true => nearest(others.map(|id| (on_ring(id), id)), SUCCESSORS),
+            false => nearest(others.map(by_name), SUCCESSORS),
+        };
         self.topology.successors =
             Some(Successors { view, found_at: self.now, names: names.clone() });
         names

@@ -257,6 +257,28 @@ fn a_dead_partner_is_replaced() {
 }
 
 #[test]
+fn broadcasts_go_to_a_new_member_before_it_becomes_a_partner() {
+    const N: usize = 40;
+    let now = Instant::now();
+    let joined_at = now + secs(61);
+    let joiner = Node::new(id(N), addr(N), Bytes::new(), Versions::default());
+    let mut predecessors = 0;
+    for i in 0..N {
+        let mut machine = member_of(i, N, now);
+        partners_of(&mut machine, now);
+        machine.select(now + secs(60)).broadcast();
+        machine.alive(&Alive::of(&joiner, 1), &[], joined_at);
+        let chosen = machine.select(joined_at).broadcast();
+        let is_chosen = chosen.iter().any(|at| machine.members.at(*at).id == id(N));
+        if machine.select(joined_at + secs(3)).next_partners(2).contains(&id(N)) {
+            assert!(is_chosen, "n{i} omits its new successor");
+            predecessors += 1;
+        }
+    }
+    assert_eq!(predecessors, 2);
+}
+
+#[test]
 fn a_crashed_partner_is_detected_and_replaced() {
     const N: usize = 30;
     let mut net = settled(N, 4);

@@ -12,7 +12,7 @@
 //! After the round, gossip ticks and pings repeat a broadcast in the space that membership updates leave. This ends at
 //! the transmission limit, or after [`REPEATED_INTERVALS`].
 //!
-//! With a mesh, the receivers are partners: the next two on the first ring, and `gossip_nodes` others in turn.
+//! With a mesh, the receivers are the next two live members on the first ring, and `gossip_nodes` partners in turn.
 //!
 //! In Go's format, members do not forward broadcasts, so a round sends them to every member.
 //!
