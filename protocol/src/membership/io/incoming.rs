@@ -218,6 +218,7 @@ impl Membership {
         };
         received.old_leave.take_if(|old_leave| is_sender(old_leave));
         self.alive(alive, extensions, now);
+        self.forward_seed_record(alive, now);
     }
 
     /// Reports a user message, unless too many are waiting.

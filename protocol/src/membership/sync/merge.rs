@@ -1,6 +1,7 @@
 //! Merges received states into the member table, slice by slice. Probes are answered in between.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -43,8 +44,8 @@ pub(crate) struct Merge {
     records: VecDeque<RemoteRecord>,
     user_state: Bytes,
     total: usize,
-    /// Whether this node joins without members. The cluster has the seed's records then, so they are not forwarded.
-    /// Delta sync repairs the exceptions.
+    /// Whether this node joins without members. The cluster has most of the seed's records then, so this node
+    /// forwards only those that it also [receives by gossip](Membership::forward_seed_record).
     is_quiet: bool,
     _held: Held,
 }
@@ -116,6 +117,9 @@ impl Membership {
             self.merge_record(&record, now);
             if is_quiet {
                 self.gossip.remove_update(&node.id);
+                if let Some(record) = self.members.get_mut(&node.id) {
+                    record.is_unforwarded = true;
+                }
             }
             self.local.end_catch_up();
         }
@@ -130,6 +134,18 @@ impl Membership {
         match self.sync.merges.is_empty() {
             true => self.ask_for_view(),
             false => self.sync.merge_due = Some(now),
+        }
+    }
+
+    /// Forwards a record from the seed's table when its announcement arrives by gossip. Gossip shows that the record is
+    /// new, so other members may lack it.
+    pub(crate) fn forward_seed_record(&mut self, alive: &Alive<'_>, now: Instant) {
+        let Some(record) = self.members.get_mut(alive.node) else { return };
+        let is_current =
+            record.state() == NodeState::Alive && record.incarnation() == alive.incarnation;
+        if is_current && std::mem::take(&mut record.is_unforwarded) {
+            let node = Arc::clone(&record.node);
+            self.queue_announcement(node, alive.incarnation, now);
         }
     }
 

@@ -52,6 +52,8 @@ pub(crate) struct Record {
     pub(crate) tenancy: Tenancy,
     /// Whether the member has returned from a death while another member had its address. See `admission`.
     pub(crate) shares_address: bool,
+    /// Whether the record is from the table of a seed, and this node has not forwarded it.
+    pub(crate) is_unforwarded: bool,
     /// Whether the application has ended the reconnects to this dead member.
     is_abandoned: bool,
     /// When the last packet came from the member's address.
@@ -77,6 +79,7 @@ impl Record {
             extension_requests: 0,
             tenancy: Tenancy::Unchecked,
             shares_address: false,
+            is_unforwarded: false,
             is_abandoned: false,
             received_at: None,
             rtt: None,

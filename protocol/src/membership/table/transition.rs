@@ -225,6 +225,7 @@ impl Membership {
         // Another process may run at the address now, and it may not read the native format.
         record.native &= was.is_live() && canonical(alive.addr) == record.node.addr;
         record.death = None;
+        record.is_unforwarded = false;
         let is_same_process = announced.as_ref().is_some_and(|node| {
             node.addr == record.node.addr && node.run_id() == record.node.run_id()
         });

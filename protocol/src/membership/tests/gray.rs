@@ -177,6 +177,21 @@ fn a_joiner_does_not_gossip_the_table_of_its_seed() {
 }
 
 #[test]
+fn nodes_that_join_together_learn_of_each_other_by_gossip() {
+    const N: usize = 50;
+    for seed in 0..5 {
+        let mut net = Net::separate(N, Config::lan(), seed);
+        for joiner in 1..N {
+            net.call(joiner, |machine, _| machine.join(peer(0)));
+        }
+        let is_complete = |net: &Net| net.hosts.iter().all(|host| host.machine.live_members() == N);
+        net.until(secs(5), is_complete).unwrap();
+        let syncs: u64 = net.hosts.iter().map(|host| host.machine.stats().syncs).sum();
+        assert_eq!(syncs, 0, "seed {seed}, after {:?}", net.elapsed());
+    }
+}
+
+#[test]
 fn a_member_with_a_flapping_link_is_not_steady_until_five_minutes_after_its_repair() {
     let mut net = running(6, 1);
     let marks = |net: &Net| {
