@@ -16,6 +16,9 @@ use crate::wire::stream::{Held, RemoteRecord, RemoteState};
 
 /// Records that are merged before other work continues.
 const SLICE_RECORDS: usize = 256;
+/// The largest cluster in which a joiner forwards records of its seed. In a larger mass join, the packets of gossip are
+/// full, and delta sync completes the tables at a lower cost.
+const FORWARDS_UP_TO_MEMBERS: usize = 128;
 
 /// The origin of a state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -140,6 +143,9 @@ impl Membership {
     /// Forwards a record from the seed's table when its announcement arrives by gossip. Gossip shows that the record is
     /// new, so other members may lack it.
     pub(crate) fn forward_seed_record(&mut self, alive: &Alive<'_>, now: Instant) {
+        if self.members.live() > FORWARDS_UP_TO_MEMBERS {
+            return;
+        }
         let Some(record) = self.members.get_mut(alive.node) else { return };
         let is_current =
             record.state() == NodeState::Alive && record.incarnation() == alive.incarnation;

@@ -177,6 +177,21 @@ fn a_joiner_does_not_gossip_the_table_of_its_seed() {
 }
 
 #[test]
+fn a_joiner_forwards_a_gossiped_record_of_its_seed_only_in_a_small_cluster() {
+    for (n, queued) in [(30, 2), (130, 1)] {
+        let mut net = running(n, 1);
+        net.add_hosts(1);
+        net.call(n, |machine, _| machine.join(peer(0)));
+        net.until(secs(1), |net| net.hosts[n].machine.live_members() == n + 1).unwrap();
+        let joiner = &mut net.hosts[n].machine;
+        let record = joiner.members.get("n1").unwrap();
+        let (node, incarnation) = (record.node.clone(), record.incarnation());
+        joiner.forward_seed_record(&Alive::of(&node, incarnation), net.now);
+        assert_eq!(joiner.queued_broadcasts().0, queued, "{n} members");
+    }
+}
+
+#[test]
 fn nodes_that_join_together_learn_of_each_other_by_gossip() {
     const N: usize = 50;
     for seed in 0..5 {
