@@ -28,7 +28,7 @@ const FULL_DATAGRAM_BYTES: usize = 1200;
 /// quinn keeps a buffer of 14 kB for each connection that has once sent a batch. A push/pull of a few datagrams gains
 /// nothing from that buffer.
 const BATCHES_FROM_SURPLUS: usize = 32;
-/// The limit of the surplus, so that batches end some minutes after a large transfer.
+/// The limit of the surplus, so that the batches of an idle node end about a minute after a large transfer.
 const MAX_SURPLUS: usize = 256;
 
 /// A UDP socket that can be closed while it is shared.

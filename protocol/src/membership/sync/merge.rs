@@ -48,7 +48,7 @@ pub(crate) struct Merge {
     user_state: Bytes,
     total: usize,
     /// Whether this node joins without members. The cluster has most of the seed's records then, so this node
-    /// forwards only those that it also [receives by gossip](Membership::forward_seed_record).
+    /// forwards at most those that it also [receives by gossip](Membership::forward_seed_record).
     is_quiet: bool,
     _held: Held,
 }
@@ -141,7 +141,7 @@ impl Membership {
     }
 
     /// Forwards a record from the seed's table when its announcement arrives by gossip. Gossip shows that the record is
-    /// new, so other members may lack it.
+    /// new, so other members may lack it. Does nothing above [`FORWARDS_UP_TO_MEMBERS`].
     pub(crate) fn forward_seed_record(&mut self, alive: &Alive<'_>, now: Instant) {
         if self.members.live() > FORWARDS_UP_TO_MEMBERS {
             return;
