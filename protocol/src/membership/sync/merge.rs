@@ -18,7 +18,7 @@ use crate::wire::stream::{Held, RemoteRecord, RemoteState};
 const SLICE_RECORDS: usize = 256;
 /// The largest cluster in which a joiner forwards records of its seed. In a larger mass join, the packets of gossip are
 /// full, and delta sync completes the tables at a lower cost.
-const FORWARDS_UP_TO_MEMBERS: usize = 128;
+const FORWARDS_UP_TO_MEMBERS: usize = 64;
 
 /// The origin of a state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -178,7 +178,7 @@ fn a_joiner_does_not_gossip_the_table_of_its_seed() {
 
 #[test]
 fn a_joiner_forwards_a_gossiped_record_of_its_seed_only_in_a_small_cluster() {
-    for (n, queued) in [(30, 2), (130, 1)] {
+    for (n, queued) in [(30, 2), (70, 1)] {
         let mut net = running(n, 1);
         net.add_hosts(1);
         net.call(n, |machine, _| machine.join(peer(0)));
