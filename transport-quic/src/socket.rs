@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 use std::task::{Context, Poll, ready};
 
-use quinn::udp::{RecvMeta, Transmit, UdpSocketState};
+use quinn::udp::{BATCH_SIZE, RecvMeta, Transmit, UdpSocketState};
 use quinn::{AsyncUdpSocket, ConnectionId, ConnectionIdGenerator, UdpPoller};
 use quinn_proto::{HashedConnectionIdGenerator, InvalidCid};
 use tokio::io::Interest;
@@ -89,6 +89,25 @@ impl Socket {
             }
         }
         Ok(())
+    }
+
+    /// Receives the waiting datagrams, and returns how many buffers they fill. Returns `None` if the call failed.
+    ///
+    /// Linux leaves a buffer unused only if the socket is empty. The socket then counts as not readable, which saves a call that
+    /// would find nothing.
+    fn receive(
+        &self,
+        udp: &UdpSocket,
+        bufs: &mut [IoSliceMut<'_>],
+        meta: &mut [RecvMeta],
+    ) -> Option<usize> {
+        let mut filled = None;
+        let _: io::Result<()> = udp.try_io(Interest::READABLE, || {
+            let count = *filled.insert(self.state.recv(udp.into(), bufs, meta)?);
+            let is_empty = cfg!(target_os = "linux") && count < bufs.len().min(BATCH_SIZE);
+            if is_empty { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(()) }
+        });
+        filled
     }
 
     fn count_sent(&self, transmit: &Transmit<'_>) {
@@ -186,8 +205,7 @@ impl AsyncUdpSocket for Socket {
         let Some(udp) = &*udp else { return Poll::Pending };
         loop {
             ready!(udp.poll_recv_ready(cx))?;
-            let receive = || self.state.recv((&**udp).into(), bufs, meta);
-            if let Ok(count) = udp.try_io(Interest::READABLE, receive) {
+            if let Some(count) = self.receive(udp, bufs, meta) {
                 self.count_received(bufs, &meta[..count]);
                 return Poll::Ready(Ok(count));
             }
@@ -295,6 +313,27 @@ mod tests {
         assert_eq!(socket.max_transmit_segments(), 1);
         for _ in 0..SEGMENTS {
             assert_eq!(receiver.recv(&mut [0; 9]).unwrap(), 1);
+        }
+    }
+
+    #[tokio::test]
+    async fn no_datagram_stays_behind_after_a_full_or_a_short_batch() {
+        let bind = || std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+        let (sender, socket) = (bind(), Socket::new(bind(), Arc::default()).unwrap());
+        let mut buffers = [[0; 16]; 4];
+        let mut bufs = buffers.each_mut().map(|buffer| IoSliceMut::new(buffer));
+        let mut meta = [RecvMeta::default(); 4];
+        for datagrams in [1, 4, 9, 3, 8, 1] {
+            for _ in 0..datagrams {
+                sender.send_to(b"x", socket.local).unwrap();
+            }
+            let mut received = 0;
+            while received < datagrams {
+                let batch = std::future::poll_fn(|cx| socket.poll_recv(cx, &mut bufs, &mut meta));
+                let batch = tokio::time::timeout(std::time::Duration::from_secs(30), batch);
+                received += batch.await.expect("a waiting datagram").unwrap();
+            }
+            assert_eq!(received, datagrams);
         }
     }
 
