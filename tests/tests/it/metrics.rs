@@ -88,7 +88,7 @@ impl Reader {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_writes_exactly_the_metrics_of_the_catalogue() {
     let (_a, metrics, _b) = two().await;
     let found = || {
@@ -110,7 +110,7 @@ async fn a_node_writes_exactly_the_metrics_of_the_catalogue() {
     assert_eq!(found(), catalogue);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn metrics_follow_the_state_of_the_cluster() {
     let cluster = Cluster::new(Setup::Memory);
     let key = SecretKey::generate(KeySize::Bits128).unwrap();
@@ -124,12 +124,12 @@ async fn metrics_follow_the_state_of_the_cluster() {
     let is =
         |name: &str, labels: &[(&str, &str)], wanted: f64| metrics.value(name, labels) == wanted;
     until("two are alive", || is("memberlist.members", &[("state", "alive")], 2.0)).await;
-    until("the push/pull is counted", || {
+    until("the push/pull and the exchange of the key history are counted", || {
         is("memberlist.push_pulls.served", &[], 1.0)
-            && is("memberlist.streams", &[("role", "served")], 1.0)
+            && is("memberlist.streams", &[("role", "served")], 2.0)
     })
     .await;
-    until("the stream is closed", || is("memberlist.streams.open", &[("role", "served")], 0.0))
+    until("the streams are closed", || is("memberlist.streams.open", &[("role", "served")], 0.0))
         .await;
     assert!(metrics.value("memberlist.stream.bytes", &[("direction", "received")]) > 100.0);
     let fingerprint = key.fingerprint().to_string();
@@ -158,7 +158,7 @@ async fn metrics_follow_the_state_of_the_cluster() {
     a.shutdown().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn histograms_are_recorded_at_once() {
     let cluster = Cluster::new(Setup::Memory);
     let key = SecretKey::generate(KeySize::Bits128).unwrap();
@@ -199,7 +199,7 @@ async fn histograms_are_recorded_at_once() {
     assert_eq!(nodes[0].local_member().unwrap().state, NodeState::Alive);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_number_of_series_for_keys_is_limited() {
     let cluster = Cluster::new(Setup::Memory);
     let key = SecretKey::generate(KeySize::Bits128).unwrap();
@@ -221,7 +221,7 @@ async fn the_number_of_series_for_keys_is_limited() {
     assert_eq!(metrics.value("memberlist.key.opened", &[("key", "other")]), 0.0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn gauges_of_a_stopped_node_are_zero() {
     let (a, metrics, _b) = two().await;
     a.shutdown().await;
