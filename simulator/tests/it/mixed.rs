@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use memberlist_protocol::{Config, DropReason, Event, NodeState, WireFormat};
+use memberlist_protocol::{Config, DropReason, Event, NodeState, StateBatch, WireFormat};
 use memberlist_simulator::network::{LinkModel, Network, ProcessId};
 use memberlist_simulator::{Process, Time, Watch, World};
 
@@ -34,7 +34,14 @@ fn speaking(format: WireFormat) -> Config {
 }
 
 fn cluster(formats: &[WireFormat]) -> World<Alarms> {
-    let network = Network::new(LinkModel::perfect(MS));
+    cluster_on(Network::new(LinkModel::perfect(MS)), formats)
+}
+
+fn connected_cluster(formats: &[WireFormat]) -> World<Alarms> {
+    cluster_on(Network::new(LinkModel::perfect(MS)).with_connections(), formats)
+}
+
+fn cluster_on(network: Network, formats: &[WireFormat]) -> World<Alarms> {
     let mut world = World::new(5, network, Alarms::default());
     for (id, format) in formats.iter().enumerate() {
         world.add(speaking(*format));
@@ -179,6 +186,35 @@ fn updates_pass_between_the_formats() {
         }
     }
     assert_quiet(&world);
+}
+
+/// Only a ping or an ack shows a member's format, and all partners of a node may use Go's.
+#[test]
+fn member_state_passes_between_two_mixed_nodes_that_are_not_partners() {
+    const MEMBERS: u32 = 40;
+    let owner = MEMBERS - 1;
+    for reader in 35..owner {
+        let mut formats = [WireFormat::Hashicorp; MEMBERS as usize];
+        formats[owner as usize] = WireFormat::Mixed;
+        formats[reader as usize] = WireFormat::Mixed;
+        let mut world = connected_cluster(&formats);
+        world.update_state(owner, &StateBatch::new().set("key", "value"));
+        // Each member is probed within two rounds.
+        world.run_for(2 * MEMBERS * SECOND);
+        let copy = world.machine(reader).unwrap().member_state(&format!("n{owner}"));
+        assert_eq!(copy.get_str("key"), Some("value"), "n{reader}");
+    }
+}
+
+#[test]
+fn mixed_nodes_without_go_nodes_probe_only_their_partners() {
+    const MEMBERS: u64 = 100;
+    let mut world = connected_cluster(&[WireFormat::Mixed; MEMBERS as usize]);
+    world.run_for(120 * SECOND);
+    let before = world.network.handshakes();
+    world.run_for(60 * SECOND);
+    let handshakes = world.network.handshakes() - before;
+    assert!(handshakes < MEMBERS, "{handshakes} handshakes in a minute");
 }
 
 /// They do not form a cluster, and each counts the packets in the other format.

@@ -16,7 +16,8 @@
 //!
 //! While members join, the tables differ. So a node also treats members as partners that have recently sent packets to
 //! it. From time to time, a packet goes to a random other member. If no other member has the same view for a while, the
-//! node probes all members in turn. This finds dead members whose death the node has missed.
+//! node probes all members in turn. This finds dead members whose death the node has missed. A node also probes all
+//! members while some of them use Go's format.
 //!
 //! Delta syncs, and one in ten periodic push/pulls, can still open a connection to any member.
 
@@ -33,6 +34,7 @@ use crate::membership::table::digest::{self, ViewDigest};
 use crate::membership::table::members::Record;
 use crate::membership::table::zones::ZoneId;
 use crate::node::NodeId;
+use crate::wire::WireFormat;
 
 /// The hash key of the second ring.
 pub(super) const SECOND_RING_KEY: (u64, u64) = key(*b"ring2");
@@ -178,7 +180,7 @@ impl Selector<'_> {
             return None;
         }
         self.compute_partners();
-        if self.may_have_missed_deaths() {
+        if self.may_have_missed_deaths() || self.has_unknown_formats() {
             return None;
         }
         self.topology.mesh.probes = self.topology.mesh.probes.wrapping_add(1);
@@ -231,6 +233,17 @@ impl Selector<'_> {
         let factor = if has_changed { UNCONFIRMED_WHILE_CHANGING } else { 1 };
         let has_lasted = self.unconfirmed_since.is_some_and(|at| at + within * factor <= self.now);
         self.topology.mesh.computed.is_some() && (has_lasted || !self.uses_delta_sync)
+    }
+
+    /// Returns whether a node in the mixed format lists a live member that may use Go's format.
+    ///
+    /// Only a ping or an ack shows the format. If all partners use Go's, the node would find no other native member.
+    fn has_unknown_formats(&self) -> bool {
+        let is_unknown =
+            |record: &Record| record.state().is_live() && record.node.extensions.is_empty();
+        self.config.wire_format == WireFormat::Mixed
+            && self.topology.mesh.computed.is_some()
+            && self.members.iter().any(is_unknown)
     }
 
     /// Returns the next live members after this node on the first ring.
