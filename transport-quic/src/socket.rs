@@ -93,8 +93,9 @@ impl Socket {
 
     /// Receives the waiting datagrams, and returns how many buffers they fill. Returns `None` if the call failed.
     ///
-    /// Linux leaves a buffer unused only if the socket is empty. The socket then counts as not readable, which saves a call that
-    /// would find nothing.
+    /// Linux leaves a buffer unused if the socket is empty, or if an error interrupts the call. This socket is not connected and
+    /// does not set `IP_RECVERR`, so the network causes no errors. After such a batch, the socket counts as not readable, which
+    /// saves a call that would find nothing.
     fn receive(
         &self,
         udp: &UdpSocket,
@@ -105,6 +106,7 @@ impl Socket {
         let _: io::Result<()> = udp.try_io(Interest::READABLE, || {
             let count = *filled.insert(self.state.recv(udp.into(), bufs, meta)?);
             let is_empty = cfg!(target_os = "linux") && count < bufs.len().min(BATCH_SIZE);
+            // This error clears the readiness in tokio. It does not reach the caller.
             if is_empty { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(()) }
         });
         filled
