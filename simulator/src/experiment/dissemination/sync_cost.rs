@@ -55,31 +55,31 @@ fn address(i: usize) -> SocketAddr {
     SocketAddr::from(([10, a, b, c], 7946))
 }
 
-/// Creates a member whose table has these nodes at these incarnations.
-fn machine(own: &Arc<Node>, known: &[(Arc<Node>, u32)], seed: u64, now: Instant) -> Membership {
+fn machine(own: &Node, seed: u64, now: Instant) -> Membership {
     let mut config = Config::lan();
     config.compression = false;
     config.probe_interval = Duration::ZERO;
     let (name, addr, meta) = (own.id.clone(), own.addr, own.meta.clone());
-    let machine = Membership::new(config, name, addr, meta, seed, now, Box::new(()));
-    let mut machine = match machine {
+    match Membership::new(config, name, addr, meta, seed, now, Box::new(())) {
         Ok(machine) => machine,
         Err(error) => unreachable!("the settings are valid: {error}"),
-    };
-    machine.testing_adopt_at(known, now);
-    machine.testing_clear();
-    machine
+    }
 }
 
 /// Creates the two members, and returns them with the size of their differences. Of five differences, one is a member
 /// that only the first side has, and one is a member that only the second side has. The other three are newer records
 /// at one side.
 fn views(case: &Case, seed: u64, now: Instant) -> ([Membership; 2], u64) {
-    let nodes: Vec<Arc<Node>> = (0..case.members).map(|i| node(i, case.meta_bytes)).collect();
+    let mut nodes: Vec<Arc<Node>> = (0..case.members).map(|i| node(i, case.meta_bytes)).collect();
+    let mut machines = [0, 1].map(|i| machine(&nodes[i], seed + i as u64, now));
+    // Without these records, the two members would also ask each other for their extensions.
+    for (node, machine) in nodes.iter_mut().zip(&machines) {
+        *node = machine.own().node;
+    }
     let (mut first, mut second, mut records) = (Vec::new(), Vec::new(), 0);
     let every = (case.members - 2) / case.differences;
     for (i, node) in nodes.iter().enumerate() {
-        let nth = (i >= 2 && (i - 2) % every == 0).then_some((i - 2) / every);
+        let nth = i.checked_sub(2).filter(|at| at % every == 0).map(|at| at / every);
         let differs = nth.filter(|nth| *nth < case.differences);
         let (mut in_first, mut in_second) = (Some(1), Some(1));
         match differs.map(|nth| nth % 5) {
@@ -98,9 +98,11 @@ fn views(case: &Case, seed: u64, now: Instant) -> ([Membership; 2], u64) {
         first.extend(in_first.map(|incarnation| (Arc::clone(node), incarnation)));
         second.extend(in_second.map(|incarnation| (Arc::clone(node), incarnation)));
     }
-    let one = machine(&nodes[0], &first, seed, now);
-    let other = machine(&nodes[1], &second, seed + 1, now);
-    ([one, other], records)
+    for (machine, known) in machines.iter_mut().zip([first, second]) {
+        machine.testing_adopt_at(&known, now);
+        machine.testing_clear();
+    }
+    (machines, records)
 }
 
 /// Carries packets and streams between the two members, until neither sends anything.
@@ -236,4 +238,16 @@ pub(super) fn run(effort: &mut Effort<'_>) -> Report {
     );
     let runs = (finished.len(), cases.len());
     Report { tables: vec![table], gates, results: results.into(), runs, ..Report::default() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_cost_has_only_the_two_requests_of_a_sync_and_their_answers() {
+        let case = Case { members: 100, differences: 5, meta_bytes: META_BYTES };
+        let cost = measure(&case, 1).unwrap();
+        assert_eq!((cost.syncs, cost.packets, cost.streams), (1, 4, 0));
+    }
 }
