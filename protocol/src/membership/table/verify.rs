@@ -5,7 +5,8 @@
 //!
 //! - The pings run within the suspicion timeout. Neither a late confirmation nor a late timer shortens them.
 //! - A reported death starts a suspicion, or shortens the running one to half of the minimum timeout.
-//! - One more ping goes over a stream, since a firewall may block packets alone.
+//! - One more ping goes over a stream, since a firewall may block packets alone. If too many streams are running, the
+//!   packets decide, unless another suspect answers over its stream.
 //! - The pings continue for the member's last round trip, and until another member has answered a later request, so that
 //!   they fit a slow network. They start again if this node was isolated while they ran (see `isolation`).
 //!
@@ -33,6 +34,15 @@ const MAX_ACKS: u32 = 60;
 /// The maximum number of running pings over streams. A mass failure must not use up the file descriptors.
 const MAX_STREAM_PINGS: usize = 8;
 
+/// The ping over a stream that belongs to the unanswered pings.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+enum StreamPing {
+    #[default]
+    NotAllowed,
+    NoRoom,
+    Sent,
+}
+
 /// The verification at the end of one suspicion.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Verification {
@@ -41,8 +51,7 @@ pub(crate) struct Verification {
     unanswered: u32,
     /// The sequence number of the last ping.
     ping: Option<u32>,
-    /// Whether a ping over a stream accompanies the unanswered pings.
-    has_stream: bool,
+    stream: StreamPing,
     /// Whether more than silence speaks against the member. The pings then count even if no member answers at all.
     has_evidence: bool,
     acks: u32,
@@ -114,8 +123,9 @@ impl Membership {
     /// Returns whether all pings were sent while other members answered, and the member has answered none.
     fn is_verified(&self, position: usize, now: Instant) -> bool {
         self.members.at(position).suspicion.as_ref().is_some_and(|suspicion| {
-            let Verification { began, unanswered, has_stream, has_evidence, .. } =
+            let Verification { began, unanswered, stream, has_evidence, .. } =
                 suspicion.verification;
+            let has_stream = stream == StreamPing::Sent;
             let needs_no_answer = has_evidence && !self.has_answer_after(suspicion.began);
             let is_trusted = |began| {
                 needs_no_answer
@@ -163,13 +173,13 @@ impl Membership {
         }
         let ping =
             self.send_ping(self.peer_at(position), Some(incarnation), now + step, Purpose::Verify);
-        let has_stream =
+        let stream =
             (unanswered == 1).then(|| self.verify_over_stream(position, ping, step * PINGS));
         if let Some(Suspicion { verification, .. }) =
             self.members.at_mut(position).suspicion.as_deref_mut()
         {
             verification.ping = Some(ping);
-            verification.has_stream = has_stream.unwrap_or(verification.has_stream);
+            verification.stream = stream.unwrap_or(verification.stream);
         }
         if unanswered == PINGS && !self.is_verified(position, now) {
             self.check_contact(now);
@@ -177,16 +187,33 @@ impl Membership {
         true
     }
 
-    /// Pings a suspect over a stream, and returns whether that was possible.
-    fn verify_over_stream(&mut self, position: usize, sequence: u32, timeout: Duration) -> bool {
+    /// Pings a suspect over a stream, if that is possible.
+    fn verify_over_stream(
+        &mut self,
+        position: usize,
+        sequence: u32,
+        timeout: Duration,
+    ) -> StreamPing {
         let node = Arc::clone(&self.members.at(position).node);
-        let is_possible = self.io.count_exchanges(ExchangePurpose::VerifyPing) < MAX_STREAM_PINGS
-            && self.allows_stream_ping(&node);
-        if is_possible {
-            let kind = StreamRequestKind::Ping { sequence, timeout };
-            self.start_exchange(self.peer_at(position), kind, ExchangePurpose::VerifyPing);
+        if !self.allows_stream_ping(&node) {
+            return StreamPing::NotAllowed;
         }
-        is_possible
+        if self.io.count_exchanges(ExchangePurpose::VerifyPing) >= MAX_STREAM_PINGS {
+            return StreamPing::NoRoom;
+        }
+        let kind = StreamRequestKind::Ping { sequence, timeout };
+        self.start_exchange(self.peer_at(position), kind, ExchangePurpose::VerifyPing);
+        StreamPing::Sent
+    }
+
+    /// Starts the verifications again that had no room for a stream. Their members may answer only over streams, too.
+    fn restart_verifications_without_room(&mut self) {
+        for position in 0..self.members.len() {
+            let Some(suspicion) = &mut self.members.at_mut(position).suspicion else { continue };
+            if suspicion.verification.stream == StreamPing::NoRoom {
+                suspicion.verification.unanswered = 0;
+            }
+        }
     }
 
     /// Handles the ack of a verification over a stream.
@@ -194,6 +221,7 @@ impl Membership {
     /// The first ack may only have overtaken the refutation. After the second one, a push/pull carries the suspicion to
     /// the member, and the next one brings its refutation.
     pub(crate) fn verified_over_stream(&mut self, member: Peer) {
+        self.restart_verifications_without_room();
         let acks = self.verification_answered(&member);
         if acks > 1 && !self.io.is_exchanging(ExchangePurpose::Periodic) {
             let kind = StreamRequestKind::PushPull { join: false };

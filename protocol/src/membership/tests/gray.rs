@@ -143,6 +143,28 @@ fn a_reported_death_spares_a_member_that_only_streams_reach() {
     assert_eq!((deaths(&net), net.agree_on(&Vec::from_iter(0..6))), (0, true));
 }
 
+/// After a partition, the other side reports more deaths than this node has streams for.
+#[test]
+fn many_reported_deaths_spare_the_members_that_only_streams_reach() {
+    const N: usize = 30;
+    const CRASHED: usize = N - 1;
+    for blocked_from in [0, 5] {
+        let mut net = running(N, 1);
+        net.lose(move |from, to, kind| kind != Kind::Stream && from.max(to) >= blocked_from);
+        net.run(Config::lan().isolation_timeout + secs(10));
+        net.crash(CRASHED);
+        for member in 5..N {
+            let incarnation = net.hosts[member].machine.own().incarnation;
+            let report = packet(&[dead(&name(member), incarnation, "n1")]);
+            net.call(0, |machine, now| machine.handle_packet(&peer(1), &report, now)).unwrap();
+        }
+        net.run(secs(30));
+        let is_wrong = |it: &Event| matches!(it, Event::Gone(gone) if *gone.id() != id(CRASHED));
+        assert_eq!(count_events(&net, is_wrong), 0, "packets reach {blocked_from} members");
+        assert!(net.state(0, CRASHED).is_none_or(NodeState::is_gone));
+    }
+}
+
 #[test]
 fn an_owner_that_accepts_no_streams_delivers_its_map() {
     let mut net = running(4, 1);
