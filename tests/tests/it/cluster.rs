@@ -84,7 +84,6 @@ macro_rules! every_scenario {
                 a_long_partition_heals,
                 a_partition_heals_after_the_members_are_reaped,
                 indirect_probes_keep_a_member_alive,
-                a_node_that_receives_nothing_is_declared_dead,
                 stream_probes_keep_a_member_alive,
                 members_stay_alive_without_streams,
             ],
@@ -135,6 +134,7 @@ macro_rules! every_scenario {
         });
         section!(exact_health, $setup, paced, [], {
             members: [members_without_a_fault_have_no_findings],
+            partition: [a_node_that_receives_nothing_is_declared_dead],
         });
         section!(native_format, $setup, $runtime, [$($no_native_format)?], {
             messages: [broadcasts_are_delivered_once, a_fast_sender_is_slowed_down],
