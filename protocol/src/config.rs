@@ -192,8 +192,8 @@ pub struct Config {
     pub dead_node_reclaim_time: Duration,
     /// How often this node tries to reconnect to a failed member.
     ///
-    /// Default 30 s. Each attempt takes place with probability failed / alive, as in Serf. Zero switches reconnects
-    /// off.
+    /// Default 30 s. In each interval, the node pings failed / alive members on average, and at most eight. Zero
+    /// switches reconnects off.
     pub reconnect_interval: Duration,
     /// How long a failed member is retried. Default 24 h. Zero switches reconnects off.
     pub reconnect_timeout: Duration,

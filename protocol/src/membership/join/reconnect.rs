@@ -1,11 +1,12 @@
 //! Reconnects to failed members, so that a long partition heals without an operator (Serf's `reconnect`).
 //!
-//! After a long partition, each side has declared the other one dead. From time to time a node pings one failed member.
+//! After a long partition, each side has declared the other one dead. From time to time a node pings failed members.
 //! The ping carries the member's name and the incarnation that was declared dead. A member that is alive refutes in its
 //! ack, and the two nodes exchange their states.
 //!
 //! - A reused address cannot merge two clusters, because the ping names the member.
-//! - A node tries with probability failed / alive, so that a thousand nodes do not ping one address.
+//! - A node pings failed / alive members on average, so each failed member gets about one ping in an interval. A thousand
+//!   nodes do not ping one address, and a lone node does not spend its intervals on members that are really dead.
 //! - Members that left are never pinged. Nor are those that the application has abandoned.
 
 use std::time::Instant;
@@ -18,6 +19,9 @@ use crate::membership::probe::pings::Purpose;
 use crate::membership::timer::Timer;
 use crate::membership::{Membership, StreamRequestKind};
 use crate::node::{NodeId, NodeState, Peer};
+
+/// The maximum number of members that a node pings in one interval.
+const MAX_PINGS: usize = 8;
 
 impl Membership {
     /// Ends the reconnects to a dead member. The member can still return by its own join. Other members are unaffected.
@@ -47,22 +51,21 @@ impl Membership {
         if self.local.has_left() {
             return;
         }
-        let failed = self.failed_members(now);
+        let mut failed = self.failed_members(now);
         if failed.is_empty() {
             return;
         }
         let next = now + self.config.reconnect_interval;
         self.joins.reconnect_timer = Some(self.timers.arm(next, Timer::ReconnectTick));
 
-        let chance = failed.len() as f64 / self.members.live().max(1) as f64;
-        if self.rng.random::<f64>() >= chance {
-            return;
+        let share = failed.len() as f64 / self.members.live().max(1) as f64;
+        let count = (share - self.rng.random::<f64>()).ceil() as usize;
+        for _ in 0..count.min(MAX_PINGS) {
+            let (peer, incarnation) = failed.swap_remove(self.rng.random_range(0..failed.len()));
+            self.stats.reconnects += 1;
+            let Some(member) = peer.name.clone() else { continue };
+            self.show_record(peer, Doubt::Gone(incarnation, Purpose::Reconnect { member }), now);
         }
-        let chosen = self.rng.random_range(0..failed.len());
-        let (peer, incarnation) = failed[chosen].clone();
-        self.stats.reconnects += 1;
-        let Some(member) = peer.name.clone() else { return };
-        self.show_record(peer, Doubt::Gone(incarnation, Purpose::Reconnect { member }), now);
     }
 
     fn failed_members(&self, now: Instant) -> Vec<(Peer, u32)> {

@@ -1,5 +1,7 @@
 //! Reaping, tombstones and reconnecting.
 
+use std::collections::BTreeSet;
+
 use super::*;
 use crate::membership::{StreamRequestKind, StreamResponse};
 use crate::wire::WireFormat;
@@ -75,6 +77,25 @@ fn an_abandoned_member_is_not_contacted_until_it_has_returned() {
         one.sent();
         one.advance(secs(300));
         assert!(!questions(&mut one).is_empty(), "after {age} s");
+    }
+}
+
+/// Members that are really dead must not delay the end of a partition.
+#[test]
+fn a_lone_node_pings_up_to_eight_failed_members_in_each_interval() {
+    for (failed, expected) in [(3, 3), (20, 8)] {
+        let mut one = SingleNode::with_members(reconnecting(), failed);
+        for i in 1..=failed {
+            one.receive(1, &[crashed(&name(i), 1, "n99")]);
+        }
+        one.advance(secs(60));
+        for _ in 0..5 {
+            one.sent();
+            one.advance(secs(30));
+            let pings = one.sent_first(MessageKind::Ping);
+            let pinged: BTreeSet<_> = pings.iter().map(Sent::to_name).collect();
+            assert_eq!((pings.len(), pinged.len()), (expected, expected), "{failed} failed");
+        }
     }
 }
 
