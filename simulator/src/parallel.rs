@@ -33,20 +33,35 @@ pub fn map<I: Sync, T: Send>(
     inputs: &[I],
     stop: &Stop,
     work: impl Fn(&I) -> T + Sync,
-    mut done: impl FnMut(&T),
+    done: impl FnMut(&T),
 ) -> Vec<Option<T>> {
+    let results = map_indices(jobs, inputs.len(), stop, |at| work(&inputs[at]), done);
+    let mut all: Vec<Option<T>> = results.into_iter().map(Some).collect();
+    all.resize_with(inputs.len(), || None);
+    all
+}
+
+/// Runs `work` for each index below `count`, and returns the results in order. A stop shortens the list.
+///
+/// Only finished work takes memory, so `count` can be far more than a run will reach.
+pub(crate) fn map_indices<T: Send>(
+    jobs: usize,
+    count: usize,
+    stop: &Stop,
+    work: impl Fn(usize) -> T + Sync,
+    mut done: impl FnMut(&T),
+) -> Vec<T> {
     let next = AtomicUsize::new(0);
     let (sender, results) = mpsc::channel();
-    let mut all: Vec<Option<T>> = inputs.iter().map(|_| None).collect();
+    let mut all = Vec::new();
     thread::scope(|scope| {
-        for _ in 0..jobs.clamp(1, inputs.len().max(1)) {
+        for _ in 0..jobs.clamp(1, count.max(1)) {
             let (sender, next, work) = (sender.clone(), &next, &work);
             scope.spawn(move || {
                 while !stop.is_requested() {
                     let at = next.fetch_add(1, Ordering::Relaxed);
-                    let Some(input) = inputs.get(at) else { break };
-                    // Fails only if the caller has panicked.
-                    if sender.send((at, work(input))).is_err() {
+                    // The send fails only if the caller has panicked.
+                    if at >= count || sender.send((at, work(at))).is_err() {
                         break;
                     }
                 }
@@ -55,10 +70,11 @@ pub fn map<I: Sync, T: Send>(
         drop(sender);
         for (at, result) in results {
             done(&result);
-            all[at] = Some(result);
+            all.push((at, result));
         }
     });
-    all
+    all.sort_unstable_by_key(|(at, _)| *at);
+    all.into_iter().map(|(_, result)| result).collect()
 }
 
 #[cfg(test)]
@@ -83,7 +99,7 @@ mod tests {
             }
         };
         let all = map(1, &(0..100).collect::<Vec<_>>(), &stop, work, |_| {});
-        assert_eq!(all.iter().flatten().count(), 6);
+        assert_eq!((all.iter().flatten().count(), all.len()), (6, 100));
         assert!(map(4, &Vec::<u32>::new(), &Stop::default(), |_| (), |_| {}).is_empty());
     }
 }

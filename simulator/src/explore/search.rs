@@ -9,7 +9,7 @@ use super::regression;
 use super::run::{Outcome, run_until_stopped};
 use super::scenario::{Fault, Scenario};
 use crate::experiment::Effort;
-use crate::parallel::map;
+use crate::parallel::map_indices;
 use crate::report::{Cell, Report, Table};
 use crate::statistics::Summary;
 
@@ -91,20 +91,20 @@ pub fn search(
     scenario: impl Fn(u64) -> Scenario + Sync,
     effort: &mut Effort<'_>,
 ) -> Search {
-    let seeds: Vec<u64> = seeds.collect();
-    let (mut done, total) = (0, seeds.len());
+    let total = usize::try_from(seeds.end.saturating_sub(seeds.start)).unwrap_or(usize::MAX);
+    let mut done = 0;
     let (stop, progress) = (effort.stop.clone(), &mut effort.progress);
-    let one = |seed: &u64| {
-        let outcome = run_until_stopped(&scenario(*seed), false, &stop);
+    let one = |at: usize| {
+        let outcome = run_until_stopped(&scenario(seeds.start + at as u64), false, &stop);
         // A violation from before the stop is valid. A run without a violation proves nothing if it was stopped early.
         let counts = outcome.violation.is_some() || !outcome.interrupted;
         counts.then(|| SeedOutcome::from(outcome))
     };
-    let outcomes = map(effort.jobs, &seeds, &stop, one, |_| {
+    let outcomes = map_indices(effort.jobs, total, &stop, one, |_| {
         done += 1;
         progress(done, total);
     });
-    Search { outcomes: outcomes.into_iter().flatten().flatten().collect(), wanted: total }
+    Search { outcomes: outcomes.into_iter().flatten().collect(), wanted: total }
 }
 
 /// Creates the tables of a search. `replay` returns the command that repeats a seed.
@@ -210,4 +210,19 @@ fn by_fault(search: &Search) -> Table {
         search.wanted
     ));
     table
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::parallel::Stop;
+
+    #[test]
+    fn seeds_that_never_start_take_no_memory() {
+        let stop = Stop::default();
+        stop.request();
+        let effort = &mut Effort { jobs: 2, seed: 0, stop, progress: &mut |_, _| {} };
+        let search = search(0..u64::MAX, Scenario::new, effort);
+        assert_eq!((search.outcomes.len(), search.wanted), (0, usize::MAX));
+    }
 }

@@ -104,8 +104,11 @@ fn an_interrupted_search_prints_its_results() {
     let threads = format!("/proc/{}/task", child.id());
     let bound = Instant::now() + Duration::from_secs(60);
     while std::fs::read_dir(&threads).is_ok_and(|tasks| tasks.count() < 3) {
-        assert!(Instant::now() < bound, "the search did not start");
-        std::thread::yield_now();
+        if Instant::now() > bound {
+            child.kill().unwrap();
+            panic!("the search did not start");
+        }
+        std::thread::sleep(Duration::from_millis(10));
     }
     let pid = child.id().to_string();
     assert!(Command::new("kill").args(["-INT", &pid]).status().unwrap().success());
