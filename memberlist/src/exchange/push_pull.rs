@@ -5,7 +5,7 @@ use memberlist_protocol::wire::stream::{
     MessageFrames, PushPullStart, RemoteState, SnapshotRecord, StreamItem,
 };
 use memberlist_protocol::{
-    ExchangeError, NodeId, Peer, StreamAnswer, StreamQuestion, StreamResponse,
+    ExchangeError, Membership, NodeId, Peer, StreamAnswer, StreamQuestion, StreamResponse,
 };
 use memberlist_transport::{ReadWrite, Transport};
 use tokio::sync::oneshot;
@@ -119,8 +119,8 @@ async fn send_state(
 
 /// Returns the state machine's answer to a push/pull, which may wait in the queue. Returns `None` after shutdown.
 ///
-/// Only the time in the queue has a limit. A delegate that needs longer to decide would otherwise make each attempt
-/// end as "busy".
+/// Only the wait for a place has a limit. A slow delegate or an overloaded host would otherwise make each attempt end as
+/// "busy".
 async fn ask_via_queue(
     shared: &Shared,
     peer: &Peer,
@@ -140,10 +140,17 @@ async fn ask_via_queue(
     let question = Question { peer: peer.clone(), dialect, question, reply };
     shared.commands.tell(Command::ServePushPull(QueuedPushPull { question, started })).await;
     if timeout(max_wait, &mut start).await.is_err() {
-        // The start may have come just after the timeout.
-        start.close();
-        if start.try_recv().is_err() {
-            return ask_at_once(shared, peer, dialect, excess).await;
+        let (reply, busy) = oneshot::channel();
+        let excess = Question { peer: peer.clone(), dialect, question: excess, reply };
+        // Commands keep their order, so the push/pull has started by then if there was a place.
+        let reject_unless_started = move |machine: &mut Membership, now| {
+            if start.try_recv().is_err() {
+                excess.answer(machine, now);
+            }
+        };
+        shared.commands.queue(reject_unless_started).await;
+        if let Ok(busy) = busy.await {
+            return Some(busy);
         }
     }
     answer.await.ok()

@@ -131,15 +131,17 @@ impl Delegate for SlowAdmission {
     }
 }
 
-/// The decision takes longer than a push/pull may wait in the queue.
+/// A decision takes longer than a push/pull may wait in the queue. The second join waits behind the first decision.
 pub(crate) async fn a_slow_admission_does_not_make_the_seed_busy(setup: Setup) {
     let cluster = Cluster::new(setup);
     let config = quick("slow");
     let delegate = SlowAdmission(config.protocol.stream_timeout / 10);
     let slow = cluster.start(Builder::new(config).delegate(delegate)).await;
-    let other = cluster.node("other").await;
-    within("a join", other.join([slow.addr().to_string()])).await.unwrap();
-    agree(&[&slow, &other]).await;
+    let (a, b) = (cluster.node("a").await, cluster.node("b").await);
+    let seeds = [slow.addr().to_string()];
+    within("the joins", async { tokio::try_join!(a.join(&seeds), b.join(&seeds)) }).await.unwrap();
+    assert_eq!(slow.stats().await.unwrap().joins_deferred, 0);
+    agree(&[&slow, &a, &b]).await;
 }
 
 /// Rejects the node of this name, and merges with clusters that have it.
