@@ -15,7 +15,7 @@ macro_rules! counter {
     };
 }
 
-#[doc(hidden)]
+// Each method hides itself: `cargo semver-checks` reports the methods of a hidden block as removed.
 impl<T: Transport> Memberlist<T> {
     counter!(messages_dropped, messages);
     counter!(user_states_dropped, user_states);
