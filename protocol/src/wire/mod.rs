@@ -13,7 +13,6 @@ mod check;
 mod checksum;
 mod compress;
 mod error;
-#[doc(hidden)]
 pub mod hashicorp;
 mod native;
 mod packet;
