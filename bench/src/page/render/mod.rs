@@ -92,7 +92,8 @@ fn introduction(slice: Slice, settings: &Settings) -> String {
             "## Mass join\n\n\
              All nodes join through one seed, 16 at a time, until each node lists all others. The nodes share the cores of one \
              host, and the limit is {limit_s} s. The other libraries do not run at the sizes at which they need more than a \
-             minute on two cores.\n\n\
+             minute on two cores. A cluster that overloads the host can declare running nodes dead, and its figures then show \
+             that overload.\n\n\
              ![Time and memory of a mass join, by the number of nodes]({PLOT_FILE})"
         ),
         Slice::Simulation => format!(
