@@ -38,8 +38,8 @@ fn method(all: &AllResults) -> String {
          Each cell is the median of at least three runs, with the lowest and the highest value in brackets. A dash marks a \
          figure that was not measured. Times differ between hosts and from hour to hour, so compare only figures of one table.\n\n\
          All nodes of a cluster run in one process on the loopback interface, with LAN settings and without keys. A column \
-         with the name of a transport shows this library. TLS and QUIC encrypt all traffic even without keys. The other \
-         libraries are {}.\n\n\
+         with the name of a transport shows this library. TLS and QUIC use certificates, and encrypt all traffic. The \
+         other libraries are {}.\n\n\
          `cargo run --release -p memberlist-bench -- page` writes this page, and [bench/README.md](../bench/README.md) \
          describes the measurements. {}",
         list(&versions),
@@ -76,7 +76,8 @@ fn introduction(slice: Slice, settings: &Settings) -> String {
     match slice {
         Slice::LifeCycle => format!(
             "## Life cycle of a cluster\n\n\
-             {nodes} nodes join through one seed, and one node broadcasts 1 KiB. Then one in a hundred nodes is killed, a tenth \
+             {nodes} nodes join through one seed, 16 at a time, and one node broadcasts 1 KiB. \
+             Then one in a hundred nodes is killed, a tenth \
              leaves, and all of them return. A step ends when all nodes have the change. \
              This library detects a killed process by its closed connections, which QUIC does only with `shows_crashes`. The \
              loss of a host takes [longer](../memberlist/src/guide/failures.md)."

@@ -7,7 +7,7 @@ use crate::page::results::{AllResults, Slice};
 
 /// The main results, each at the largest size of its slice. `{n}` stands for that size, and `{}` for the median.
 const HEADLINES: [(Slice, Figure, &str); 10] = [
-    (Slice::LifeCycle, Figure::Join, "{n} nodes that join at once list each other after {}"),
+    (Slice::LifeCycle, Figure::Join, "In a mass join, {n} nodes list each other after {}"),
     (Slice::Join, Figure::Join, "A join of {n} nodes takes {}"),
     (Slice::LifeCycle, Figure::LastDetection, "All of {n} nodes detect a killed process within {}"),
     (
