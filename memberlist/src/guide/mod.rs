@@ -39,6 +39,7 @@ pages! {
     serf,
     testing,
     transports,
+    troubleshooting,
     tuning,
     two_hosts,
     upgrading,
