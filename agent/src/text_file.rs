@@ -6,6 +6,8 @@ use std::io::Read;
 
 use memberlist::security::SecretKey;
 
+use crate::output::sanitize::is_likely_key;
+
 /// A file with one key is far shorter than this number of bytes.
 const MAX_KEY_FILE_BYTES: u64 = 4096;
 
@@ -24,7 +26,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<&str, &'static str> {
 /// Reads a file with one key in base64.
 pub(crate) fn read_key(path: &str) -> Result<SecretKey, String> {
     // A user may give the key itself by mistake, and no error repeats a key.
-    let shown = if SecretKey::from_base64(path).is_ok() { "(a key, not a path)" } else { path };
+    let shown = if is_likely_key(path) { "(a key, not a path)" } else { path };
     let failed = |error: &dyn Display| format!("--file {shown}: {error}");
     let mut bytes = Vec::new();
     let read =

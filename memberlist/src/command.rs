@@ -54,9 +54,8 @@ pub(crate) struct Newcomer {
     pub(crate) peer: Peer,
     /// The key that the peer used.
     pub(crate) key: memberlist_security::Fingerprint,
-    /// The keys of this node when the exchange began. The key of the peer may be removed before the peer is
-    /// dialled.
-    pub(crate) keys_at_start: crate::layers::StreamKeys,
+    /// Delays the removal of that key until the peer has the primary key. Only the sender of a push/pull has it.
+    pub(crate) _transfer: Option<tokio::sync::OwnedRwLockReadGuard<()>>,
     /// Whether the peer joined with this exchange.
     pub(crate) joins: bool,
 }

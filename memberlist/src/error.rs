@@ -1,5 +1,6 @@
 //! Errors of the handle, one type for each operation.
 
+use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -147,7 +148,19 @@ pub enum JoinError {
     Closed(#[from] Closed),
 }
 
-/// The result of one seed.
+impl JoinError {
+    /// Returns the error of the first seed that has [rejected](ExchangeError::is_rejection) this node.
+    ///
+    /// Returns `None` if all seeds were unreachable or busy. This node may then be the first of its cluster.
+    pub fn rejection(&self) -> Option<&ExchangeError> {
+        match self {
+            Self::NoneReached(results) => results.iter().find_map(SeedResult::rejection),
+            Self::NoSeeds | Self::Closed(_) => None,
+        }
+    }
+}
+
+/// The result of one seed. Its [`Display`](fmt::Display) lists the errors, with advice.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct SeedResult {
@@ -170,6 +183,37 @@ impl SeedResult {
     pub fn is_own(&self) -> bool {
         let mut answered = self.attempts.iter().filter(|attempt| attempt.result.is_ok()).peekable();
         answered.peek().is_some() && answered.all(|attempt| attempt.is_own)
+    }
+
+    /// Returns the error of the first address that has [rejected](ExchangeError::is_rejection) this node.
+    pub fn rejection(&self) -> Option<&ExchangeError> {
+        self.errors().find(|error| error.is_rejection())
+    }
+
+    fn errors(&self) -> impl Iterator<Item = &ExchangeError> {
+        self.attempts.iter().filter_map(|attempt| attempt.result.as_ref().err())
+    }
+}
+
+impl fmt::Display for SeedResult {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(error) = &self.error {
+            return error.fmt(f);
+        }
+        let errors: Vec<String> = self.errors().map(ToString::to_string).collect();
+        if errors.is_empty() {
+            return write!(f, "joined {}", self.seed);
+        }
+        f.write_str(&errors.join("; "))?;
+
+        // QUIC answers no TCP connection, and the other transports answer no handshake of QUIC.
+        let is_unreachable = |error: &ExchangeError| {
+            matches!(error, ExchangeError::Io { .. } | ExchangeError::Timeout { .. })
+        };
+        if self.errors().all(is_unreachable) {
+            f.write_str(" (the seed is down or unreachable, or uses another transport)")?;
+        }
+        Ok(())
     }
 }
 
@@ -206,16 +250,12 @@ pub enum SeedError {
 }
 
 fn describe(results: &[SeedResult]) -> String {
-    let mut lines = Vec::new();
-    for result in results {
-        lines.extend(result.error.as_ref().map(|error| format!("{}: {error}", result.seed)));
-        lines.extend(result.attempts.iter().filter_map(|attempt| match &attempt.result {
-            Ok(_) => None,
-            // The text of the error begins with the address.
-            Err(error) => Some(error.to_string()),
-        }));
-    }
-    lines.join("; ")
+    // The error of an attempt begins with its address, so only the others need the seed.
+    let line = |result: &SeedResult| match &result.error {
+        Some(error) => format!("{}: {error}", result.seed),
+        None => result.to_string(),
+    };
+    results.iter().map(line).collect::<Vec<_>>().join("; ")
 }
 
 /// The reason why a leave did not complete.

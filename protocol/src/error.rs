@@ -195,9 +195,38 @@ pub enum ExchangeError {
     /// The exchange was cancelled: this node has left or shut down, or the caller stopped waiting.
     #[error("cancelled, because this node is leaving or the caller stopped waiting")]
     Cancelled,
+    /// A process runs at the peer's address, but the connection ended before its first answer.
+    ///
+    /// The TLS handshake or QUIC's proof of a key has failed, or the peer has reset the stream. The two nodes usually
+    /// differ in their certificates, keys, labels or transports.
+    #[error("exchange with {peer} failed: {message}")]
+    Denied {
+        /// The peer.
+        peer: Peer,
+        /// The cause, as far as this node can see it.
+        message: String,
+    },
 }
 
 impl ExchangeError {
+    /// Returns whether a process runs at the peer's address, and it or this node has rejected the other.
+    ///
+    /// The settings of one of the two must then change. The result is `false` if the peer is unreachable or busy, so
+    /// that a retry may succeed.
+    pub fn is_rejection(&self) -> bool {
+        match self {
+            Self::BadAnswer { .. }
+            | Self::Layer { .. }
+            | Self::Rejected { .. }
+            | Self::Incompatible { .. }
+            | Self::MergeRefused { .. }
+            | Self::Denied { .. } => true,
+            // Go's format has no busy message.
+            Self::Refused { message, .. } => !message.ends_with(crate::membership::BUSY_TEXT),
+            Self::Io { .. } | Self::Timeout { .. } | Self::Busy { .. } | Self::Cancelled => false,
+        }
+    }
+
     /// Returns whether a host answered at the peer's address, even if it refused. If so, the route works.
     pub fn is_answer(&self) -> bool {
         match self {
@@ -208,7 +237,8 @@ impl ExchangeError {
             | Self::Rejected { .. }
             | Self::Incompatible { .. }
             | Self::MergeRefused { .. }
-            | Self::Busy { .. } => true,
+            | Self::Busy { .. }
+            | Self::Denied { .. } => true,
             Self::Timeout { .. } | Self::Cancelled => false,
         }
     }

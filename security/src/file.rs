@@ -3,23 +3,18 @@
 //! After a crash, the file has either its old or its new content. Other users can never read it. Errors give the
 //! position of a problem and never quote the file.
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Read, Write};
+use std::fs::{self, File};
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
-use tracing::warn;
 use zeroize::Zeroizing;
 
-use crate::key::{KeyError, RandomnessError, SecretKey, fill_random};
+use crate::durable::{self, Access};
+use crate::key::{KeyError, SecretKey};
 use crate::keyring::MAX_KEYS;
 
 /// The maximum size of the file. A full keyring needs less in any layout.
 const MAX_FILE_BYTES: u64 = 64 * 1024;
-/// The age from which a temporary file counts as abandoned. A save takes milliseconds.
-const ABANDONED_AFTER: Duration = Duration::from_secs(60);
-/// The maximum number of symbolic links in a chain, as on Linux.
-const MAX_LINKS: usize = 40;
 /// The bytes for one key in the file: quotes, comma, indentation and line end.
 const BYTES_PER_KEY: usize = 52;
 
@@ -51,7 +46,11 @@ pub enum KeyringFileError {
         limit: u64,
     },
     /// The file is not a JSON array of strings.
-    #[error("keyring file {} is not a JSON array of strings: line {line}, column {column}", path.display())]
+    #[error(
+        "keyring file {} is not a JSON array of strings: line {line}, column {column}; write a single key as [\"KEY\"], \
+         with the brackets and the quotes",
+        path.display()
+    )]
     NotJson {
         /// The path of the file.
         path: PathBuf,
@@ -151,17 +150,13 @@ impl KeyringFile {
             return Err(KeyringFileError::Empty { path: path.to_owned() });
         }
         let unwritable = |error| KeyringFileError::Unwritable { path: path.to_owned(), error };
-        replace(&Self::target(path), render(keys).as_bytes(), sync_dir).map_err(unwritable)
+        durable::replace(&Self::target(path), render(keys).as_bytes(), Access::Owner)
+            .map_err(unwritable)
     }
 
     /// Returns the file that the symbolic links at `path` lead to, or `path` if it is no link. The file need not exist.
     pub fn target(path: impl AsRef<Path>) -> PathBuf {
-        let mut path = path.as_ref().to_owned();
-        for _ in 0..MAX_LINKS {
-            let Ok(next) = fs::read_link(&path) else { break };
-            path = dir_of(&path).join(next);
-        }
-        path
+        durable::target(path.as_ref())
     }
 
     /// Removes temporary files that killed processes have left during [`save`](Self::save), and returns their number.
@@ -171,24 +166,7 @@ impl KeyringFile {
     /// # Errors
     /// Fails if the directory cannot be read, or a file cannot be removed.
     pub fn remove_leftovers(path: impl AsRef<Path>) -> io::Result<usize> {
-        let path = &Self::target(path);
-        let Some(name) = path.file_name() else { return Ok(0) };
-        let name = name.to_string_lossy();
-        let mut removed = 0;
-        for entry in fs::read_dir(dir_of(path))? {
-            let entry = entry?;
-            if !is_temporary(&entry.file_name().to_string_lossy(), &name) {
-                continue;
-            }
-            let metadata = entry.metadata()?;
-            // Another process may still be writing a younger file.
-            let age = metadata.modified()?.elapsed().unwrap_or_default();
-            if metadata.is_file() && age > ABANDONED_AFTER {
-                fs::remove_file(entry.path())?;
-                removed += 1;
-            }
-        }
-        Ok(removed)
+        durable::remove_leftovers(&Self::target(path))
     }
 }
 
@@ -266,94 +244,6 @@ fn render(keys: &[SecretKey]) -> Zeroizing<String> {
     text
 }
 
-fn dir_of(path: &Path) -> &Path {
-    match path.parent() {
-        Some(dir) if !dir.as_os_str().is_empty() => dir,
-        _ => Path::new("."),
-    }
-}
-
-/// Writes a temporary file beside `path` and renames it to `path`. If the directory cannot be synced afterwards, the
-/// file is still replaced.
-fn replace(
-    path: &Path,
-    text: &[u8],
-    sync_dir: impl FnOnce(&Path) -> io::Result<()>,
-) -> io::Result<()> {
-    let dir = dir_of(path);
-    let name = path.file_name().ok_or(io::ErrorKind::InvalidInput)?;
-    let temporary = Temporary::create(dir, &name.to_string_lossy())?;
-    temporary.fill(text)?;
-    temporary.become_file(path)?;
-    if let Err(error) = sync_dir(dir) {
-        warn!(target: "memberlist", path = %path.display(), %error,
-            "the keyring file is saved, but its directory cannot be synced; after a system crash, the old file may be back");
-    }
-    Ok(())
-}
-
-/// Returns the name of a temporary file: a dot, the file's name, and a random number.
-fn temporary_name(name: &str, random: u64) -> String {
-    format!(".{name}.{random:016x}")
-}
-
-/// Returns whether `candidate` is a temporary file for the file `name`.
-fn is_temporary(candidate: &str, name: &str) -> bool {
-    let random = candidate.rsplit_once('.').map(|(_, end)| u64::from_str_radix(end, 16));
-    matches!(random, Some(Ok(random)) if candidate == temporary_name(name, random))
-}
-
-/// A file that is removed when it is dropped, unless it was renamed to its target.
-struct Temporary {
-    path: Option<PathBuf>,
-    file: File,
-}
-
-impl Temporary {
-    fn create(dir: &Path, name: &str) -> io::Result<Self> {
-        let mut random = [0; 8];
-        fill_random(&mut random).map_err(|RandomnessError(text)| io::Error::other(text))?;
-        let path = dir.join(temporary_name(name, u64::from_le_bytes(random)));
-        // `create_new` fails if another user has placed a file or link there.
-        let mut options = OpenOptions::new();
-        options.write(true).create_new(true);
-        owner_only(&mut options);
-        let file = options.open(&path)?;
-        Ok(Self { path: Some(path), file })
-    }
-
-    fn fill(&self, text: &[u8]) -> io::Result<()> {
-        (&self.file).write_all(text)?;
-        self.file.sync_all()
-    }
-
-    fn become_file(mut self, path: &Path) -> io::Result<()> {
-        if let Some(temporary) = &self.path {
-            fs::rename(temporary, path)?;
-        }
-        self.path = None;
-        Ok(())
-    }
-}
-
-impl Drop for Temporary {
-    fn drop(&mut self) {
-        if let Some(path) = &self.path {
-            // The caller already returns the error that led here.
-            let _ = fs::remove_file(path);
-        }
-    }
-}
-
-#[cfg(unix)]
-fn owner_only(options: &mut OpenOptions) {
-    use std::os::unix::fs::OpenOptionsExt;
-    options.mode(0o600);
-}
-
-#[cfg(not(unix))]
-fn owner_only(_: &mut OpenOptions) {}
-
 #[cfg(unix)]
 fn open_to_others(metadata: &fs::Metadata) -> bool {
     use std::os::unix::fs::PermissionsExt;
@@ -367,19 +257,10 @@ fn open_to_others(_: &fs::Metadata) -> bool {
     false
 }
 
-/// Makes sure that the new name survives a crash. Only Unix can sync directories.
-#[cfg(unix)]
-fn sync_dir(dir: &Path) -> io::Result<()> {
-    File::open(dir)?.sync_all()
-}
-
-#[cfg(not(unix))]
-fn sync_dir(_: &Path) -> io::Result<()> {
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
     use crate::key::KeySize;
 
@@ -494,7 +375,7 @@ mod tests {
             format!("[\"{KEY}\""),
             format!("[{KEY}]"),
             format!("[\"{KEY}!\"]"),
-            format!("[\"{}\"]", &KEY[..KEY.len() - 1]),
+            format!("[\"{}\"]", &KEY[..KEY.len() - 3]),
             KEY.to_owned(),
             String::new(),
             "{}".to_owned(),
@@ -552,18 +433,6 @@ mod tests {
         fs::set_permissions(&path, fs::Permissions::from_mode(0o666)).unwrap();
         KeyringFile::save(&path, &keys()).unwrap();
         assert_eq!(mode(), 0o600, "saving restricts the permissions again");
-    }
-
-    /// A directory without read permission cannot be opened to sync it.
-    #[test]
-    fn a_file_is_saved_even_if_its_dir_cannot_be_synced() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("keyring.json");
-        let keys = keys();
-        let unreadable = |_: &Path| Err(io::ErrorKind::PermissionDenied.into());
-        replace(&path, render(&keys).as_bytes(), unreadable).unwrap();
-        assert_eq!(KeyringFile::load(&path).unwrap().keys, keys);
-        assert_eq!(names(dir.path()), ["keyring.json"]);
     }
 
     #[test]

@@ -9,7 +9,9 @@ use std::hint::black_box;
 use std::str::FromStr;
 
 use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use base64::engine::general_purpose::{
+    STANDARD, STANDARD_PAD_INDIFFERENT, URL_SAFE_PAD_INDIFFERENT,
+};
 use rand::TryRng;
 use rand::rngs::SysRng;
 use sha2::{Digest, Sha256};
@@ -42,7 +44,7 @@ pub enum KeyError {
         /// The length of the input in bytes, after decoding.
         len: usize,
     },
-    /// The text is not base64 with the standard alphabet and padding.
+    /// The text is not base64.
     #[error("the key is not valid base64")]
     NotBase64,
     /// The text is not base64, and would be a valid key in hexadecimal.
@@ -108,10 +110,11 @@ impl SecretKey {
         Ok(Self { bytes: bytes.into(), size })
     }
 
-    /// Parses a key in base64 with the standard alphabet and padding, as `serf keygen` and `consul keygen` print it.
+    /// Parses a key in base64, as `serf keygen` and `consul keygen` print it.
     ///
-    /// Surrounding white space is ignored. A string of 32 hexadecimal digits is also valid base64, for a key of 24
-    /// bytes.
+    /// The alphabet may be the standard or the URL-safe one, and the padding is optional. Surrounding white space is
+    /// ignored. A string of 32 hexadecimal digits is also valid base64, for a key of 24 bytes: see
+    /// [`looks_like_hex`](Self::looks_like_hex).
     ///
     /// # Errors
     /// Fails if the text is not base64, or does not encode 16, 24 or 32 bytes.
@@ -127,7 +130,12 @@ impl SecretKey {
         let text = text.trim_start_matches('\u{feff}').trim_ascii();
         // The buffer is allocated once, so that growing leaves no copies of the key behind.
         let mut bytes = Zeroizing::new(Vec::with_capacity(text.len()));
-        STANDARD.decode_vec(text, &mut bytes).map_err(|_| KeyError::NotBase64)?;
+        let engine = if text.contains(['-', '_']) {
+            URL_SAFE_PAD_INDIFFERENT
+        } else {
+            STANDARD_PAD_INDIFFERENT
+        };
+        engine.decode_vec(text, &mut bytes).map_err(|_| KeyError::NotBase64)?;
         Self::from_bytes(&bytes)
     }
 
@@ -165,6 +173,14 @@ impl SecretKey {
         let mut text = Zeroizing::new(String::with_capacity(MAX_BASE64_BYTES));
         STANDARD.encode_string(&self.bytes, &mut text);
         text
+    }
+
+    /// Returns whether the key's base64 consists of hexadecimal digits, which practically never happens by chance.
+    ///
+    /// The author of such a key probably meant 16 bytes in hexadecimal. A program that reads the string that way has another
+    /// key.
+    pub fn looks_like_hex(&self) -> bool {
+        self.to_base64().bytes().all(|byte| byte.is_ascii_hexdigit())
     }
 
     /// Returns the secret bytes, for storing them or sending them over an encrypted channel.
@@ -284,6 +300,28 @@ impl FromStr for Fingerprint {
 mod tests {
     use super::*;
 
+    #[test]
+    fn url_safe_and_unpadded_base64_give_the_same_key() {
+        for len in [16, 24, 32] {
+            let key = SecretKey::from_bytes(&[0xFB, 0xFF].repeat(len / 2)).unwrap();
+            let standard = key.to_base64().to_string();
+            let url_safe = standard.replace('+', "-").replace('/', "_");
+            assert_ne!(standard, url_safe);
+            for text in [standard, url_safe] {
+                assert_eq!(SecretKey::from_base64(&text), Ok(key.clone()));
+                assert_eq!(SecretKey::from_base64(text.trim_end_matches('=')), Ok(key.clone()));
+            }
+            assert!(!key.looks_like_hex());
+        }
+    }
+
+    #[test]
+    fn thirty_two_hexadecimal_digits_are_base64() {
+        let key = SecretKey::from_base64(&"5a".repeat(16)).unwrap();
+        assert_eq!(key.size(), KeySize::Bits192);
+        assert!(key.looks_like_hex());
+    }
+
     const SIZES: [KeySize; 3] = [KeySize::Bits128, KeySize::Bits192, KeySize::Bits256];
 
     #[test]
@@ -317,7 +355,8 @@ mod tests {
         let base64 = [
             ("", KeyError::WrongLength { len: 0 }),
             ("c2VjcmV0", KeyError::WrongLength { len: 6 }),
-            ("AAECAwQFBgcICQoLDA0ODw", KeyError::NotBase64),
+            ("AAECAwQFBgcICQoLDA0OD", KeyError::NotBase64),
+            ("AAECAwQFBgcICQoLDA0-/w==", KeyError::NotBase64),
             ("AAECAwQFBgcICQoLDA0OD!==", KeyError::NotBase64),
             ("AAECAwQFBgcI\nCQoLDA0ODw==", KeyError::NotBase64),
             ("secret, in ä text", KeyError::NotBase64),

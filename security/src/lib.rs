@@ -88,6 +88,8 @@
 mod aes;
 #[cfg(feature = "encryption")]
 mod cipher;
+#[doc(hidden)]
+pub mod durable;
 #[cfg(feature = "encryption")]
 mod file;
 #[cfg(feature = "encryption")]

@@ -5,8 +5,10 @@
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::{fs, str};
+
+use memberlist::security::durable::{self, Access};
 
 /// The content of a snapshot.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -20,8 +22,6 @@ pub(crate) struct Snapshot {
 const CLOCKS: [&str; 3] = ["clock: ", "event-clock: ", "query-clock: "];
 /// The starts of the other lines that Serf writes.
 const OTHER_LINES: [&str; 4] = ["alive: ", "not-alive: ", "coordinate: ", "leave"];
-/// The maximum number of symbolic links that lead to the file.
-const MAX_LINKS: usize = 40;
 
 /// The file of a running member.
 #[derive(Debug, Default)]
@@ -52,6 +52,7 @@ impl Snapshot {
             return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
         }
         let snapshot = Self::parse(text, rejoin_after_leave);
+        durable::try_remove_leftovers(&durable::target(path));
         snapshot.write(path).map(|()| snapshot)
     }
 
@@ -88,22 +89,16 @@ impl Snapshot {
 
     /// Replaces the file, or the target of a symbolic link. After an error, the former file remains.
     pub(crate) fn write(&self, path: &Path) -> io::Result<()> {
-        let path = target_of(path);
-        let mut name = path.as_os_str().to_owned();
-        name.push(".new");
-        let mut file = io::BufWriter::new(fs::File::create(&name)?);
-        if let Ok(former) = fs::metadata(&path) {
-            file.get_ref().set_permissions(former.permissions())?;
-        }
+        let mut content = Vec::new();
         // A line break in a name would start another entry.
         for (name, addr) in self.alive.iter().filter(|(name, _)| !name.contains('\n')) {
-            writeln!(file, "alive: {name} {addr}")?;
+            writeln!(content, "alive: {name} {addr}")?;
         }
         for (prefix, clock) in CLOCKS.iter().zip(self.clocks) {
-            writeln!(file, "{prefix}{clock}")?;
+            writeln!(content, "{prefix}{clock}")?;
         }
-        file.into_inner()?.sync_all()?;
-        fs::rename(&name, path)
+        let path = durable::target(path);
+        durable::replace(&path, &content, Access::Default.or_as_existing(&path))
     }
 }
 
@@ -119,16 +114,6 @@ fn is_snapshot(text: &str) -> bool {
         0 => comments.is_empty(),
         all => 2 * entries.iter().filter(is_known).count() >= all,
     }
-}
-
-/// Follows symbolic links, also to a file that does not exist yet.
-fn target_of(path: &Path) -> PathBuf {
-    let mut path = path.to_owned();
-    for _ in 0..MAX_LINKS {
-        let Ok(target) = fs::read_link(&path) else { break };
-        path = path.parent().unwrap_or(Path::new("")).join(target);
-    }
-    path
 }
 
 #[cfg(test)]

@@ -11,8 +11,8 @@ use crate::process::{know_each_other, names};
 
 /// A key in base64.
 pub const KEY: &str = "q1w2e3r4t5z6u7i8o9p0a1s2d3f4g5h6j7k8l9y0x1c=";
-/// The same key without its last character.
-pub const CUT_KEY: &str = "q1w2e3r4t5z6u7i8o9p0a1s2d3f4g5h6j7k8l9y0x1c";
+/// The same key without its last two characters.
+pub const CUT_KEY: &str = "q1w2e3r4t5z6u7i8o9p0a1s2d3f4g5h6j7k8l9y0x1";
 
 /// Returns the program that `MEMBERLIST_AGENT` names, or builds it.
 ///

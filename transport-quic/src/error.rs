@@ -3,6 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 
+use memberlist_transport::HandshakeRejection;
 use memberlist_transport_tls::ALPN;
 use memberlist_transport_tls::alerts;
 use quinn::{ConnectError, ConnectionClose, ConnectionError, VarInt};
@@ -101,6 +102,14 @@ impl CloseCode {
         Self::ALL.into_iter().find(|known| known.code() == code)
     }
 
+    /// Returns whether the code rejects the peer itself, so that another dial would fail too.
+    fn is_rejection(self) -> bool {
+        match self {
+            Self::WrongName | Self::NoDatagrams | Self::Untrusted | Self::NoCommonKey => true,
+            Self::Closed | Self::Replaced | Self::Evicted | Self::TooMany => false,
+        }
+    }
+
     pub(crate) fn reason(self) -> &'static str {
         match self {
             Self::Closed => "closed",
@@ -122,6 +131,9 @@ pub(crate) enum DialError {
     Timeout(std::time::Duration),
     #[error("{0}")]
     Refused(String),
+    /// One side has rejected the other's handshake.
+    #[error("{0}")]
+    Rejected(String),
     #[error("the bind address of this node is not {0}")]
     OtherVersion(&'static str),
     #[error("the peer's certificate is for {found:?}, but the expected name is {wanted:?}")]
@@ -138,17 +150,42 @@ pub(crate) enum DialError {
 }
 
 impl DialError {
+    /// Returns the error for a connection that has ended.
+    pub(crate) fn of(ended: &ConnectionError) -> Self {
+        if is_rejection(ended) {
+            Self::Rejected(describe(ended))
+        } else {
+            Self::Refused(describe(ended))
+        }
+    }
+
+    /// Returns the error for a connection that this node has closed after its handshake.
+    pub(crate) fn closed_with(code: CloseCode) -> Self {
+        let text = code.reason().to_owned();
+        if code.is_rejection() { Self::Rejected(text) } else { Self::Refused(text) }
+    }
+
     pub(crate) fn into_io(self) -> io::Error {
         let kind = match &self {
             Self::Timeout(_) => io::ErrorKind::TimedOut,
-            Self::Refused(_) => io::ErrorKind::ConnectionRefused,
+            Self::Refused(_) | Self::Rejected(_) => io::ErrorKind::ConnectionRefused,
             Self::OtherVersion(_) => io::ErrorKind::AddrNotAvailable,
             Self::WrongName { .. } | Self::NoCommonKey | Self::NoKeys => {
                 io::ErrorKind::PermissionDenied
             }
             Self::Closed => io::ErrorKind::NotConnected,
         };
-        io::Error::new(kind, self.to_string())
+        self.into_io_of_kind(kind)
+    }
+
+    pub(crate) fn into_io_of_kind(self, kind: io::ErrorKind) -> io::Error {
+        let text = self.to_string();
+        match self {
+            Self::Rejected(_) | Self::WrongName { .. } | Self::NoCommonKey => {
+                io::Error::new(kind, HandshakeRejection(text))
+            }
+            _ => io::Error::new(kind, text),
+        }
     }
 }
 
@@ -163,6 +200,19 @@ impl From<ConnectError> for DialError {
 
 /// The first error code that carries a TLS alert (RFC 9001 section 4.8).
 const CRYPTO_ERRORS: u64 = 0x100;
+
+/// Returns whether a connection has ended because one side has rejected the other.
+fn is_rejection(error: &ConnectionError) -> bool {
+    match error {
+        ConnectionError::VersionMismatch => true,
+        ConnectionError::ConnectionClosed(close) => alert_in(close.error_code.into()).is_some(),
+        ConnectionError::TransportError(error) => alert_in(error.code.into()).is_some(),
+        ConnectionError::ApplicationClosed(close) => {
+            CloseCode::of(close.error_code).is_some_and(CloseCode::is_rejection)
+        }
+        _ => false,
+    }
+}
 
 /// Describes why a connection ended, for logs and errors.
 pub(crate) fn describe(error: &ConnectionError) -> String {

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use crate::connection::StreamGuard;
 use crate::driver::defer_wake;
-use crate::error::describe;
+use crate::error::DialError;
 
 /// A stream of [`QuicTransport`](crate::QuicTransport) with timeouts.
 ///
@@ -49,7 +49,7 @@ impl BiStream {
     /// Replaces the error by the reason why the connection ended, if it has ended.
     fn with_close_reason<R>(&self, outcome: Poll<io::Result<R>>) -> Poll<io::Result<R>> {
         outcome.map_err(|error| match self.guard.end() {
-            Some(reason) => io::Error::new(error.kind(), describe(&reason)),
+            Some(reason) => DialError::of(&reason).into_io_of_kind(error.kind()),
             None => error,
         })
     }

@@ -60,7 +60,8 @@ async fn greet(
     if !link.has_data().await.unwrap_or(false) {
         return Ok(None);
     }
-    let certificates = shared.certificates.load_full();
+    let certificates = shared.certificates();
+    let generation = certificates.generation;
     let mut link = match (link, &certificates.tls) {
         (Link::Plain(tcp), Some(tls)) => {
             let stream = TlsAcceptor::from(Arc::clone(tls.server())).accept(tcp).await?;
@@ -72,7 +73,7 @@ async fn greet(
                     return Err(io::Error::other("the peer's certificate has no name"));
                 }
             }
-            Link::Tls(Box::new(stream.into()))
+            Link::Tls { stream: Box::new(stream.into()), generation }
         }
         (link, _) => link,
     };
@@ -82,7 +83,6 @@ async fn greet(
         let text = "the peer is no node of memberlist with this transport, or does not use TLS";
         io::Error::new(io::ErrorKind::InvalidData, text)
     })?;
-    let generation = certificates.generation;
     let peer = PeerFacts { addr: hello.addr, remote, name, dialled: false, generation, rtt: None };
     Ok(Some((link, peer, hello.purpose)))
 }

@@ -50,7 +50,7 @@ impl Shared {
                     sleep(backoff.next_delay()).await
                 }
                 Err(error) => {
-                    if let DialError::Refused { text, .. } = &error {
+                    if let DialError::Rejected { text, .. } = &error {
                         self.reloader.note_failure(to.ip(), text);
                     }
                     return Err(error);
@@ -119,7 +119,7 @@ impl Shared {
         }
         prepare(&tcp)?;
         let remote = Some(canonical_addr(tcp.peer_addr()?));
-        let certificates = self.certificates.load_full();
+        let certificates = self.certificates();
         let generation = certificates.generation;
         let mut peer =
             PeerFacts { addr: to, remote, name: None, dialled: true, generation, rtt: None };
@@ -145,7 +145,7 @@ impl Shared {
                     peer.name = chain.and_then(|chain| chain.first()).and_then(name_of);
                     self.check_name(peer.name.as_deref(), name)?;
                 }
-                Link::Tls(Box::new(stream.into()))
+                Link::Tls { stream: Box::new(stream.into()), generation }
             }
         };
         Ok((link, peer))

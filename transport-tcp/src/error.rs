@@ -4,6 +4,9 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use memberlist_transport::HandshakeRejection;
+use memberlist_transport_tls::alerts;
+
 /// The reason why [`TcpTransport::bind`](crate::TcpTransport::bind) or
 /// [`StreamTransport::new`](crate::streams::StreamTransport::new) failed.
 #[derive(Debug, thiserror::Error)]
@@ -63,6 +66,11 @@ pub(crate) enum DialError {
         kind: io::ErrorKind,
         text: String,
     },
+    /// One side has rejected the other's TLS handshake.
+    Rejected {
+        kind: io::ErrorKind,
+        text: String,
+    },
     /// The peer's verified name is not that of the member.
     WrongName {
         /// The source of the name, such as a certificate.
@@ -75,9 +83,13 @@ pub(crate) enum DialError {
 
 impl From<io::Error> for DialError {
     fn from(error: io::Error) -> Self {
-        Self::Refused {
-            kind: error.kind(),
-            text: memberlist_transport_tls::alerts::explain(error).to_string(),
+        let error = alerts::explain(error);
+        let kind = error.kind();
+        let text = error.to_string();
+        if HandshakeRejection::is_cause_of(&error) {
+            Self::Rejected { kind, text }
+        } else {
+            Self::Refused { kind, text }
         }
     }
 }
@@ -96,9 +108,10 @@ impl DialError {
                 io::Error::new(io::ErrorKind::TimedOut, text)
             }
             Self::Refused { kind, text } => io::Error::new(kind, text),
+            Self::Rejected { kind, text } => io::Error::new(kind, HandshakeRejection(text)),
             Self::WrongName { proof, found, wanted } => {
                 let text = format!("the peer's {proof} is for {found:?}, not for {wanted:?}");
-                io::Error::new(io::ErrorKind::PermissionDenied, text)
+                io::Error::new(io::ErrorKind::PermissionDenied, HandshakeRejection(text))
             }
             Self::Closed => io::Error::new(io::ErrorKind::NotConnected, "the transport is closed"),
         }

@@ -22,6 +22,7 @@
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 mod accept;
+mod certificates;
 mod config;
 mod connection;
 mod dial;

@@ -69,7 +69,7 @@ impl Shared {
     }
 
     fn needs_replacement(&self, conn: &Conn, name: Option<&str>) -> bool {
-        conn.peer.generation != self.certificates.load().generation
+        conn.peer.generation != self.certificates().generation
             || conn.is_unanswered()
             || !conn.is_proven()
             || !conn.has_name(name)
@@ -100,6 +100,8 @@ impl Shared {
         if !self.admit(&conn) {
             return self.counters.connections_refused_over_limit.add_one();
         }
+        // This follows the admission, so that a later reload finds the connection in the pool.
+        self.check_late_handshake(&conn);
         let end = conn.run(self.config.idle_timeout, |event| self.handle(&conn, event)).await;
         {
             let mut pool = self.pool();

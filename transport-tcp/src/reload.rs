@@ -6,8 +6,9 @@ use std::time::Duration;
 use memberlist_transport_tls::{TlsConfig, TlsError, TlsUser};
 use tokio::time::{Instant, sleep};
 
+use crate::certificates::Certificates;
 use crate::connection::Conn;
-use crate::shared::{Certificates, Shared};
+use crate::shared::Shared;
 
 /// The time after a reload until this node replaces the older connections on which only the peer sends.
 const RELOAD_REDIAL: Duration = Duration::from_secs(6);
@@ -18,13 +19,12 @@ const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 
 impl TlsUser for Shared {
     fn tls(&self) -> Option<TlsConfig> {
-        self.certificates.load().tls.clone()
+        self.certificates().tls.clone()
     }
 
     fn install(self: Arc<Self>, tls: TlsConfig) -> Result<(), TlsError> {
-        let generation = self.certificates.load().generation + 1;
-        self.certificates.store(Arc::new(Certificates { tls: Some(tls.clone()), generation }));
-        self.reloaded.send_replace(Some(tls));
+        let generation = self.certificates().generation + 1;
+        self.certificates.send_replace(Arc::new(Certificates { tls: Some(tls), generation }));
         self.close_untrusted();
         self.runtime.spawn(replace_before(Arc::downgrade(&self), generation));
         Ok(())
@@ -72,7 +72,7 @@ impl Shared {
 
     /// Returns whether a new handshake would certainly accept the peer, with the same authenticated name.
     fn is_still_valid(&self, conn: &Conn) -> bool {
-        self.certificates.load().tls.as_ref().is_some_and(|tls| {
+        self.certificates().tls.as_ref().is_some_and(|tls| {
             tls.binds_names() == conn.peer.name.is_some()
                 && tls.accepts(&conn.certificates(), conn.peer.dialled) == Some(true)
         })
@@ -83,21 +83,37 @@ impl Shared {
         loop {
             sleep(EXPIRY_INTERVAL).await;
             self.reloader.log_warnings();
-            self.close_untrusted();
+            if self.certificates().tls.is_some() {
+                self.close_untrusted();
+                // Open streams check their own peers.
+                self.certificates.send_modify(|_| {});
+            }
         }
     }
 
-    /// Closes the connections of peers that the current certificates reject.
-    pub(crate) fn close_untrusted(&self) {
-        let certificates = self.certificates.load_full();
-        let Some(tls) = &certificates.tls else { return };
+    /// Closes the connections for packets whose peers the current certificates reject.
+    fn close_untrusted(&self) {
         let conns: Vec<_> = self.pool().all().cloned().collect();
         for conn in conns {
-            if tls.accepts(&conn.certificates(), conn.peer.dialled) == Some(false) {
-                self.counters.connections_revoked.add_one();
-                self.warn_refused(Some(conn.peer.addr), "the certificate is no longer valid here");
-                conn.close();
-            }
+            self.close_if_untrusted(&conn);
+        }
+    }
+
+    /// Closes a connection if the current certificates reject its peer.
+    fn close_if_untrusted(&self, conn: &Conn) {
+        if self.certificates().reject(&conn.certificates(), conn.peer.dialled) {
+            self.counters.connections_revoked.add_one();
+            self.warn_refused(Some(conn.peer.addr), "the certificate is no longer valid here");
+            conn.close();
+        }
+    }
+
+    /// Applies a reload to a connection of the pool whose handshake began before that reload.
+    pub(crate) fn check_late_handshake(self: &Arc<Self>, conn: &Conn) {
+        let generation = self.certificates().generation;
+        if conn.peer.generation != generation {
+            self.close_if_untrusted(conn);
+            self.runtime.spawn(replace_before(Arc::downgrade(self), generation));
         }
     }
 }

@@ -4,15 +4,15 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
 use memberlist_transport::ip::AdvertisedAddr;
 use memberlist_transport::{
     Handshakes, PacketQueue, RateLimit, Source, StreamTimeouts, TimedStream, descriptors, lock,
 };
-use memberlist_transport_tls::{Reloader, TlsConfig};
+use memberlist_transport_tls::Reloader;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc, watch};
 
+use crate::certificates::Certificates;
 use crate::config::TcpConfig;
 use crate::pool::{Limits, Pool};
 use crate::stats::Counters;
@@ -24,13 +24,6 @@ use crate::tokens::Requests;
 const HANDSHAKES_AT_A_TIME: usize = 4;
 /// The number of simultaneous streams that peers have requested.
 const MAX_REQUESTED: usize = 32;
-
-/// The certificates of this node. There are none without TLS.
-pub(crate) struct Certificates {
-    pub(crate) tls: Option<TlsConfig>,
-    /// Increases with each reload.
-    pub(crate) generation: u64,
-}
 
 /// The source of a transport's connections.
 pub(crate) enum Network {
@@ -58,10 +51,9 @@ impl Network {
 pub(crate) struct Shared {
     pub(crate) config: TcpConfig,
     pub(crate) network: Network,
-    pub(crate) certificates: ArcSwap<Certificates>,
+    /// Each open stream checks its peer again when this channel is notified.
+    pub(crate) certificates: watch::Sender<Arc<Certificates>>,
     pub(crate) reloader: Reloader,
-    /// The certificates of the last reload, for open streams.
-    pub(crate) reloaded: watch::Sender<Option<TlsConfig>>,
     pub(crate) counters: Arc<Counters>,
     pub(crate) runtime: Handle,
     pub(crate) requests: Requests,
@@ -97,9 +89,8 @@ impl Shared {
         let tls = config.tls.clone();
         let shared = Arc::new_cyclic(|weak: &Weak<Self>| Self {
             reloader: Reloader::new(weak.clone(), runtime.clone()),
-            reloaded: watch::Sender::new(None),
             network,
-            certificates: ArcSwap::from_pointee(Certificates { tls, generation: 0 }),
+            certificates: watch::Sender::new(Arc::new(Certificates { tls, generation: 0 })),
             counters: Arc::default(),
             runtime,
             requests: Requests::default(),
@@ -117,6 +108,10 @@ impl Shared {
             config,
         });
         (shared, receiver)
+    }
+
+    pub(crate) fn certificates(&self) -> Arc<Certificates> {
+        Arc::clone(&self.certificates.borrow())
     }
 
     pub(crate) fn pool(&self) -> MutexGuard<'_, Pool> {
@@ -151,7 +146,7 @@ impl Shared {
         let (read, write) = (self.config.read_timeout, self.config.write_timeout);
         let counters = Arc::clone(&self.counters);
         TimedStream::new(
-            TcpLink::new(link, &self.reloaded),
+            TcpLink::new(link, self.certificates.subscribe()),
             StreamTimeouts { read, write, total },
             move || {
                 counters.streams_timed_out.add_one();

@@ -2,14 +2,16 @@
 
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use memberlist_transport::TimedStream;
-use memberlist_transport_tls::{TlsConfig, alerts};
+use memberlist_transport_tls::alerts;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
 use tokio_rustls::TlsStream;
 
+use crate::certificates::Certificates;
 use crate::socket::Socket;
 use crate::streams::{PolledStream, SuppliedStream};
 
@@ -32,7 +34,7 @@ pub struct TcpLink {
 
 /// Whether the certificates of this node still accept the peer.
 enum Trust {
-    /// The future ends when a reload rejects the peer.
+    /// The future ends when a reload rejects the peer, or its certificate has expired.
     Until(Pin<Box<dyn Future<Output = ()> + Send + Sync>>),
     Ended,
 }
@@ -44,16 +46,20 @@ impl std::fmt::Debug for Trust {
 }
 
 impl Trust {
-    fn of(link: &Link, reloaded: &watch::Sender<Option<TlsConfig>>) -> Self {
-        let Link::Tls(stream) = link else { return Self::Until(Box::pin(std::future::pending())) };
+    fn of(link: &Link, mut certificates: watch::Receiver<Arc<Certificates>>) -> Self {
+        let Link::Tls { stream, generation } = link else {
+            return Self::Until(Box::pin(std::future::pending()));
+        };
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
         let dialled = matches!(**stream, TlsStream::Client(_));
-        let mut reloaded = reloaded.subscribe();
+        // The handshake has not seen a reload that came after its start.
+        if certificates.borrow_and_update().generation != *generation {
+            certificates.mark_changed();
+        }
+
         Self::Until(Box::pin(async move {
-            while reloaded.changed().await.is_ok() {
-                if reloaded.borrow().as_ref().and_then(|tls| tls.accepts(&chain, dialled))
-                    == Some(false)
-                {
+            while certificates.changed().await.is_ok() {
+                if certificates.borrow_and_update().reject(&chain, dialled) {
                     return;
                 }
             }
@@ -79,7 +85,11 @@ impl Trust {
 #[derive(Debug)]
 pub(crate) enum Link {
     Plain(tokio::net::TcpStream),
-    Tls(Box<TlsStream<tokio::net::TcpStream>>),
+    Tls {
+        stream: Box<TlsStream<tokio::net::TcpStream>>,
+        /// The generation of the certificates that the handshake used.
+        generation: u64,
+    },
     Supplied(SuppliedStream),
 }
 
@@ -88,7 +98,7 @@ impl Link {
     pub(crate) async fn has_data(&mut self) -> io::Result<bool> {
         let len = match self {
             Self::Plain(tcp) => tcp.peek(&mut [0]).await?,
-            Self::Tls(tls) => tls.fill_buf().await?.len(),
+            Self::Tls { stream: tls, .. } => tls.fill_buf().await?.len(),
             Self::Supplied(stream) => stream.peek().await?,
         };
         Ok(len > 0)
@@ -98,7 +108,7 @@ impl Link {
     pub(crate) fn into_parts(self) -> (Socket, Option<rustls::Connection>) {
         match self {
             Self::Plain(tcp) => (Socket::Tcp(tcp), None),
-            Self::Tls(tls) => match *tls {
+            Self::Tls { stream: tls, .. } => match *tls {
                 TlsStream::Client(tls) => {
                     let (tcp, tls) = tls.into_inner();
                     (Socket::Tcp(tcp), Some(tls.into()))
@@ -114,8 +124,8 @@ impl Link {
 }
 
 impl TcpLink {
-    pub(crate) fn new(link: Link, reloaded: &watch::Sender<Option<TlsConfig>>) -> Self {
-        Self { trust: Trust::of(&link, reloaded), link, is_idle: false }
+    pub(crate) fn new(link: Link, certificates: watch::Receiver<Arc<Certificates>>) -> Self {
+        Self { trust: Trust::of(&link, certificates), link, is_idle: false }
     }
 
     /// Makes reads return the end of the stream if the peer's process exits.
@@ -135,7 +145,7 @@ impl AsyncRead for Link {
     ) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Plain(tcp) => Pin::new(tcp).poll_read(cx, buf),
-            Self::Tls(tls) => Pin::new(tls).poll_read(cx, buf),
+            Self::Tls { stream: tls, .. } => Pin::new(tls).poll_read(cx, buf),
             Self::Supplied(stream) => Pin::new(stream).poll_read(cx, buf),
         }
     }
@@ -149,7 +159,7 @@ impl AsyncWrite for Link {
     ) -> Poll<io::Result<usize>> {
         match self.get_mut() {
             Self::Plain(tcp) => Pin::new(tcp).poll_write(cx, data),
-            Self::Tls(tls) => Pin::new(tls).poll_write(cx, data),
+            Self::Tls { stream: tls, .. } => Pin::new(tls).poll_write(cx, data),
             Self::Supplied(stream) => stream.inner().poll_write(cx, data),
         }
     }
@@ -157,7 +167,7 @@ impl AsyncWrite for Link {
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Plain(tcp) => Pin::new(tcp).poll_flush(cx),
-            Self::Tls(tls) => Pin::new(tls).poll_flush(cx),
+            Self::Tls { stream: tls, .. } => Pin::new(tls).poll_flush(cx),
             Self::Supplied(stream) => stream.inner().poll_flush(cx),
         }
     }
@@ -165,7 +175,7 @@ impl AsyncWrite for Link {
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Plain(tcp) => Pin::new(tcp).poll_shutdown(cx),
-            Self::Tls(tls) => Pin::new(tls).poll_shutdown(cx),
+            Self::Tls { stream: tls, .. } => Pin::new(tls).poll_shutdown(cx),
             Self::Supplied(stream) => stream.inner().poll_shutdown(cx),
         }
     }

@@ -222,7 +222,7 @@ impl Transport for TcpTransport {
     }
 
     fn is_encrypted(&self) -> bool {
-        self.endpoint.shared.certificates.load().tls.is_some()
+        self.endpoint.shared.certificates().tls.is_some()
     }
 
     fn certificate_status(&self) -> Option<memberlist_transport::CertificateStatus> {
@@ -230,7 +230,7 @@ impl Transport for TcpTransport {
     }
 
     fn own_name(&self) -> Option<EcoString> {
-        self.endpoint.shared.certificates.load().tls.as_ref()?.bound_name().cloned()
+        self.endpoint.shared.certificates().tls.as_ref()?.bound_name().cloned()
     }
 
     #[cfg(feature = "metrics")]

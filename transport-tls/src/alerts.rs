@@ -2,10 +2,13 @@
 
 use std::io;
 
+use memberlist_transport::HandshakeRejection;
 use rustls::{AlertDescription, Error};
 
 const SENT: &str = "this node rejected the peer's certificate: ";
 const RECEIVED: &str = "the peer rejected this node's certificate: ";
+const NO_TLS: &str =
+    "the peer does not use TLS; it may use another transport, or have no certificates";
 
 /// Returns the cause of a TLS alert about a certificate (RFC 8446 section 6).
 pub(crate) fn reason(alert: u8) -> Option<&'static str> {
@@ -31,19 +34,20 @@ pub fn describe_received(alert: u8) -> Option<String> {
     reason(alert).map(|why| format!("{RECEIVED}{why}"))
 }
 
-/// Replaces the text of a rustls error about a certificate. Other errors stay as they are.
+/// Converts an error of rustls into a [`HandshakeRejection`] with a plain description. Other errors stay as they are.
 pub fn explain(error: io::Error) -> io::Error {
-    let text = match error.get_ref().and_then(|inner| inner.downcast_ref()) {
-        Some(Error::AlertReceived(alert)) => describe_received((*alert).into()),
-        Some(Error::InvalidCertificate(cause)) => {
+    let Some(cause) = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) else {
+        return error;
+    };
+    let text = match cause {
+        Error::AlertReceived(alert) => describe_received((*alert).into()),
+        Error::InvalidCertificate(cause) => {
             describe_sent(AlertDescription::from(cause.clone()).into())
         }
+        Error::InvalidMessage(_) => Some(NO_TLS.to_owned()),
         _ => None,
     };
-    match text {
-        Some(text) => io::Error::new(error.kind(), text),
-        None => error,
-    }
+    io::Error::new(error.kind(), HandshakeRejection(text.unwrap_or_else(|| cause.to_string())))
 }
 
 /// Returns whether a string is one of these descriptions.

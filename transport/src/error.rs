@@ -69,3 +69,18 @@ pub enum OpenError {
     #[error("the transport is closed")]
     Closed,
 }
+
+/// The cause of an [`io::Error`] if a process runs at the peer's address, and one side has rejected the other's handshake.
+///
+/// A transport wraps its reason in this type, both in [`OpenError::Io`] and in the errors of a stream. The node then
+/// reports that the peer has rejected it, and not that the peer is unreachable.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct HandshakeRejection(pub String);
+
+impl HandshakeRejection {
+    /// Returns whether an error was made of this type, as by [`io::Error::new`].
+    pub fn is_cause_of(error: &io::Error) -> bool {
+        error.get_ref().is_some_and(|cause| cause.is::<Self>())
+    }
+}

@@ -52,7 +52,7 @@ pub use backoff::Backoff;
 pub use certificates::CertificateStatus;
 pub use cluster_keys::ClusterKeys;
 pub use counters::Counter;
-pub use error::{OpenError, RecvError, SendError};
+pub use error::{HandshakeRejection, OpenError, RecvError, SendError};
 pub use handshakes::{HandshakeSlot, Handshakes};
 pub use lock::lock;
 pub use network_error::concerns_one_peer;

@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use clap::builder::PossibleValue;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Command, CommandFactory, FromArgMatches, Parser, ValueEnum};
-use memberlist::address::JoinAddress;
+use memberlist::address::{JoinAddress, split_lists};
 use memberlist::{Config, NodeId, TransportConfig};
 use tracing::warn;
 
@@ -80,7 +80,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "ADDR[:PORT]", value_parser = address::parse_advertise)]
     advertise: Option<SocketAddr>,
 
-    /// A running member to join, as [name/]host[:port]. Can be repeated. The agent retries while it is alone,
+    /// A running member to join, as [name/]host[:port]. Can be repeated, or list several with commas. The agent retries while it is alone,
     /// contacts it from time to time to heal splits, and resolves host names again each time
     #[arg(long, value_name = "ADDR")]
     pub(crate) join: Vec<String>,
@@ -263,7 +263,7 @@ impl Args {
             let flag = if self.wire.meta().is_some() { "--tag" } else { "--meta" };
             return Err(format!("{flag}: {len} bytes are over the limit of {limit}"));
         }
-        for seed in &self.join {
+        for seed in &split_lists(&self.join) {
             check_join(seed, config.default_port)?;
         }
         match self.advertise {

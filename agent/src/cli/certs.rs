@@ -1,7 +1,7 @@
 //! Certificates for development: a CA, a certificate for each node, and the revocation list.
 
 use std::collections::HashSet;
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -10,6 +10,7 @@ use std::process::ExitCode;
 use clap::Parser;
 use memberlist::NodeId;
 use memberlist::quic::{ClusterCa, TlsConfig, TlsError};
+use memberlist::security::durable::{self, Access};
 
 use crate::text_file;
 
@@ -295,28 +296,21 @@ impl Pem {
     fn write(&self, force: bool) -> io::Result<()> {
         self.path.parent().map_or(Ok(()), fs::create_dir_all)?;
         if !force || self.path.symlink_metadata().is_err() {
-            let mut file = self.create(&self.path)?;
-            return file.write_all(self.text.as_bytes());
+            return self.create();
         }
-        let mut temporary = self.path.clone().into_os_string();
-        temporary.push(".new");
-        let temporary = PathBuf::from(temporary);
-        // An interrupted attempt may have left the file.
-        let _ = fs::remove_file(&temporary);
-        let mut file = self.create(&temporary)?;
-        file.write_all(self.text.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(&temporary, &self.path)
+        durable::try_remove_leftovers(&self.path);
+        let access = if self.secret { Access::Owner } else { Access::Default };
+        durable::replace(&self.path, self.text.as_bytes(), access)
     }
 
-    /// Creates a new file with its final permissions.
-    fn create(&self, path: &Path) -> io::Result<File> {
+    /// Creates the file with its final permissions. Fails if it exists.
+    fn create(&self) -> io::Result<()> {
         let mut options = OpenOptions::new();
         options.write(true).create_new(true);
         if self.secret {
             for_owner_only(&mut options);
         }
-        options.open(path)
+        options.open(&self.path)?.write_all(self.text.as_bytes())
     }
 }
 

@@ -24,6 +24,7 @@ use self::help::{PRINTS, Print};
 use self::security::Keygen;
 use self::serf::spelling;
 use crate::control::remote::Remote;
+use crate::output::sanitize::is_likely_key;
 
 /// The task that the command line requests.
 pub(crate) enum Task {
@@ -40,7 +41,8 @@ pub(crate) enum Task {
 impl Task {
     /// Reads and checks the command line. No socket is opened yet.
     pub(crate) fn read() -> Result<Self, Refusal> {
-        let mut words: Vec<OsString> = std::env::args_os().skip(1).collect();
+        let mut words: Vec<OsString> =
+            std::env::args_os().skip(1).map(without_leading_dash).collect();
         if words.first().is_some_and(|first| first == "help") {
             words.remove(0);
             words.push("--help".into());
@@ -88,6 +90,16 @@ impl Task {
         };
         let args = Box::new(args);
         Ok(if args.print_config { Self::PrintConfig(args) } else { Self::Run(args) })
+    }
+}
+
+/// Converts a key in URL-safe base64 to the standard alphabet if it begins with a dash, and so looks like a flag.
+fn without_leading_dash(word: OsString) -> OsString {
+    match word.to_str() {
+        Some(key) if key.starts_with('-') && is_likely_key(key) => {
+            key.replace('-', "+").replace('_', "/").into()
+        }
+        _ => word,
     }
 }
 

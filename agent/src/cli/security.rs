@@ -4,9 +4,8 @@
 
 use std::convert::Infallible;
 use std::fmt;
-use std::fs;
 use std::io::Write;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::str::FromStr;
 use std::time::Duration;
@@ -14,8 +13,6 @@ use std::time::Duration;
 use clap::{Parser, ValueEnum};
 use memberlist::security::{KeySize, Keyring, KeyringFileError, Label, RandomnessError, SecretKey};
 use memberlist::{Config, Encryption, InboundLabel};
-
-use crate::text_file;
 
 #[derive(clap::Args, Debug)]
 #[command(next_help_heading = "Keys, labels, compression")]
@@ -166,10 +163,6 @@ impl Security {
                 KeyringFileError::Missing { .. } | KeyringFileError::Empty { .. } => {
                     format!("--keyring: {error}; add a --key to create it")
                 }
-                KeyringFileError::NotJson { ref path, .. } if !has_list(path) => {
-                    format!("--keyring: {error}; a bare key is given with --key")
-                }
-
                 error => format!("--keyring: {error}"),
             })?;
             return Ok(Some(encryption));
@@ -188,12 +181,6 @@ impl Security {
         };
         self.keys.iter().enumerate().map(key).collect()
     }
-}
-
-/// Returns whether the file begins like a JSON list, and not like a bare key.
-fn has_list(path: &Path) -> bool {
-    let bytes = fs::read(path).unwrap_or_default();
-    text_file::decode(&bytes).is_ok_and(|text| text.trim_start().starts_with('['))
 }
 
 /// Prints a new key for a cluster, in base64.

@@ -43,7 +43,8 @@ async fn report_joined(
 ) {
     let (joined, failed): (Vec<_>, Vec<_>) = results.into_iter().partition(SeedResult::is_joined);
     for seed in &failed {
-        output.send(Report::error(Some(command), join_failure(seed))).await;
+        let text = format!("could not join {}: {seed}", seed.seed);
+        output.send(Report::error(Some(command), text)).await;
     }
     let answer = match joined.is_empty() {
         true => {
@@ -61,13 +62,4 @@ async fn report_joined(
         },
     };
     output.send(answer).await;
-}
-
-/// Returns an error text with all failed attempts to join a seed.
-fn join_failure(seed: &SeedResult) -> String {
-    let mut errors: Vec<String> = seed.error.iter().map(ToString::to_string).collect();
-    for attempt in &seed.attempts {
-        errors.extend(attempt.result.as_ref().err().map(ToString::to_string));
-    }
-    format!("could not join {}: {}", seed.seed, errors.join("; "))
 }

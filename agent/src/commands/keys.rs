@@ -150,7 +150,12 @@ impl KeysCommand {
     }
 
     async fn run<T: Transport>(self, keys: Keys<'_, T>) -> Result<KeysReport, StepError> {
-        let mut note = None;
+        let mut note = match &self {
+            Self::Install(key) | Self::Rotate { key: Some(key), .. } if key.looks_like_hex() => {
+                Some("the 32 hexadecimal digits were read as base64, for a key of 192 bits")
+            }
+            _ => None,
+        };
         let (step, key, report) = match self {
             Self::List => ("list", None, keys.list().await),
             Self::Install(key) => ("install", Some(key.fingerprint()), keys.install(key).await),
@@ -173,7 +178,7 @@ impl KeysCommand {
                 ("rotate", Some(key), report)
             }
             Self::GiveUp(names) => {
-                note = Some("the next rotation locks out the members that were given up");
+                note = Some("run `keys rotate` to lock out the members that were given up");
                 ("give-up", None, keys.give_up(&names).await?)
             }
             Self::Here(step) => return Ok(step.execute(keys).await?),

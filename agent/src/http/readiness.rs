@@ -66,14 +66,9 @@ impl Readiness {
     }
 }
 
-/// Returns whether a process at the seed's address has caused the error.
+/// Returns whether a process at the seed's address has caused the error. This node is then not the first one.
 fn has_answered(error: &ExchangeError) -> bool {
-    match error {
-        ExchangeError::Timeout { .. } | ExchangeError::Cancelled => false,
-        // A peer with another label resets the stream, and a TLS peer sends an alert. Both arrive as I/O errors.
-        ExchangeError::Io { message, .. } => {
-            ["closed the stream", "certificate", "TLS"].iter().any(|sign| message.contains(sign))
-        }
-        _ => true,
-    }
+    // In Go's format, a busy seed answers with `Refused`.
+    error.is_rejection()
+        || matches!(error, ExchangeError::Busy { .. } | ExchangeError::Refused { .. })
 }

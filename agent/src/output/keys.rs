@@ -37,6 +37,8 @@ pub(crate) struct KeysReport {
     /// Why a scheduled step is overdue.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) overdue: Option<String>,
+    /// Whether a rotation has finished an earlier one, and so has made no new key.
+    pub(super) resumed: bool,
     /// A further remark about the result.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) note: Option<&'static str>,
@@ -53,6 +55,9 @@ pub(super) struct KeyRow {
     /// The rest of the key's grace period.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) removed_in_s: Option<u64>,
+    /// The given-up members that may have the key.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) still_admits: Vec<String>,
 }
 
 impl KeysReport {
@@ -60,14 +65,15 @@ impl KeysReport {
         let held = report.answers.values().flat_map(|answer| answer.result.iter().flatten());
         let bits: BTreeMap<Fingerprint, usize> =
             held.map(|held| (held.fingerprint, held.size.bytes() * 8)).collect();
+        let names = |members: &[NodeId]| members.iter().map(ToString::to_string).collect();
         let row = |(fingerprint, uses): (Fingerprint, memberlist::KeyUse)| KeyRow {
             fingerprint: fingerprint.to_string(),
             bits: bits.get(&fingerprint).copied().unwrap_or_default(),
             held_by: uses.holders,
             primary_of: uses.primary_of,
             removed_in_s: report.expiring.get(&fingerprint).map(Duration::as_secs),
+            still_admits: names(report.still_admit.get(&fingerprint).map_or(&[], Vec::as_slice)),
         };
-        let names = |members: &[NodeId]| members.iter().map(ToString::to_string).collect();
         let has_removed = step == "remove" || step == "rotate" && report.expiring.is_empty();
         let failures: BTreeMap<String, String> =
             report.failures().map(|(id, why)| (id.to_string(), why.to_string())).collect();
@@ -85,6 +91,7 @@ impl KeysReport {
             left: if has_removed { names(&report.left) } else { Vec::new() },
             stale: names(&report.stale),
             overdue: report.overdue.clone(),
+            resumed: report.resumed,
             note: None,
         }
     }
@@ -97,6 +104,7 @@ impl KeysReport {
             held_by: 1,
             primary_of: usize::from(held.primary),
             removed_in_s: None,
+            still_admits: Vec::new(),
         };
         Self {
             step,
@@ -124,6 +132,7 @@ impl KeysReport {
                 held_by: *held_by,
                 primary_of: listed.primary_keys.get(key).copied().unwrap_or_default(),
                 removed_in_s: None,
+                still_admits: Vec::new(),
             })
         };
         Self {

@@ -544,9 +544,11 @@ mod tests {
                 );
             }
         }
-        assert_eq!(
-            without_keys("/etc/agent/a.toml: none == all"),
-            "/etc/agent/a.toml: none == all"
-        );
+        for url_safe in ["-_v_-_v_-_v_-_v_-_v_-A==", "-_v_-_v_-_v_-_v_-_v_-A"] {
+            assert_eq!(without_keys(&format!("--bind={url_safe}; no")), "--bind=(a key); no");
+        }
+        for text in ["/etc/agent/a.toml: none == all", "/var/lib/agent/keyring"] {
+            assert_eq!(without_keys(text), text);
+        }
     }
 }

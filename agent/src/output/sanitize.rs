@@ -50,18 +50,27 @@ pub(crate) fn without_keys(text: &str) -> String {
     // them.
     const PADDED_LENGTHS: [usize; 2] = [24, 44];
     let mut masked = text.to_owned();
-    let is_base64 = |c: char| c.is_ascii_alphanumeric() || "+/=".contains(c);
-    for word in text.split(|c| !is_base64(c)) {
-        let word = word.trim_start_matches('=');
-        let ends =
-            PADDED_LENGTHS.iter().filter_map(|len| word.get(word.len().checked_sub(*len)?..));
-        let ends = ends.filter(|end| end.ends_with('='));
-        let value = word.split_once('=').map(|(_, value)| value);
-        for key in std::iter::once(word).chain(value).chain(ends) {
-            if SecretKey::from_base64(key).is_ok() {
-                masked = masked.replace(key, "(a key)");
+    for alphabet in ["+/=", "-_="] {
+        for word in text.split(|c: char| !c.is_ascii_alphanumeric() && !alphabet.contains(c)) {
+            let word = word.trim_start_matches('=');
+            let ends =
+                PADDED_LENGTHS.iter().filter_map(|len| word.get(word.len().checked_sub(*len)?..));
+            let ends = ends.filter(|end| end.ends_with('='));
+            let value = word.split_once('=').map(|(_, value)| value);
+            for candidate in std::iter::once(word).chain(value).chain(ends) {
+                if is_likely_key(candidate) {
+                    masked = masked.replace(candidate, "(a key)");
+                }
             }
         }
     }
     masked
+}
+
+/// Returns whether a word is a key, and not a path or a flag that happens to be valid base64.
+///
+/// Such words are usually in lower case, and a random key practically never is.
+pub(crate) fn is_likely_key(word: &str) -> bool {
+    let Ok(key) = SecretKey::from_base64(word) else { return false };
+    *key.to_base64() == word || word.contains(|c: char| c.is_ascii_uppercase())
 }

@@ -178,13 +178,26 @@ impl KeysReport {
         }
         text.push_str("\n  fingerprint       bits  held by  seals with it");
         for row in &self.keys {
-            let KeyRow { fingerprint, bits, held_by, primary_of, removed_in_s } = row;
+            let KeyRow { fingerprint, bits, held_by, primary_of, removed_in_s, .. } = row;
             let _ =
                 write!(text, "\n  {fingerprint:<16}  {bits:>4}  {held_by:>7}  {primary_of:>13}");
             match removed_in_s.map(std::time::Duration::from_secs) {
                 Some(left) if left.is_zero() => text.push_str("  its removal is due"),
                 Some(left) => text += &format!("  removed in {}", humantime::format_duration(left)),
                 None => {}
+            }
+        }
+        if self.resumed {
+            text.push_str("\n  note    this finished an earlier rotation, and made no new key; `keys rotate` now makes one");
+        }
+        for row in &self.keys {
+            for name in &row.still_admits {
+                let _ = write!(
+                    text,
+                    "\n  warning {}: was given up, but key {} still admits it",
+                    clean(name),
+                    row.fingerprint
+                );
             }
         }
         for (name, why) in &self.failures {

@@ -5,6 +5,7 @@ use std::str::FromStr;
 use std::{fs, io};
 
 use memberlist::AnyTransport;
+use memberlist::security::durable::{self, Access};
 use memberlist_serf::{Serf, Tags};
 use tokio::sync::Mutex;
 
@@ -91,17 +92,8 @@ impl TagsFile {
 
 /// Replaces the file, or the target of a symbolic link.
 fn write(path: &Path, tags: &Tags) -> io::Result<()> {
-    let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
-    let mut temporary = path.clone().into_os_string();
-    temporary.push(".new");
-    let mut options = fs::File::options();
-    #[cfg(unix)]
-    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-    let mut file = options.write(true).create(true).truncate(true).open(&temporary)?;
-    if let Ok(former) = fs::metadata(&path) {
-        file.set_permissions(former.permissions())?;
-    }
-    serde_json::to_writer_pretty(&mut file, tags)?;
-    file.sync_all()?;
-    fs::rename(temporary, path)
+    let path = durable::target(path);
+    durable::try_remove_leftovers(&path);
+    let content = serde_json::to_vec_pretty(tags)?;
+    durable::replace(&path, &content, Access::Owner.or_as_existing(&path))
 }

@@ -5,7 +5,7 @@ use memberlist_protocol::{ConfigError, ConfigFault, NodeId};
 use memberlist_security::Label;
 
 use super::Config;
-use crate::seeds::address::JoinAddress;
+use crate::seeds::address::{JoinAddress, split_lists};
 
 /// Returns the errors in the limits of this crate. The protocol checks its own limits.
 fn limit_errors(config: &Config) -> Vec<ConfigFault> {
@@ -68,7 +68,11 @@ impl Config {
             "seeds",
             "must not have an empty entry",
         );
-        require(self.seeds.iter().all(readable), "seeds", "must be written as [name/]host[:port]");
+        require(
+            split_lists(&self.seeds).iter().all(readable),
+            "seeds",
+            "must be written as [name/]host[:port]",
+        );
         require(NodeId::new(&self.name).is_ok(), "name", "must have 1 to 255 bytes");
         require(Label::new(&self.label).is_ok(), "label", "must have at most 255 bytes");
         #[cfg(feature = "encryption")]

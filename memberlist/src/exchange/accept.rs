@@ -262,6 +262,11 @@ async fn finish(
             channel.finish_refused().await
         }
         Err(ChannelError::Layer(_)) => channel.finish_refused().await,
+        Err(ChannelError::RemovedKey) => {
+            // A member repeats its request under the new key. A host without that key cannot begin another stream.
+            answer_busy(channel, &shared.context).await?;
+            channel.finish_refused().await
+        }
         Err(ChannelError::NoMemory(_) | ChannelError::GaveWay) => {
             shared.context.drops.streams.add_one();
             Ok(())
@@ -302,6 +307,9 @@ async fn explain_rejection(
         }
         LayerError::NoKey => "the stream is encrypted, but the peer has no keys",
         LayerError::WrongKey => refused::WRONG_KEY,
+        LayerError::OtherTransport => {
+            "the peer uses another transport, or only this node has certificates; all nodes need the same transport"
+        }
         LayerError::Label(_) if !context.layers.sealing.seals_outgoing() => {
             "the peer expects another label"
         }

@@ -69,6 +69,16 @@ pub(super) async fn answer(
     if let StreamQuestion::Sync(body) = &mut question {
         channel.hold_sync(body).await?;
     }
+    #[cfg(feature = "encryption")]
+    let newcomer = match (&shared.keys, &question) {
+        (Some(keys), StreamQuestion::PushPull(state)) => {
+            crate::keys::newcomer(keys, channel.opened_with(), state).await
+        }
+        _ => None,
+    };
+    // The waits above may have outlasted the key.
+    channel.check_key()?;
+
     let is_for_this_node = |to: &NodeId| *to == shared.context.own;
     let answer = match question {
         // A state for another node is rejected at once, so it needs no place in the queue.
@@ -80,19 +90,27 @@ pub(super) async fn answer(
     match answer {
         Some(StreamAnswer::Send(message)) => channel.send(message).await,
         Some(StreamAnswer::SendState { records, merge }) => {
-            send_state(channel, shared, peer, records, merge).await
+            let sent = send_state(channel, shared, records, &merge).await;
+            #[cfg(feature = "encryption")]
+            if let Some(newcomer) = newcomer {
+                shared.commands.tell(Command::SendPrimaryKey(newcomer)).await;
+            }
+            // The peer's state is merged only if the peer has received this node's.
+            let state = sent.is_ok().then_some(merge);
+            let peer = peer.clone();
+            shared.commands.queue(|machine, now| machine.finish_push_pull(peer, state, now)).await;
+            sent
         }
         Some(StreamAnswer::Close) | None => Ok(()),
     }
 }
 
-/// Answers a push/pull with this node's state from before the merge, then merges the peer's state.
+/// Answers a push/pull with this node's state from before the merge.
 async fn send_state(
     channel: &mut Channel<impl ReadWrite>,
     shared: &Shared,
-    peer: &Peer,
     records: Vec<SnapshotRecord>,
-    state: RemoteState,
+    state: &RemoteState,
 ) -> Result<(), ChannelError> {
     let began = Instant::now();
     let sending = async {
@@ -105,15 +123,6 @@ async fn send_state(
     if sent.is_ok() {
         channel.meter_push_pull(began);
     }
-    #[cfg(feature = "encryption")]
-    if let Some(newcomer) =
-        shared.keys.as_ref().and_then(|keys| crate::keys::newcomer(keys, channel, &state))
-    {
-        shared.commands.tell(Command::SendPrimaryKey(newcomer)).await;
-    }
-    let peer = peer.clone();
-    let state = sent.is_ok().then_some(state);
-    shared.commands.queue(|machine, now| machine.finish_push_pull(peer, state, now)).await;
     sent
 }
 

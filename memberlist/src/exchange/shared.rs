@@ -65,6 +65,7 @@ impl Shared {
                 crate::keys::local::LocalKeys::new(
                     encryption,
                     roster,
+                    context.timeout,
                     rand::SeedableRng::from_seed(seed),
                 )
             }),

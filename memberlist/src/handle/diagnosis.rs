@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use memberlist_protocol::{Explanation, Finding, Health, Membership, NodeId, NodeState, Stats};
-use memberlist_transport::Transport;
+use memberlist_transport::{Transport, lock};
 
 use super::Memberlist;
 use crate::command::Command;
@@ -17,7 +17,8 @@ use crate::metrics::sample::Drops;
 impl<T: Transport> Memberlist<T> {
     /// Explains the [`health_score`](Self::health_score) of this node.
     ///
-    /// The report contains the causes of changes, stalls of this process, and whether packets arrive at all.
+    /// The report contains the causes of changes, stalls of this process, whether packets arrive at all, and whether a
+    /// seed rejects this node.
     ///
     /// # Errors
     /// Fails after shutdown.
@@ -25,6 +26,7 @@ impl<T: Transport> Memberlist<T> {
         let (mut health, is_outside) = self.commands().call(health_and_side).await?;
         let cause = self.own_certificate().or_else(|| self.lockout(None).filter(|_| is_outside));
         replace_causes(&mut health.findings, cause);
+        health.findings.extend(self.rejected_join());
         Ok(health)
     }
 
@@ -115,6 +117,16 @@ impl<T: Transport> Memberlist<T> {
     /// Returns what this node has dropped since its start.
     pub fn drops(&self) -> Drops {
         self.inner.shared.context.drops.snapshot()
+    }
+
+    /// Returns the rejection of the latest join, while this node is alone.
+    fn rejected_join(&self) -> Option<Finding> {
+        let mut seeds = lock(&self.inner.seed_tasks);
+        if self.member_count() > 1 {
+            // Other nodes have joined this one, so a later loss of all members has another cause.
+            seeds.rejection = None;
+        }
+        seeds.rejection.as_ref().map(|error| Finding::JoinRejected(error.to_string().into()))
     }
 
     fn own_certificate(&self) -> Option<Finding> {

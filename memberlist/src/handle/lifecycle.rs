@@ -18,6 +18,7 @@ use crate::error::{
     Closed, JoinError, LeaveError, ReconfigureError, SeedError, SeedResult, StartError,
 };
 use crate::seeds::Seeds;
+use crate::seeds::address::split_lists;
 
 /// The interval at which a leaving node checks whether its broadcasts and answers have been sent.
 pub(super) const LEAVE_CHECK_INTERVAL: Duration = Duration::from_millis(5);
@@ -96,7 +97,7 @@ impl<T: Transport> Memberlist<T> {
     /// Fails if no seed admits this node. Each attempt has its reason, such as
     /// [`ExchangeError::Rejected`](memberlist_protocol::ExchangeError::Rejected).
     pub async fn join<Form>(&self, seeds: impl Seeds<Form>) -> Result<Vec<SeedResult>, JoinError> {
-        self.join_all(seeds.into_texts(), false).await
+        self.join_all(split_lists(&seeds.into_texts()), false).await
     }
 
     /// Leaves the cluster. The other members then report this node as left, not as failed.
@@ -166,7 +167,7 @@ impl<T: Transport> Memberlist<T> {
     /// # Errors
     /// Fails if a seed is not written as `[name/]host[:port]`. The former seeds then stay.
     pub fn set_seeds<Form>(&self, seeds: impl Seeds<Form>) -> Result<(), SeedError> {
-        let seeds = seeds.into_texts();
+        let seeds = split_lists(&seeds.into_texts());
         for seed in &seeds {
             parse_seed(seed, self.inner.config.default_port)?;
         }

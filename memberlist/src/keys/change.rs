@@ -4,11 +4,12 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, UNIX_EPOCH};
 
+use memberlist_protocol::NodeId;
 use memberlist_security::{Fingerprint, Keyring, KeyringError, KeyringFile, KeyringFileError};
 use memberlist_transport::lock;
 
 use super::history::MAX_RECORDS;
-use super::local::{Changes, LocalKeys, fingerprints};
+use super::local::{Changes, LocalKeys, fingerprints, warn_if_hex};
 use super::summary::{Fate, Summary};
 use super::{HeldKey, KeyFailure, KeyRequest, side_file};
 use crate::log::macros::{info, warn};
@@ -18,7 +19,12 @@ pub(crate) async fn apply(
     keys: &LocalKeys,
     request: &KeyRequest,
 ) -> Result<Vec<HeldKey>, KeyFailure> {
+    // A forced removal names no revision, and takes place at once.
+    let is_checked_removal = matches!(request, KeyRequest::Remove(_, Some(_)));
+    let paused = if is_checked_removal { keys.transfers.pause().await } else { None };
     change_keyring(keys, request, Origin::Network)?;
+    drop(paused);
+
     saved(keys).await
 }
 
@@ -57,6 +63,12 @@ pub(crate) fn change_keyring(
     let changed =
         change(&keys.keyring, request).map_err(|error| KeyFailure::Refused(error.to_string()))?;
     changes.made += u64::from(changed && origin != Origin::File);
+    if let KeyRequest::Install(key) = request {
+        if before.iter().all(|held| held.fingerprint != key.fingerprint()) {
+            warn_if_hex(key);
+        }
+    }
+
     // A restored file must not end the grace period of its key.
     let is_command = origin != Origin::File;
     match request {
@@ -95,8 +107,20 @@ pub(crate) fn change_keyring(
 
 fn forget(keys: &LocalKeys, changes: &mut Changes, key: Fingerprint) {
     changes.successors.remove(&key);
+    changes.given_up.remove(&key);
     // An unfinished rotation must not continue with a key that was removed.
     lock(&keys.rotating).take_if(|rotating| rotating.key.fingerprint() == key);
+}
+
+/// Records that the operator has given up these members, which may have every key of this node.
+pub(crate) async fn note_given_up(keys: &LocalKeys, members: &[NodeId]) {
+    {
+        let mut changes = lock(&keys.changes);
+        changes.given_up.add(members, &fingerprints(&keys.keyring.keys()));
+        changes.has_unsaved_history = true;
+    }
+    // `save` logs its error, and the status reports it.
+    let _ = save(keys).await;
 }
 
 /// Merges a summary that has arrived under the given key. Returns whether it had an update about a key of this node.
@@ -221,14 +245,16 @@ pub(crate) async fn save(keys: &LocalKeys) -> Result<(), KeyFailure> {
 /// Returns the texts of the history and of the successors, if they have changed.
 fn take_side_texts(keys: &LocalKeys) -> Option<[String; 2]> {
     let mut changes = lock(&keys.changes);
-    std::mem::take(&mut changes.has_unsaved_history).then_some(())?;
+    if !std::mem::take(&mut changes.has_unsaved_history) {
+        return None;
+    }
     let history = Summary {
         records: changes.history.newest(MAX_RECORDS),
         usage: Some(keys.measure(&mut changes)),
         saved_at: UNIX_EPOCH.elapsed().ok().map(|time| time.as_secs()),
         ..Summary::default()
     };
-    Some([history.to_string(), changes.successors.render()])
+    Some([history.to_string() + &changes.given_up.render(), changes.successors.render()])
 }
 
 fn write_keyring(

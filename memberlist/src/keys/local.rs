@@ -11,14 +11,17 @@ use memberlist_transport::{RateLimit, lock};
 use rand::rngs::StdRng;
 
 use super::expected::ExpectedMembers;
+use super::given_up::GivenUp;
 use super::history::History;
 use super::mismatches::{Mismatch, Mismatches};
 use super::roster::Roster;
 use super::spread::Plan;
 use super::successors::Successors;
 use super::summary::{Summary, Usage, whole_minutes_since};
+use super::transfers::Transfers;
 use super::{change, side_file};
 use crate::config::Encryption;
+use crate::log::macros::warn;
 use crate::metrics::sample::KeyringStatus;
 
 /// The number of messages at which a schedule replaces a key: a quarter of the limit, and so well before the warning.
@@ -34,6 +37,7 @@ pub(crate) struct LocalKeys {
     pub(crate) schedule: Option<Schedule>,
     pub(crate) mismatches: Mismatches,
     pub(crate) plan: Plan,
+    pub(super) transfers: Transfers,
     /// This lock is held while the files of the keyring and the history are written.
     pub(crate) saving: Arc<tokio::sync::Mutex<()>>,
     /// This lock is held while the file of these members is written.
@@ -54,8 +58,20 @@ pub(crate) struct Schedule {
 
 impl LocalKeys {
     /// Loads the files beside the keyring file. `rng` chooses peers.
-    pub(crate) fn new(encryption: &Encryption, roster: Roster, rng: StdRng) -> Self {
+    pub(crate) fn new(
+        encryption: &Encryption,
+        roster: Roster,
+        stream_timeout: Duration,
+        rng: StdRng,
+    ) -> Self {
         let file = encryption.keyring_file.as_deref();
+        if let Some(file) = file {
+            side_file::remove_leftovers(file);
+        }
+        for key in encryption.keyring.keys() {
+            warn_if_hex(&key);
+        }
+
         let members = file.map(|file| side_file::MEMBERS.read(file)).unwrap_or_default();
         let schedule = |interval| Schedule { interval, grace: encryption.grace_for(interval) };
         let keys = Self {
@@ -65,6 +81,7 @@ impl LocalKeys {
             schedule: encryption.rotate_every.map(schedule),
             mismatches: Mismatches::default(),
             plan: Plan::new(rng),
+            transfers: Transfers::new(stream_timeout),
             saving: Arc::default(),
             expected: Arc::new(ExpectedMembers::parse(&members).into()),
             changes: Arc::new(Mutex::new(Changes::at_start(encryption))),
@@ -142,6 +159,14 @@ impl LocalKeys {
     }
 }
 
+/// Warns of a key that its author has probably written in hexadecimal.
+pub(super) fn warn_if_hex(key: &SecretKey) {
+    if key.looks_like_hex() {
+        warn!(key = %key.fingerprint(), "this key has 32 hexadecimal digits, and is read as base64 for a key of 192 bits; \
+            a program that reads it as hexadecimal has another key");
+    }
+}
+
 /// The maximum number of log lines of each kind about keys within one interval. A rotation causes a few such lines, but
 /// members could cause any number.
 pub(crate) const KEY_LINES: u64 = 30;
@@ -176,6 +201,7 @@ pub(crate) struct Changes {
     pub(crate) is_stale: bool,
     pub(crate) successors: Successors,
     pub(crate) history: History,
+    pub(crate) given_up: GivenUp,
     /// Whether the files of the successors and the history are outdated.
     pub(crate) has_unsaved_history: bool,
     /// Why this node's last automatic step has failed.
@@ -190,7 +216,8 @@ impl Changes {
         };
         let modified = file.and_then(|file| file.metadata().ok()?.modified().ok());
         let file_age = modified.map(whole_minutes_since).unwrap_or_default();
-        let stored = Summary::parse(&read(&side_file::HISTORY));
+        let history = read(&side_file::HISTORY);
+        let stored = Summary::parse(&history);
         Self {
             made: 0,
             saved: 0,
@@ -201,6 +228,7 @@ impl Changes {
             is_stale: false,
             successors: Successors::parse(&read(&side_file::ROTATION)),
             history: History::restore(&stored, encryption.keyring.primary(), file_age),
+            given_up: GivenUp::parse(&history),
             has_unsaved_history: false,
             overdue: None,
         }
@@ -224,6 +252,7 @@ pub(crate) fn fingerprints(keys: &[SecretKey]) -> Vec<Fingerprint> {
 pub(crate) struct Rotating {
     pub(crate) key: SecretKey,
     pub(crate) primary: Fingerprint,
+    pub(crate) is_forced: bool,
 }
 
 #[cfg(test)]
@@ -232,6 +261,6 @@ impl LocalKeys {
     pub(crate) fn testing(own: &str, encryption: &Encryption) -> Self {
         let (own, format) = (own.parse().unwrap(), Default::default());
         let roster = Roster { own, format, hub: Arc::default(), commands: Default::default() };
-        Self::new(encryption, roster, rand::SeedableRng::seed_from_u64(0))
+        Self::new(encryption, roster, Duration::from_secs(1), rand::SeedableRng::seed_from_u64(0))
     }
 }

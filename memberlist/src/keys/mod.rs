@@ -8,6 +8,7 @@
 
 pub(crate) mod change;
 pub(crate) mod expected;
+pub(crate) mod given_up;
 mod history;
 pub(crate) mod local;
 pub(crate) mod mismatches;
@@ -22,6 +23,7 @@ mod successors;
 pub(crate) mod summary;
 #[cfg(test)]
 mod tests;
+mod transfers;
 mod watch;
 
 use memberlist_protocol::keys::{self, TOPIC};

@@ -95,15 +95,8 @@ async fn compare<T: Transport>(
         };
         if let Some(name) = lacking {
             let peer = Peer::named(peer.addr, name);
-            keys.roster
-                .commands
-                .tell(Command::SendPrimaryKey(Newcomer {
-                    peer,
-                    key,
-                    keys_at_start: context.layers.sealing.begin_stream(),
-                    joins: false,
-                }))
-                .await;
+            let newcomer = Newcomer { peer, key, _transfer: None, joins: false };
+            keys.roster.commands.tell(Command::SendPrimaryKey(newcomer)).await;
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use memberlist_protocol::keys::{self, KeyTable};
@@ -139,6 +140,12 @@ pub struct KeyReport {
     pub stale: Vec<NodeId>,
     /// Why an automatic rotation or removal is overdue. The text names the members that block it.
     pub overdue: Option<String>,
+    /// Whether a rotation has finished an earlier one, with a key that this node had already. Repeat the rotation to get a
+    /// new key.
+    pub resumed: bool,
+    /// The keys that [given-up](crate::Keys::give_up) members may have, each with these members. Such a key admits them
+    /// until it is removed.
+    pub still_admit: BTreeMap<Fingerprint, Vec<NodeId>>,
 }
 
 impl KeyReport {
@@ -255,9 +262,10 @@ pub enum KeysError {
     #[error(
         "kept key {key}, because its removal would lock out {}; they get the new key when they return. Then finish \
          with `keys rotate`. The live members already use the new key. For a member that is gone for good, run \
-         `keys give-up NAME` (`Keys::give_up`). To lock all of them out, as for a stolen key, repeat this step with `--force` (`Keys::forced`){}",
+         `keys give-up NAME` (`Keys::give_up`). To lock all of them out, as for a stolen key, repeat this step with `--force` (`Keys::forced`){}{}",
         locked_out(seeds, report),
-        unsaved(report)
+        unsaved(report),
+        still_admitted(report)
     )]
     WouldLockOut {
         /// The old key.
@@ -270,6 +278,18 @@ pub enum KeysError {
     /// No live member lists a member with this name as failed, so no member was given up.
     #[error("{} is not a failed member; `keys list` names them", Shown(.0))]
     NotFailed(String),
+    /// This node has only a key that the cluster has removed, so it is locked out. Nothing has changed.
+    #[error(
+        "the cluster has removed this node's key {key}{}. Copy the keyring file of a current member to this node, or use \
+         the key again with `keys install`",
+        stale_file(file.as_deref())
+    )]
+    StaleKeyring {
+        /// The removed key.
+        key: Fingerprint,
+        /// The keyring file, if this node has one.
+        file: Option<PathBuf>,
+    },
 }
 
 pub(crate) fn names(members: &[NodeId]) -> String {
@@ -288,6 +308,18 @@ fn unsaved(report: &KeyReport) -> String {
         [] => String::new(),
         members => format!(". These members cannot store their keys: {}", names(members)),
     }
+}
+
+fn still_admitted(report: &KeyReport) -> String {
+    let sentence = |(key, members): (&Fingerprint, &Vec<NodeId>)| {
+        format!(". Key {key} still admits the given-up members {}", names(members))
+    };
+    report.still_admit.iter().map(sentence).collect()
+}
+
+fn stale_file(file: Option<&Path>) -> String {
+    file.map(|file| format!(", so its keyring file {} is stale", file.display()))
+        .unwrap_or_default()
 }
 
 /// Lists the members that would be cut off, grouped by reason.

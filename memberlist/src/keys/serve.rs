@@ -12,34 +12,28 @@ use super::change::apply;
 use super::local::LocalKeys;
 use super::{HeldKey, KeyFailure, KeyRequest, TOPIC, spread};
 use crate::command::Newcomer;
-use crate::layers::StreamKeys;
 use crate::log::macros::{info, warn};
 use crate::stream::challenge::random_nonce;
 use crate::stream::channel::Channel;
 use crate::stream::context::StreamContext;
 use crate::stream::error::ChannelError;
 use crate::stream::open::unexpected;
+use crate::stream::refused::Refused;
 
 /// Sends a key request to a member over an encrypted stream.
 ///
-/// `key` is used instead of the primary key. It may have been removed from the keyring since an earlier exchange began.
-/// In that case, `keys_at_start` has the keys from the beginning of that exchange.
+/// `key` is used instead of the primary key, as long as it is in the keyring.
 pub(crate) async fn ask<T: Transport>(
     transport: &T,
     context: &StreamContext,
     peer: &Peer,
     key: Option<Fingerprint>,
-    keys_at_start: Option<&StreamKeys>,
     request: &KeyRequest,
 ) -> Result<Vec<HeldKey>, KeyFailure> {
-    let primary = context.layers.sealing.keys().map(|keys| keys.keyring.primary());
     // Key requests are always encrypted, even if `encrypt_outgoing` is off.
-    let key = key.or(primary);
+    let key = key.or_else(|| context.layers.sealing.primary());
     let mut channel =
         context.open_with(transport, peer, Dialect::Native, context.timeout, key).await?;
-    if let Some(keys_at_start) = keys_at_start {
-        channel.set_keys_at_start(keys_at_start);
-    }
     ask_over(&mut channel, peer, request).await
 }
 
@@ -66,6 +60,11 @@ pub(crate) async fn ask_over(
         KeyResult::Refused(text) => Err(KeyFailure::Refused(text)),
         KeyResult::NotSaved(text) => Err(KeyFailure::NotSaved(text)),
     }
+}
+
+/// Returns whether a peer has rejected a request because its release lacks the topic.
+pub(super) fn is_unknown_topic(failure: &KeyFailure, topic: u16) -> bool {
+    matches!(failure, KeyFailure::Refused(text) if Refused::parse(text) == Refused::UnknownTopic(topic))
 }
 
 pub(crate) async fn exchange(
@@ -112,10 +111,6 @@ pub(crate) async fn serve(
     let request =
         request.and_then(|request| request.try_map(|key| SecretKey::from_bytes(key).ok()));
     let done = match request {
-        // An open stream continues when its key is removed, but can no longer change keys.
-        Some(_) if !channel.opened_with().is_some_and(|key| keys.keyring.contains(&key)) => {
-            Err(KeyFailure::Refused("the key that encrypted this request was removed".to_owned()))
-        }
         Some(request) => {
             let done = apply(keys, &request).await;
             if request != KeyRequest::List {
@@ -149,17 +144,18 @@ fn note_change(
 }
 
 /// Returns the sender of a push/pull, if it has used another key than this node's primary key.
-pub(crate) fn newcomer(
+pub(crate) async fn newcomer(
     keys: &LocalKeys,
-    channel: &Channel<impl ReadWrite>,
+    used: Option<Fingerprint>,
     state: &RemoteState,
 ) -> Option<Newcomer> {
-    let key = channel.opened_with().filter(|key| *key != keys.keyring.primary())?;
+    let key = used.filter(|key| *key != keys.keyring.primary())?;
     let record = state.nodes.iter().find(|record| Some(&record.node.id) == state.from.as_ref())?;
+    let transfer = keys.transfers.begin().await;
     Some(Newcomer {
         peer: Peer::of(&record.node),
         key,
-        keys_at_start: channel.keys_at_start(),
+        _transfer: Some(transfer),
         joins: state.join,
     })
 }
@@ -200,35 +196,36 @@ async fn install_primary_key<T: Transport>(
     newcomer: &Newcomer,
 ) -> Result<(), KeyFailure> {
     // An installation would undo a removal of the key that this node has missed.
-    let under = Some((newcomer.key, &newcomer.keys_at_start));
-    spread::ask(transport, context, keys, &newcomer.peer, under, spread::summary(keys)).await?;
+    let peer = &newcomer.peer;
+    let under = Some(newcomer.key);
+    spread::ask(transport, context, keys, peer, under, spread::summary(keys)).await?;
+
     let primary = newer_primary(keys, newcomer.key).ok_or(ExchangeError::Cancelled)?;
-    let (peer, name) = (&newcomer.peer, primary.fingerprint());
-    let (with, keys_at_start) = (Some(newcomer.key), Some(&newcomer.keys_at_start));
-    let request = KeyRequest::Install(primary);
-    let held = ask(transport, context, peer, with, keys_at_start, &request).await?;
+    let name = primary.fingerprint();
+    let held = ask(transport, context, peer, under, &KeyRequest::Install(primary)).await?;
+
     let given = held.iter().find(|held| held.fingerprint == name && !held.primary);
     // No member removes a key with which another member encrypts. So the peer can encrypt with the key as long as this
     // node does.
     let wanted = newcomer.joins && keys.keyring.primary() == name;
     let Some(given) = given.filter(|_| wanted) else { return Ok(()) };
     let request = KeyRequest::Activate(name.to_bytes(), Some(given.revision));
-    ask(transport, context, peer, Some(name), None, &request).await.map(drop)
+    ask(transport, context, peer, Some(name), &request).await.map(drop)
 }
 
-/// Returns the primary key if it is newer than the given key, and was sent over the network.
+/// Returns the primary key if it is newer than the given key of the keyring, and was sent over the network.
 ///
 /// A key from the configuration may have to stay secret from nodes that have the old keys. And a member that missed a
 /// rotation must not send its old key to others.
 pub(crate) fn newer_primary(keys: &LocalKeys, than: Fingerprint) -> Option<SecretKey> {
     let held = keys.keyring.list();
     let primary = held.first().filter(|primary| primary.fingerprint != than)?;
-    let other = held.iter().find(|held| held.fingerprint == than);
+    let other = held.iter().find(|held| held.fingerprint == than)?;
     let name = primary.fingerprint;
     let changes = lock(&keys.changes);
     let older = changes.successors.older_than(&name).filter(|_| !changes.history.is_removed(&name));
     let succeeds = older?.contains(&than);
-    let newer = succeeds || other.is_none_or(|other| other.retired);
+    let newer = succeeds || other.retired;
     let mut all = keys.keyring.keys().into_iter();
     all.find(|key| key.fingerprint() == name).filter(|_| newer)
 }

@@ -10,6 +10,7 @@ use std::{fs, io};
 
 use memberlist_protocol::NodeId;
 use memberlist_security::KeyringFile;
+use memberlist_security::durable::{self, Access};
 use memberlist_transport::RateLimit;
 
 use crate::log::macros::{debug, warn};
@@ -31,17 +32,16 @@ pub(crate) const HISTORY: SideFile =
     SideFile { suffix: ".history", loss: "only other members can report removed keys" };
 
 impl SideFile {
-    fn beside(&self, file: &Path, ending: &str) -> PathBuf {
+    fn beside(&self, file: &Path) -> PathBuf {
         let mut path = file.as_os_str().to_owned();
         path.push(self.suffix);
-        path.push(ending);
         path.into()
     }
 
     /// Returns the text without a byte-order mark. A missing or unreadable file has none.
     pub(super) fn read(&self, keyring_file: &Path) -> String {
         for file in [&KeyringFile::target(keyring_file), keyring_file] {
-            let path = self.beside(file, "");
+            let path = self.beside(file);
             match fs::read(&path) {
                 Ok(bytes) => {
                     return String::from_utf8_lossy(&bytes).trim_start_matches('\u{feff}').into();
@@ -58,7 +58,7 @@ impl SideFile {
     /// Replaces the file, or removes it if the text is empty. Logs an error, since the keys work without the file.
     pub(super) fn write(&self, keyring_file: &Path, text: &str, log_limit: &RateLimit) {
         let Err(error) = self.replace(keyring_file, text) else { return };
-        let path = self.beside(&KeyringFile::target(keyring_file), "");
+        let path = self.beside(&KeyringFile::target(keyring_file));
         // The keys come from a secret store, so no rotation depends on the file.
         if matches!(error.kind(), ReadOnlyFilesystem | PermissionDenied) {
             debug!(path = %path.display(), %error, "could not write a file");
@@ -70,13 +70,11 @@ impl SideFile {
     fn replace(&self, keyring_file: &Path, text: &str) -> io::Result<()> {
         let target = KeyringFile::target(keyring_file);
         if text.is_empty() {
-            remove(&self.beside(&target, ""))?;
+            remove(&self.beside(&target))?;
         } else {
-            let temporary = self.beside(&target, ".new");
-            fs::write(&temporary, text)?;
-            fs::rename(temporary, self.beside(&target, ""))?;
+            durable::replace(&self.beside(&target), text.as_bytes(), Access::Default)?;
         }
-        if target == keyring_file { Ok(()) } else { remove(&self.beside(keyring_file, "")) }
+        if target == keyring_file { Ok(()) } else { remove(&self.beside(keyring_file)) }
     }
 
     /// Checks that this process may change the keyring file, and create files beside it.
@@ -88,9 +86,15 @@ impl SideFile {
             }
             fs::OpenOptions::new().write(true).open(keyring_file)?;
         }
-        let temporary = self.beside(&KeyringFile::target(keyring_file), ".new");
-        fs::write(&temporary, "")?;
-        remove(&temporary)
+        durable::check_directory(&self.beside(&KeyringFile::target(keyring_file)))
+    }
+}
+
+/// Removes the temporary files that a killed process has left for any of the files.
+pub(super) fn remove_leftovers(keyring_file: &Path) {
+    let target = KeyringFile::target(keyring_file);
+    for file in [MEMBERS, ROTATION, HISTORY] {
+        durable::try_remove_leftovers(&file.beside(&target));
     }
 }
 

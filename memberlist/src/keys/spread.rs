@@ -24,10 +24,9 @@ use tokio::time::{Instant, timeout_at};
 
 use super::expected::absent_members;
 use super::local::LocalKeys;
-use super::serve::exchange;
+use super::serve::{exchange, is_unknown_topic};
 use super::summary::Summary;
 use super::{KeyFailure, change};
-use crate::layers::StreamKeys;
 use crate::log::macros::debug;
 use crate::stream::channel::Channel;
 use crate::stream::context::StreamContext;
@@ -161,19 +160,16 @@ pub(crate) async fn ask<T: Transport>(
     context: &StreamContext,
     keys: &LocalKeys,
     peer: &Peer,
-    under: Option<(Fingerprint, &StreamKeys)>,
+    under: Option<Fingerprint>,
     own: Summary,
 ) -> Result<Option<Summary>, KeyFailure> {
-    let key = under.map_or_else(|| keys.keyring.primary(), |(key, _)| key);
+    let key = under.unwrap_or_else(|| keys.keyring.primary());
     let mut channel =
         context.open_with(transport, peer, Dialect::Native, context.timeout, Some(key)).await?;
-    if let Some((_, keys_at_start)) = under {
-        channel.set_keys_at_start(keys_at_start);
-    }
     let theirs = match exchange(&mut channel, peer, KEY_HISTORY, own.to_string().into()).await {
         Ok((DONE, body)) => Summary::parse(&String::from_utf8_lossy(&body)),
         Ok(_) => return Err(KeyFailure::BadAnswer),
-        Err(KeyFailure::Refused(_)) if channel.opened_with().is_some() => return Ok(None),
+        Err(failure) if is_unknown_topic(&failure, KEY_HISTORY) => return Ok(None),
         Err(failure) => return Err(failure),
     };
     drop(channel);
@@ -192,6 +188,11 @@ pub(crate) async fn serve(
     };
     let theirs = Summary::parse(&String::from_utf8_lossy(body));
     merge(keys, &theirs, key).await;
+    // In a request, these members come from the operator's command. In an answer, they may also have left.
+    if !theirs.gone.is_empty() {
+        change::note_given_up(keys, &theirs.gone).await;
+    }
+
     let mut gone: Vec<NodeId> = theirs.unknown;
     if !gone.is_empty() {
         let absent = absent_members(keys, &[]).await;
@@ -200,7 +201,8 @@ pub(crate) async fn serve(
     channel.respond(DONE, Summary { gone, ..summary(keys) }.to_string()).await
 }
 
-/// Merges a summary that has arrived under this key. An open stream outlives its key, but then changes nothing.
+/// Merges a summary that has arrived under this key. An answer may arrive after the key's removal, but then changes
+/// nothing.
 async fn merge(keys: &LocalKeys, theirs: &Summary, key: Fingerprint) {
     if !keys.keyring.contains(&key) {
         return;

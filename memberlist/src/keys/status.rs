@@ -10,7 +10,7 @@ use memberlist_transport::{ReadWrite, Transport};
 use super::expected::absent_members;
 use super::local::LocalKeys;
 use super::mismatches::Mismatch;
-use super::serve::{exchange, succeeds_primary};
+use super::serve::{exchange, is_unknown_topic, succeeds_primary};
 use super::{HeldKey, KeyFailure};
 use crate::command::{Command, Newcomer};
 use crate::stream::channel::Channel;
@@ -36,7 +36,7 @@ pub(crate) async fn ask<T: Transport>(
     match exchange(&mut channel, peer, TOPIC, question.encode()).await {
         Ok((DONE, body)) => Status::decode(&body).map(Some).ok_or(KeyFailure::BadAnswer),
         Ok(_) => Err(KeyFailure::Refused("another node has this address".to_owned())),
-        Err(KeyFailure::Refused(_)) if channel.opened_with().is_some() => Ok(None),
+        Err(failure) if is_unknown_topic(&failure, TOPIC) => Ok(None),
         Err(failure) => Err(failure),
     }
 }
@@ -75,7 +75,7 @@ pub(crate) async fn serve(
             // This node may not send its primary key. It may have to activate the peer's instead.
             keys.mismatches.push(Mismatch::Rejected(peer.clone()));
         }
-        let newcomer = Newcomer { peer, key, keys_at_start: channel.keys_at_start(), joins: false };
+        let newcomer = Newcomer { peer, key, _transfer: None, joins: false };
         keys.roster.commands.tell(Command::SendPrimaryKey(newcomer)).await;
     }
     channel.respond(DONE, own(keys).await.encode()).await

@@ -3,19 +3,25 @@
 use std::sync::Arc;
 
 use futures_util::FutureExt;
-use memberlist_protocol::keys::{Asking, REFUSED};
+use memberlist_protocol::keys::Asking;
 use memberlist_protocol::wire::Dialect;
 use memberlist_protocol::wire::stream::{MessageFrames, StreamItem};
 use memberlist_protocol::{NodeId, Peer};
-use memberlist_security::{Fingerprint, Keyring, KeyringFile, Version};
+use memberlist_security::{
+    FRAME_HEAD, Fingerprint, FramePlace, Keyring, KeyringFile, Label, Version, frame_nonce,
+    seal_frame_at,
+};
+use memberlist_transport::memory::MemoryNetwork;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 
 use super::change::{apply, apply_by_hand};
 use super::*;
 use crate::config::Encryption;
-use crate::layers::Sealing;
+use crate::layers::{LayerError, Sealing};
 use crate::stream::channel::Channel;
 use crate::stream::context::StreamContext;
+use crate::stream::error::ChannelError;
+use crate::stream::refused::UNKNOWN_TOPIC;
 
 fn key(n: u8) -> SecretKey {
     SecretKey::from_bytes(&[n; 32]).unwrap()
@@ -128,7 +134,7 @@ async fn a_request_is_accepted_only_by_its_receiver() {
     assert!(!holds(&other, 2));
 }
 
-/// A stream that was opened before the removal continues, but cannot install a key.
+/// The exchange has begun before the removal.
 #[tokio::test]
 async fn a_removed_key_cannot_change_keys() {
     let (thief, member) = (side("thief", &[1]), side("member", &[2, 1]));
@@ -147,9 +153,7 @@ async fn a_removed_key_cannot_change_keys() {
     let install = keys::KeyRequest::Install(new.expose_bytes());
     let asked = asking.request(status, &body, &to, &install).unwrap();
     channel.send(request(asked)).await.unwrap();
-    let StreamItem::Response { status: REFUSED, .. } = channel.receive().await.unwrap() else {
-        panic!("expected a rejection");
-    };
+    assert!(matches!(channel.receive().await, Err(ChannelError::Eof)));
     assert!(!holds(&member, 6));
 }
 
@@ -208,7 +212,7 @@ async fn only_a_newer_key_is_handed_over() {
     apply(keys, &KeyRequest::Retire(name(1).to_bytes())).await.unwrap();
     assert_eq!(given(&member, 1), Some(name(2)));
     apply(keys, &KeyRequest::Remove(name(1).to_bytes(), None)).await.unwrap();
-    assert_eq!(given(&member, 1), Some(name(2)), "the exchange began before the removal");
+    assert_eq!(given(&member, 1), None, "no key is sent under a removed one");
     assert_eq!(given(&side("member", &[2, 1]), 1), None, "from the configuration");
 }
 
@@ -220,6 +224,59 @@ async fn a_key_installed_on_one_node_is_not_sent_under_an_older_key() {
     apply_by_hand(keys, &KeyRequest::Install(key(2))).await.unwrap();
     apply(keys, &KeyRequest::Activate(name(2).to_bytes(), None)).await.unwrap();
     assert!(serve::newer_primary(keys, name(1)).is_none());
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_an_unknown_topic_shows_an_earlier_release() {
+    let network = MemoryNetwork::new(1);
+    let [near, far] =
+        ["10.0.0.2:7946", "10.0.0.1:7946"].map(|at| network.bind(at.parse().unwrap()).unwrap());
+    let Side { context, keys } = side("asker", &[1]);
+    let member = side("member", &[1]);
+
+    for (prefix, is_earlier) in [(UNKNOWN_TOPIC, true), ("out of memory at topic ", false)] {
+        let rejecting = async {
+            for _ in 0..2 {
+                let (stream, _) = far.accept_stream().await.unwrap();
+                let mut channel = Channel::accepted(stream, member.context.clone());
+                let Ok(StreamItem::Request { topic, .. }) = channel.receive_fresh().await else {
+                    panic!("expected a request");
+                };
+                channel.send_error(&format!("{prefix}{topic}")).await.unwrap();
+            }
+        };
+        let asking = async {
+            let to = peer("member");
+            let status = status::ask(&near, &context, &to, name(1), false).await;
+            let history = spread::ask(&near, &context, &keys, &to, None, Default::default()).await;
+            [status.map(|it| it.is_none()), history.map(|it| it.is_none())]
+        };
+        let ((), answers) = tokio::join!(rejecting, asking);
+        for answer in answers {
+            assert_eq!(answer.is_ok_and(|is_none| is_none), is_earlier, "{prefix}");
+        }
+    }
+}
+
+/// The keyring of the stream's start has key 1 too, but the request has not used that key.
+#[tokio::test]
+async fn an_answer_under_another_removed_key_is_rejected() {
+    let member = side("member", &[2, 1]);
+    let (near, mut far) = duplex(1 << 16);
+    let mut channel = Channel::dialled(near, member.context.clone(), Dialect::Native, None);
+    channel.send(MessageFrames::request(TOPIC, "question".into())).await.unwrap();
+    let mut request = Vec::new();
+    far.read_buf(&mut request).await.unwrap();
+    member.keys.keyring.remove(&name(1)).unwrap();
+
+    let mut frame = [&[0; FRAME_HEAD][..], b"M\x01\0\0\0\x08\0\0\0\0\x01\x16no"].concat();
+    let place = FramePlace::Answer(frame_nonce(&request).unwrap());
+    let thief = Keyring::new(key(1));
+    let _ = seal_frame_at(&thief, None, Version::V1, &Label::none(), place, &mut frame, FRAME_HEAD)
+        .unwrap();
+    far.write_all(&frame).await.unwrap();
+    let answer = channel.receive().await;
+    assert!(matches!(answer, Err(ChannelError::Layer(LayerError::WrongKey))), "{answer:?}");
 }
 
 #[test]

@@ -40,12 +40,20 @@ pub(super) struct Watcher<'a, T> {
     pub(super) keys: &'a LocalKeys,
 }
 
+/// A content of the file that is not in effect yet.
+struct Waiting {
+    wanted: Vec<SecretKey>,
+    /// The number of saved changes when the file was read.
+    saved: u64,
+    backoff: Backoff,
+    retry_at: Instant,
+}
+
 impl<T: Transport> Watcher<'_, T> {
     /// Follows the file, and stores the members beside it, until the future is dropped.
     pub(super) async fn run(&self) {
         let Some(path) = &self.keys.file else { return };
-        // The content that waits for members, its backoff, and the time of the next attempt.
-        let mut waiting: Option<(Vec<SecretKey>, Backoff, Instant)> = None;
+        let mut waiting: Option<Waiting> = None;
         let mut stored = None;
         loop {
             sleep(CHECK_INTERVAL).await;
@@ -54,17 +62,21 @@ impl<T: Transport> Watcher<'_, T> {
             if !stored.replace(members.clone()).is_some_and(|stored| stored.ptr_eq(&members)) {
                 Box::pin(absent_members(self.keys, &[])).await;
             }
-            let error = match self.read_change(path, waiting.is_some()).await {
-                Ok(None) => None,
+            let error = match self.read_change(path, waiting.as_ref()).await {
+                Ok(None) => {
+                    waiting = None;
+                    None
+                }
                 Ok(Some((wanted, saved))) => {
-                    let mut backoff = match waiting.as_ref().filter(|(keys, ..)| *keys == wanted) {
-                        Some((.., retry_at)) if Instant::now() < *retry_at => continue,
-                        Some((_, backoff, _)) => *backoff,
+                    let mut backoff = match waiting.as_ref().filter(|it| it.wanted == wanted) {
+                        Some(waiting) if Instant::now() < waiting.retry_at => continue,
+                        Some(waiting) => waiting.backoff,
                         None => Backoff::new(CHECK_INTERVAL, MAX_BACKOFF),
                     };
                     let error = Box::pin(self.apply(&wanted, saved)).await.err();
                     let retry_at = Instant::now() + backoff.next_delay();
-                    waiting = error.as_ref().map(|_| (wanted, backoff, retry_at));
+                    waiting =
+                        error.is_some().then_some(Waiting { wanted, saved, backoff, retry_at });
                     error
                 }
                 Err(error) => Some(error),
@@ -81,7 +93,7 @@ impl<T: Transport> Watcher<'_, T> {
     async fn read_change(
         &self,
         path: &Path,
-        is_pending: bool,
+        waiting: Option<&Waiting>,
     ) -> Result<Option<(Vec<SecretKey>, u64)>, String> {
         let _no_writer = self.keys.saving.lock().await;
         let copy = path.to_owned();
@@ -101,6 +113,8 @@ impl<T: Transport> Watcher<'_, T> {
         // After a removal, the file is outdated until this node has saved it.
         let is_behind = !is_edited && changes.made != changes.saved;
         changes.is_stale = !is_behind && names.iter().any(|key| changes.history.is_removed(key));
+        // A key request that rewrites the file replaces the content that waits.
+        let is_pending = waiting.is_some_and(|waiting| waiting.saved == changes.saved);
         let has_changed = is_pending || is_edited || changes.is_stale;
         Ok(has_changed.then_some((keys, changes.saved)))
     }
@@ -115,6 +129,8 @@ impl<T: Transport> Watcher<'_, T> {
         if ring.primary() != primary {
             let lacks_it = |held: &[HeldKey]| held.iter().all(|key| key.fingerprint != primary);
             self.check_members("activate", primary, lacks_it).await?;
+            // A retired key must be installed again before its activation.
+            self.change(&KeyRequest::Install(wanted[0].clone()), saved)?;
             self.change(&KeyRequest::Activate(primary.to_bytes(), None), saved)?;
         }
         for key in old {
@@ -135,14 +151,16 @@ impl<T: Transport> Watcher<'_, T> {
         Ok(())
     }
 
-    /// Installs the keys of the file. Fails if the cluster has removed one of them.
+    /// Installs the new keys of the file. Fails if the cluster has removed one of its keys.
+    ///
+    /// The other keys stay as they are, since another installation would undo the step of a running rotation.
     fn install(&self, wanted: &[SecretKey], saved: u64) -> Result<(), String> {
         let mut removed = None;
         for key in wanted {
             let name = key.fingerprint();
             if lock(&self.keys.changes).history.is_removed(&name) {
                 removed = Some(name);
-            } else {
+            } else if !self.keys.keyring.contains(&name) {
                 self.change(&KeyRequest::Install(key.clone()), saved)?;
             }
         }
@@ -194,9 +212,9 @@ impl<T: Transport> Watcher<'_, T> {
                 .ok()?
             {
                 Some(status) => status.keys.iter().filter_map(HeldKey::from_reported).collect(),
-                None => ask(self.transport, self.context, &peer, None, None, &KeyRequest::List)
-                    .await
-                    .ok()?,
+                None => {
+                    ask(self.transport, self.context, &peer, None, &KeyRequest::List).await.ok()?
+                }
             };
             Some((known.name, held))
         };

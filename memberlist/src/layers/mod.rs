@@ -39,8 +39,8 @@ use memberlist_transport::RateLimit;
 
 #[cfg(feature = "encryption")]
 pub(crate) use sealing::SealingKeys;
-pub(crate) use sealing::{KeyName, Sealing, StreamKeys};
-use sealing::{Place, StreamName, name_of};
+pub(crate) use sealing::{KeyName, Sealing};
+use sealing::{Place, StreamKeys, StreamName, name_of};
 pub(crate) use stream::{StreamReader, StreamWriter};
 
 use crate::config::InboundLabel;
@@ -71,7 +71,7 @@ pub enum LayerError {
     )]
     PlaintextRefused,
     /// This node does not accept the encryption version.
-    #[error("this node does not accept encryption version {0}; version 0 needs `accept_v0`")]
+    #[error("this node does not accept encryption version {}; {}", .0, version_advice(*.0))]
     Version(u8),
     /// The encrypted data is malformed.
     #[error("the encrypted data is malformed: {0}")]
@@ -79,6 +79,19 @@ pub enum LayerError {
     /// The data could not be encrypted.
     #[error("could not encrypt the data: {0}")]
     Unsealed(String),
+    /// The data begins like that of another transport.
+    #[error(
+        "the data is that of another transport, or of TLS; all nodes of a cluster need the same transport, and \
+         either all or none of them need certificates"
+    )]
+    OtherTransport,
+}
+
+fn version_advice(version: u8) -> &'static str {
+    match version {
+        0 => "set `accept_v0` if the sender is an old Go node",
+        _ => "the sender is probably another program",
+    }
 }
 
 impl LayerError {
@@ -93,7 +106,7 @@ impl LayerError {
             Self::NoKey => DropReason::NoKey,
             Self::PlaintextRefused => DropReason::PlaintextRefused,
             Self::Version(_) => DropReason::EncryptionVersion,
-            Self::Malformed(_) => DropReason::Malformed,
+            Self::Malformed(_) | Self::OtherTransport => DropReason::Malformed,
             Self::Unsealed(_) => DropReason::TooLargeToSend,
         }
     }
@@ -155,6 +168,20 @@ fn is_sealed(format: WireFormat, packet: &[u8]) -> bool {
     }
 }
 
+/// Returns whether a packet begins a handshake of QUIC: a long header with version 1 (RFC 9000 section 17.2).
+///
+/// A label header has such a first byte too, but its length is never zero.
+fn is_quic_handshake(packet: &[u8]) -> bool {
+    matches!(packet, [0xC0..=0xFF, 0, 0, 0, 1, ..])
+}
+
+/// Returns whether a stream begins with the hello of the TCP transport, or with a handshake or an alert of TLS.
+///
+/// No stream of either wire format begins with one of these bytes.
+fn is_stream_of_other_transport(first_bytes: &[u8]) -> bool {
+    first_bytes.starts_with(b"mbrlist") || matches!(first_bytes, [0x15 | 0x16, 3, ..])
+}
+
 impl Layers {
     pub(crate) fn new(
         format: WireFormat,
@@ -199,6 +226,9 @@ impl Layers {
 
     /// Unwraps a packet in place and returns its content.
     pub(crate) fn unwrap<'p>(&self, packet: &'p mut [u8]) -> Result<&'p [u8], LayerError> {
+        if is_quic_handshake(packet) {
+            return Err(LayerError::OtherTransport);
+        }
         let (received, _) = Label::split(packet)?;
         let label = self.expected(received);
         let stripped = self.inbound == InboundLabel::Stripped;

@@ -18,9 +18,14 @@ use crate::config::Encryption;
 use crate::metrics::sample::KeyCounts;
 
 pub(crate) type KeyName = Fingerprint;
-/// The keys that this node had when a stream began. The stream may use them until it ends. So a message that the peer
-/// has received is confirmed even if its key was removed in the meantime.
-pub(crate) type StreamKeys = Option<Keyring>;
+
+/// The keys that one stream has used while they were in the keyring, each with the keyring of that time.
+///
+/// An exchange that has begun under a key can so be answered after the removal of that key. No other removed key works on
+/// the stream.
+#[derive(Clone, Default)]
+pub(crate) struct StreamKeys(Vec<(KeyName, Keyring)>);
+
 pub(crate) type Place = FramePlace;
 /// The name of a stream: the nonce of its first frame, or zeros if it is not encrypted.
 pub(crate) type StreamName = [u8; 12];
@@ -145,13 +150,23 @@ impl Sealing {
         native || format != WireFormat::Native && (HIGHEST_VERSION + 1..=CRC).contains(&first)
     }
 
-    pub(crate) fn begin_stream(&self) -> StreamKeys {
-        self.0.as_ref().map(|keys| keys.keyring.frozen())
+    /// Returns the key that encrypts new streams.
+    pub(crate) fn primary(&self) -> Option<KeyName> {
+        self.0.as_ref().map(|keys| keys.keyring.primary())
     }
 
+    /// Records that a stream uses a key of the keyring.
+    pub(crate) fn note_use(&self, used: &mut StreamKeys, key: KeyName) {
+        let Some(keys) = &self.0 else { return };
+        if used.keyring_with(key).is_none() {
+            used.0.push((key, keys.keyring.frozen()));
+        }
+    }
+
+    /// Encrypts a frame. If neither the keyring nor `used` has the key `with`, the primary key replaces it.
     pub(crate) fn seal_frame(
         &self,
-        keys_at_start: &StreamKeys,
+        used: &StreamKeys,
         with: Option<KeyName>,
         label: &Label,
         place: Place,
@@ -159,11 +174,9 @@ impl Sealing {
         start: usize,
     ) -> Result<(), LayerError> {
         let Some(keys) = &self.0 else { return Ok(()) };
-        let keys_at_start =
-            keys_at_start.as_ref().filter(|_| with.is_some_and(|key| !keys.keyring.contains(&key)));
-        let keyring = keys_at_start.unwrap_or(&keys.keyring);
-        let (seal, with) = (memberlist_security::seal_frame_at, with.as_ref());
-        check_sealed(seal(keyring, with, keys.version, label, place, buffer, start))
+        let keyring = with.and_then(|key| used.keyring_with(key)).unwrap_or(&keys.keyring);
+        let seal = memberlist_security::seal_frame_at;
+        check_sealed(seal(keyring, with.as_ref(), keys.version, label, place, buffer, start))
     }
 
     /// Returns whether a stream with this first byte is encrypted.
@@ -189,7 +202,7 @@ impl Sealing {
     /// Opens a complete frame. Returns the content and the key.
     pub(crate) fn open_frame<'f>(
         &self,
-        keys_at_start: &StreamKeys,
+        used: &mut StreamKeys,
         label: &Label,
         place: Place,
         frame: &'f mut [u8],
@@ -203,15 +216,30 @@ impl Sealing {
             let opened = open(keyring, label, place, header, message, keys.accept_v0);
             opened.map(|(content, key)| (content.len(), key))
         };
-        // A message that cannot be opened stays unchanged.
-        let opened = match (open(&keys.keyring), keys_at_start) {
-            (Err(FrameError::Open(OpenError::NoKeyFits)), Some(keys_at_start)) => {
-                open(keys_at_start)
+
+        // A message that cannot be opened stays unchanged, so further keyrings can be tried.
+        let mut opened = open(&keys.keyring);
+        for (_, former) in &used.0 {
+            if !matches!(opened, Err(FrameError::Open(OpenError::NoKeyFits))) {
+                break;
             }
-            (opened, _) => opened,
-        };
+            opened = open(former);
+            // A former keyring also has removed keys that this stream has never used.
+            if opened.as_ref().is_ok_and(|(_, key)| used.keyring_with(*key).is_none()) {
+                return Err(LayerError::WrongKey);
+            }
+        }
         let (len, key) = opened.map_err(frame_error)?;
+
+        self.note_use(used, key);
         Ok((&frame[FRAME_HEAD..FRAME_HEAD + len], key))
+    }
+}
+
+impl StreamKeys {
+    /// Returns the keyring from the time at which the stream first used this key.
+    fn keyring_with(&self, key: KeyName) -> Option<&Keyring> {
+        self.0.iter().find(|(used, _)| *used == key).map(|(_, keyring)| keyring)
     }
 }
 

@@ -4,6 +4,8 @@
 //!   later data too, since it can stop accepting plaintext while the stream is open.
 //! - In the native format, each frame after a stream's first one can be decrypted only on the same stream and in the same
 //!   direction. Otherwise the label and the encryption have the format of Go memberlist.
+//! - A stream begins only under a key of the current keyring. A key that the stream has used still opens its frames after a
+//!   removal, and encrypts the answers. The side that dialled never encrypts with a removed key.
 //! - The peer of a rejected stream gets the reason in a form that it can read. A peer that has not proved a key gets a
 //!   plaintext error. It reports this error as unauthenticated, since anybody could have sent it.
 
@@ -14,7 +16,10 @@ use memberlist_protocol::wire::stream::MessageReader;
 use memberlist_protocol::wire::{Dialect, WireFormat};
 use memberlist_security::{Label, LabelReader, LabelStep};
 
-use super::{KeyName, LayerError, Layers, Place, Sealing, StreamKeys, StreamName, name_of};
+use super::{
+    KeyName, LayerError, Layers, Place, Sealing, StreamKeys, StreamName,
+    is_stream_of_other_transport, name_of,
+};
 use crate::config::InboundLabel;
 
 /// The longest first frame of a direction in the native format.
@@ -54,7 +59,7 @@ pub(crate) struct StreamReader {
     name: StreamName,
     /// An incomplete encrypted frame.
     arrived: BytesMut,
-    keys_at_start: StreamKeys,
+    used_keys: StreamKeys,
     opened_with: Option<KeyName>,
 }
 
@@ -76,24 +81,19 @@ impl StreamReader {
             place: Place::First,
             name: StreamName::default(),
             arrived: BytesMut::new(),
-            keys_at_start: layers.sealing.begin_stream(),
+            used_keys: StreamKeys::default(),
             opened_with: None,
             layers,
         }
     }
 
-    #[cfg(feature = "encryption")]
-    pub(crate) fn keys_at_start(&self) -> StreamKeys {
-        self.keys_at_start.clone()
-    }
-
-    #[cfg(feature = "encryption")]
-    pub(crate) fn set_keys_at_start(&mut self, keys: StreamKeys) {
-        self.keys_at_start = keys;
-    }
-
-    /// Accepts only frames that answer the request on this stream. Go's format has no such check.
+    /// Prepares for the answer to the frames that `to` has written.
+    ///
+    /// The answer has the key of one of these frames. In the native format, it must also name this stream.
     pub(crate) fn expect_answer(&mut self, to: &StreamWriter, dialect: Dialect) {
+        if let Some(key) = to.sealed_with {
+            self.layers.sealing.note_use(&mut self.used_keys, key);
+        }
         if dialect == Dialect::Native {
             self.place = Place::Answer(to.name);
         }
@@ -101,6 +101,9 @@ impl StreamReader {
 
     /// Unwraps received bytes and passes the content on.
     pub(crate) fn push(&mut self, bytes: &[u8], to: &mut MessageReader) -> Result<(), LayerError> {
+        if self.kind == Kind::Unknown && is_stream_of_other_transport(bytes) {
+            return Err(LayerError::OtherTransport);
+        }
         let mut bytes = bytes;
         if let Some(header) = &mut self.header {
             match header.push(bytes)? {
@@ -164,7 +167,7 @@ impl StreamReader {
             }
             let sealing = &layers.sealing;
             let (content, key) =
-                sealing.open_frame(&self.keys_at_start, &self.label, self.place, frame)?;
+                sealing.open_frame(&mut self.used_keys, &self.label, self.place, frame)?;
             if content.is_empty() {
                 // An empty frame could be replayed, because all later frames have the same position.
                 return Err(LayerError::Malformed("empty frame".to_owned()));
@@ -202,6 +205,11 @@ impl StreamReader {
         &self.label
     }
 
+    /// Returns whether the key that opened the last frame has been removed.
+    pub(crate) fn has_removed_key(&self) -> bool {
+        self.opened_with.is_some_and(|key| !self.layers.sealing.has_key(key))
+    }
+
     /// Returns the key that opened the last frame, or `None` if the data is not encrypted.
     pub(crate) fn opened_with(&self) -> Option<KeyName> {
         self.opened_with
@@ -218,8 +226,13 @@ pub(crate) struct StreamWriter {
     /// Whether this direction is encrypted. The first record decides, because a reader expects one kind of
     /// data.
     sealed: Option<bool>,
-    keys_at_start: StreamKeys,
+    /// The keys of the request, for an answer. The side that dialled has none.
+    used_keys: StreamKeys,
+    /// The key that replaces the primary key.
     key: Option<KeyName>,
+    /// The key of the first frame, and that of the last one.
+    began_with: Option<KeyName>,
+    sealed_with: Option<KeyName>,
     /// The position of the next frame.
     place: Place,
     name: StreamName,
@@ -249,8 +262,10 @@ impl StreamWriter {
             label: layers.outgoing.clone(),
             side,
             sealed: None,
-            keys_at_start: layers.sealing.begin_stream(),
+            used_keys: StreamKeys::default(),
             key,
+            began_with: None,
+            sealed_with: None,
             place,
             name: StreamName::default(),
             layers,
@@ -258,23 +273,27 @@ impl StreamWriter {
     }
 
     /// Uses the label and the key of the request for the answer.
+    ///
+    /// The side that dialled follows its primary key instead, so that a long request outlasts a rotation.
     pub(crate) fn answer(&mut self, asked: &StreamReader, dialect: Dialect) {
-        if self.side == Side::Answerer {
-            self.label = asked.label().clone();
-            self.key = asked.opened_with();
-            self.place = match dialect {
-                Dialect::Native => Place::Answer(asked.name),
-                Dialect::Hashicorp => Place::First,
-            };
-        } else {
-            // The primary key may have changed since the request, so the dialler keeps the key of the answer.
-            self.key = self.key.or(asked.opened_with());
+        if self.side == Side::Dialler {
+            return;
         }
+        self.label = asked.label().clone();
+        if self.key != asked.opened_with() {
+            self.key = asked.opened_with();
+            self.used_keys = asked.used_keys.clone();
+        }
+        self.place = match dialect {
+            Dialect::Native => Place::Answer(asked.name),
+            Dialect::Hashicorp => Place::First,
+        };
     }
 
-    #[cfg(feature = "encryption")]
-    pub(crate) fn set_keys_at_start(&mut self, keys: StreamKeys) {
-        self.keys_at_start = keys;
+    /// Returns whether this direction began under a primary key that has been replaced since.
+    pub(crate) fn began_with_former_primary(&self) -> bool {
+        self.key.is_none()
+            && self.began_with.is_some_and(|key| Some(key) != self.layers.sealing.primary())
     }
 
     /// Switches encryption off for a peer that has proved no key of this node.
@@ -304,14 +323,10 @@ impl StreamWriter {
             return Ok(false);
         }
         if sealed {
-            sealing.seal_frame(
-                &self.keys_at_start,
-                self.key,
-                &self.label,
-                self.place,
-                out,
-                start,
-            )?;
+            let key = self.key.or_else(|| sealing.primary());
+            sealing.seal_frame(&self.used_keys, key, &self.label, self.place, out, start)?;
+            self.began_with = self.began_with.or(key);
+            self.sealed_with = key;
             if self.place == Place::First {
                 self.name = name_of(&out[label..]);
                 self.place = Place::Question(self.name);

@@ -13,7 +13,10 @@ const FRAME_TYPE: u8 = 0x0A;
 /// The name of a key. It has no values, because there are no keys without encryption.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum KeyName {}
-pub(crate) type StreamKeys = ();
+
+/// The keys that a stream has used, of which there are none here.
+#[derive(Clone, Default)]
+pub(crate) struct StreamKeys {}
 
 /// The position of a frame, which is not used without encryption.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -78,11 +81,15 @@ impl Sealing {
         if is_sealed(format, packet) { Err(LayerError::NoKey) } else { Ok(packet) }
     }
 
-    pub(crate) fn begin_stream(&self) -> StreamKeys {}
+    pub(crate) fn primary(&self) -> Option<KeyName> {
+        None
+    }
+
+    pub(crate) fn note_use(&self, _: &mut StreamKeys, _: KeyName) {}
 
     pub(crate) fn seal_frame(
         &self,
-        (): &StreamKeys,
+        _: &StreamKeys,
         _: Option<KeyName>,
         _: &Label,
         _: Place,
@@ -109,7 +116,7 @@ impl Sealing {
 
     pub(crate) fn open_frame<'f>(
         &self,
-        (): &StreamKeys,
+        _: &mut StreamKeys,
         _: &Label,
         _: Place,
         _: &'f mut [u8],

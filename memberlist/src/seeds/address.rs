@@ -5,6 +5,7 @@
 //! - The string before the first `/` is the expected name of the node.
 //! - The host is an IP address or a host name. An IPv6 address with a port needs brackets.
 //! - The port is a decimal number. Without one, the default port applies.
+//! - The prefixes `dns+` and `dnssrv+` before the host choose between addresses and SRV records, as in Thanos and Loki.
 //!
 //! This module only parses strings. It does not resolve host names.
 
@@ -17,7 +18,12 @@ pub struct JoinAddress {
     name: Option<String>,
     host: String,
     port: u16,
+    /// Whether the host names SRV records.
+    is_service: bool,
 }
+
+/// The prefixes of a host, and whether each one names SRV records.
+const PREFIXES: [(&str, bool); 3] = [("dns+", false), ("dnssrv+", true), ("dnssrvnoa+", true)];
 
 /// A string that is not a join address. The caller has to correct it.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -59,6 +65,8 @@ pub enum AddressError {
 impl JoinAddress {
     /// Parses `[name/]host[:port]`. White space around the string is ignored.
     ///
+    /// A host names SRV records if it begins with `dnssrv+` or an underscore. The prefix `dns+` names addresses.
+    ///
     /// # Errors
     /// Fails if the string has another form. A host that does not exist is no error.
     pub fn parse(address: &str, default_port: u16) -> Result<Self, AddressError> {
@@ -70,6 +78,7 @@ impl JoinAddress {
             Some((name, place)) => (Some(name.to_owned()), place),
             None => (None, address.trim()),
         };
+        let (place, is_service) = strip_prefix(place);
         let complete = ensure_port(place, default_port);
         let (host, port) = split_host_port(&complete)
             .map_err(|fault| AddressError::Malformed { address: address.to_owned(), fault })?;
@@ -82,7 +91,7 @@ impl JoinAddress {
             return Err(AddressError::EmptyHost { address });
         }
         let host = host.to_owned();
-        Ok(Self { name, host, port })
+        Ok(Self { name, host, port, is_service })
     }
 
     /// Returns the expected name of the node, if the address has one.
@@ -104,6 +113,43 @@ impl JoinAddress {
     pub fn ip(&self) -> Option<IpAddr> {
         self.host.parse().ok()
     }
+
+    pub(crate) fn is_service(&self) -> bool {
+        self.is_service
+    }
+}
+
+/// Returns the string without its prefix, and whether it names SRV records.
+fn strip_prefix(place: &str) -> (&str, bool) {
+    for (prefix, is_service) in PREFIXES {
+        if place.get(..prefix.len()).is_some_and(|start| start.eq_ignore_ascii_case(prefix)) {
+            return (&place[prefix.len()..], is_service);
+        }
+    }
+    (place, place.starts_with('_'))
+}
+
+/// Replaces each list such as `a:1,b:2` by its entries.
+#[doc(hidden)]
+pub fn split_lists(seeds: &[String]) -> Vec<String> {
+    let mut entries = Vec::new();
+    for seed in seeds {
+        if is_list(seed) {
+            let listed = seed.split(',').map(str::trim).filter(|entry| !entry.is_empty());
+            entries.extend(listed.map(str::to_owned));
+        } else {
+            entries.push(seed.clone());
+        }
+    }
+    entries
+}
+
+fn is_list(seed: &str) -> bool {
+    // A node's name may have a comma, as in `eu,1/10.0.0.1`. A colon before the slash is the port of an earlier entry.
+    match seed.split_once('/') {
+        Some((name, place)) if !name.contains(':') => place.contains(','),
+        _ => seed.contains(','),
+    }
 }
 
 /// Writes the form that [`JoinAddress::parse`] reads.
@@ -111,6 +157,9 @@ impl fmt::Display for JoinAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let Some(name) = &self.name {
             write!(f, "{name}/")?;
+        }
+        if self.is_service != self.host.starts_with('_') {
+            f.write_str(if self.is_service { "dnssrv+" } else { "dns+" })?;
         }
         f.write_str(&join_host_port(&self.host, self.port))
     }
@@ -203,6 +252,20 @@ mod tests {
     }
 
     #[test]
+    fn lists_are_split_at_commas() {
+        for (seed, expected) in [
+            ("a:1,b:2", &["a:1", "b:2"][..]),
+            (" a , [::1]:2,", &["a", "[::1]:2"]),
+            ("x/a:1,y/b:2", &["x/a:1", "y/b:2"]),
+            ("a:1,y/b:2", &["a:1", "y/b:2"]),
+            ("eu,1/a:1", &["eu,1/a:1"]),
+            ("", &[""]),
+        ] {
+            assert_eq!(split_lists(&[seed.to_owned()]), expected, "{seed}");
+        }
+    }
+
+    #[test]
     fn invalid_ports_are_rejected() {
         for port in ["", "x", "-1", "+80", "65536", "0x50", "8 0", "99999999999999999999"] {
             let address = format!("10.0.0.1:{port}");
@@ -241,7 +304,14 @@ mod tests {
 
     #[test]
     fn displayed_addresses_can_be_parsed() {
-        for address in ["10.0.0.1:80", "a/host:1", "a/[::1]:7946", "[fe80::1%eth0]:1"] {
+        for address in [
+            "10.0.0.1:80",
+            "a/host:1",
+            "a/[::1]:7946",
+            "[fe80::1%eth0]:1",
+            "dnssrv+h:1",
+            "dns+_h:1",
+        ] {
             let parsed = JoinAddress::parse(address, 1).unwrap();
             assert_eq!(parsed.to_string(), address);
             assert_eq!(JoinAddress::parse(&parsed.to_string(), 9), Ok(parsed));

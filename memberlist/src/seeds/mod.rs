@@ -7,6 +7,7 @@ pub mod address;
 mod detached;
 #[cfg(feature = "dns")]
 pub(crate) mod dns;
+pub(crate) mod mistakes;
 pub(crate) mod resolve;
 mod system;
 pub(crate) mod target;
@@ -15,7 +16,7 @@ use std::net::SocketAddr;
 
 /// The seeds of a [join](crate::Memberlist::join): one address, one string, or several of either.
 ///
-/// A string is written as `[name/]host[:port]`. The compiler finds `Form`, which only
+/// A string is written as `[name/]host[:port]`, and may list several seeds with commas. The compiler finds `Form`, which only
 /// separates the implementations.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is no list of seeds",

@@ -9,6 +9,7 @@ use rand::rngs::{StdRng, SysRng};
 use rand::{RngExt, SeedableRng};
 
 use crate::seeds::address::JoinAddress;
+use crate::seeds::mistakes::mistake_in;
 use crate::seeds::target::{Target, Weighted};
 
 /// The number of addresses that are used for one group of targets. A name may have thousands.
@@ -18,12 +19,6 @@ const MAX_ADDRESSES: usize = 256;
 pub(crate) struct Resolver {
     #[cfg(feature = "dns")]
     dns: crate::seeds::dns::Lookup,
-}
-
-/// Returns the reason if a string can be neither an IP address nor a host name.
-pub(crate) fn host_error(host: &str) -> Option<&'static str> {
-    let is_word = !host.chars().any(|c| c.is_whitespace() || c.is_control());
-    (!is_word).then_some("a host has no spaces or control characters")
 }
 
 impl Resolver {
@@ -39,12 +34,14 @@ impl Resolver {
     /// # Errors
     /// Returns a string with the reason if the seed names a service without SRV records, or its host is invalid.
     pub(crate) async fn targets(&self, seed: &JoinAddress) -> Result<Vec<Vec<Target>>, String> {
-        if let Some(error) = host_error(seed.host()) {
-            return Err(error.to_owned());
+        if let Some(mistake) = mistake_in(seed) {
+            return Err(mistake);
         }
-        #[cfg(feature = "dns")]
-        if seed.host().starts_with('_') {
+        if seed.is_service() {
+            #[cfg(feature = "dns")]
             return self.dns.services(seed.host()).await;
+            #[cfg(not(feature = "dns"))]
+            return Err("SRV records need the cargo feature `dns`".to_owned());
         }
         let target = Target { host: seed.host().to_owned(), port: seed.port(), weight: 1 };
         Ok(vec![vec![target]])

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use memberlist_protocol::wire::stream::{Busy, StreamError};
 use memberlist_protocol::{ExchangeError, Peer};
+use memberlist_transport::HandshakeRejection;
 
 use crate::layers::LayerError;
 
@@ -14,12 +15,12 @@ pub(crate) enum ChannelError {
     #[error("{0}")]
     Io(#[from] io::Error),
     #[error(
-        "the peer closed the stream without an answer; it may use another label, other keys or another wire format, be overloaded, or have crashed behind a proxy"
+        "the peer closed the stream without an answer; it may use another transport, another label, other keys or another wire format, be overloaded, or have crashed behind a proxy"
     )]
     Eof,
     /// The same as `Eof`, from a peer that had not read the whole request.
     #[error(
-        "{0}: the peer closed the stream without an answer; it may use another label, other keys or another wire format, or have exited"
+        "{0}: the peer closed the stream without an answer; it may use another transport, another label, other keys or another wire format, or have exited"
     )]
     Reset(io::Error),
     #[error("{0}")]
@@ -45,6 +46,9 @@ pub(crate) enum ChannelError {
     NoState,
     #[error("the peer has not answered the challenge; the stream may be a recording")]
     Replayed,
+    /// The key of a request was removed while the stream was open.
+    #[error("the key that encrypts the request was removed")]
+    RemovedKey,
     #[error("the exchange panicked")]
     Panicked,
 }
@@ -52,8 +56,14 @@ pub(crate) enum ChannelError {
 impl ChannelError {
     pub(crate) fn into_exchange_error(self, peer: Peer) -> ExchangeError {
         match self {
+            Self::Io(ref error) if HandshakeRejection::is_cause_of(error) => {
+                ExchangeError::Denied { peer, message: self.to_string() }
+            }
+            Self::Reset(_) | Self::Layer(LayerError::OtherTransport) => {
+                ExchangeError::Denied { peer, message: self.to_string() }
+            }
             // The peer's answer is not the cause of these errors.
-            Self::Io(_) | Self::Reset(_) | Self::GaveWay | Self::NoState | Self::Panicked => {
+            Self::Io(_) | Self::GaveWay | Self::NoState | Self::Panicked => {
                 ExchangeError::Io { peer, message: self.to_string(), refused: false }
             }
             Self::Stalled(timeout) | Self::NoMemory(timeout) => {

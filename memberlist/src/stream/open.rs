@@ -10,7 +10,9 @@ use futures_util::FutureExt;
 use memberlist_protocol::wire::Dialect;
 use memberlist_protocol::wire::stream::{MessageFrames, StreamItem};
 use memberlist_protocol::{ExchangeError, NodeId, Peer};
-use memberlist_transport::{Destination, OpenError, ReadWrite, Source, Transport};
+use memberlist_transport::{
+    Destination, HandshakeRejection, OpenError, ReadWrite, Source, Transport,
+};
 
 use super::channel::Channel;
 use super::context::StreamContext;
@@ -117,6 +119,9 @@ pub(crate) fn open_failed(peer: &Peer, error: &OpenError) -> ExchangeError {
     match error {
         OpenError::Timeout { timeout, .. } => ExchangeError::Timeout { peer, timeout: *timeout },
         OpenError::Closed => ExchangeError::Cancelled,
+        OpenError::Io { source, .. } if HandshakeRejection::is_cause_of(source) => {
+            ExchangeError::Denied { peer, message: source.to_string() }
+        }
         OpenError::Io { source, .. } => {
             let refused = source.kind() == io::ErrorKind::ConnectionRefused;
             ExchangeError::Io { peer, message: source.to_string(), refused }

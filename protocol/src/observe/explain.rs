@@ -221,6 +221,7 @@ impl Health {
                     | Finding::MemberStateMissing { .. }
                     | Finding::WrongKey(_)
                     | Finding::Certificate(_)
+                    | Finding::JoinRejected(_)
             )
         };
         self.score == 0 && !self.findings.iter().any(is_severe)

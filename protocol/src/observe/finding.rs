@@ -138,6 +138,8 @@ pub enum Finding {
         /// For how long this node has lacked that member's change.
         lasted: Duration,
     },
+    /// This node is alone, and a seed has rejected its last join. The text names the seed and the reason.
+    JoinRejected(Box<str>),
 }
 
 impl Finding {
@@ -166,6 +168,9 @@ impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::WrongKey(text) | Self::Certificate(text) => Shown(text).fmt(f),
+            Self::JoinRejected(text) => {
+                write!(f, "a seed runs, but this node could not join it: {}", Shown(text))
+            }
             Self::NothingArrives { last: Some(last) } => write!(
                 f,
                 "no packet has arrived here from any member for {}: this node seems to be cut off. Check its \

@@ -173,6 +173,24 @@ fn a_pod_that_its_seed_rejects_is_alive_and_not_ready() {
 }
 
 #[test]
+fn a_pod_with_a_wrong_key_is_not_ready_on_any_transport() {
+    let dir = TempDir::new("kubernetes-transports");
+    let [right, wrong] = ["right", "wrong"].map(|name| dir.file(name));
+    for path in [&right, &wrong] {
+        publish(path, &[&keygen(&[])]);
+    }
+    for transport in ["net", "tcp", "quic"] {
+        let flags = ["--transport", transport];
+        let first = Pod::start("first", "127.0.0.1", NO_SEED, &right, &flags);
+        let mut pod = Pod::start("second", "127.0.0.1", &first.agent.addr, &wrong, &flags);
+        pod.agent.event("error");
+        assert_eq!(get(&pod.http, "/readyz").status, 503, "{transport}");
+        let health = pod.agent.ask("health", "health");
+        assert!(health["findings"].to_string().contains("could not join"), "{transport}: {health}");
+    }
+}
+
+#[test]
 fn rejected_pods_that_have_joined_each_other_are_not_ready() {
     let dir = TempDir::new("kubernetes-pair");
     let [right, wrong] = ["right", "wrong"].map(|name| dir.file(name));

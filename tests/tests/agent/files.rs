@@ -112,8 +112,6 @@ fn invalid_entries_of_lists_are_named() {
     let flags = ["--name", "a", "--bind", "127.0.0.1:0", "--keyring", &keyring];
     let reported = refusal(&keyring, format!("[\"{KEY}\", \"\"]"), &flags);
     assert!(reported.contains("key 2: "), "{reported}");
-    let reported = refusal(&keyring, format!("[\"{KEY}\",]"), &flags);
-    assert!(!reported.contains("bare key"), "{reported}");
     let reported = refusal(&keyring, KEY, &flags);
-    assert!(reported.contains("bare key"), "{reported}");
+    assert!(reported.contains(r#"["KEY"]"#) && !reported.contains("--key "), "{reported}");
 }

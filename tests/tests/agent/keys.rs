@@ -151,7 +151,7 @@ fn a_keyring_file_is_created_and_updated() {
     let reported = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!(output.status.code(), Some(2), "{reported}");
     assert!(reported.contains("key 2: ") && !reported.contains(&key[8..24]), "{reported}");
-    for (text, hint) in [(key.as_str(), "a bare key is given with --key"), ("[]", "has no keys")] {
+    for (text, hint) in [(key.as_str(), r#"["KEY"]"#), ("[]", "has no keys")] {
         fs::write(&bad, text).unwrap();
         let output = run_to_end(&["--name", "a", "--bind", "127.0.0.1:0", "--keyring", &bad]);
         let reported = String::from_utf8_lossy(&output.stderr).into_owned();
@@ -282,4 +282,37 @@ fn a_key_with_half_of_its_messages_causes_a_warning() {
     agent.kill().unwrap();
     agent.wait().unwrap();
     assert!(warning.unwrap().unwrap().contains(&fingerprint(&key)));
+}
+
+#[test]
+fn keys_and_seeds_are_accepted_as_people_type_them() {
+    let standard = "+/v/+/v/+/v/+/v/+/v/+A==";
+    let url_safe = "-_v_-_v_-_v_-_v_-_v_-A";
+    let seed = Agent::start("a", &["--key", standard]);
+    let seeds = format!("127.0.0.1:1,dns+{}", seed.addr);
+    let mut joiner = Agent::start("b", &["--key", url_safe, "--join", &seeds]);
+    assert_eq!(joiner.event("joined")["members"], 2);
+
+    let installed = joiner.ask(&format!("keys install {}", "5a".repeat(16)), "keys");
+    assert!(installed["note"].as_str().unwrap().contains("hexadecimal"), "{installed}");
+}
+
+#[test]
+fn a_rotation_reports_that_it_was_resumed_and_which_key_admits_a_given_up_member() {
+    let [mut a, b] = cluster(["a", "b"], &["--preset", "local", "--key", &keygen(&[])]);
+    drop(b);
+    a.event_of("dead", "b");
+    a.ask("keys rotate", "error");
+    assert_eq!(a.ask("keys rotate --grace 1d", "keys")["resumed"], true);
+
+    a.ask("keys give-up b", "keys");
+    let rotated = a.ask("keys rotate --grace 1d", "keys");
+    assert_eq!(rotated["resumed"], false);
+    for row in rotated["keys"].as_array().unwrap() {
+        assert_eq!(
+            row["still_admits"][0] == "b",
+            row["fingerprint"] != rotated["key"],
+            "{rotated}"
+        );
+    }
 }

@@ -203,6 +203,11 @@ macro_rules! every_scenario {
                 a_keyring_file_that_is_broken_or_early_cuts_off_nobody,
             ],
             streams: [a_removed_key_ends_the_reuse_of_a_stream],
+            removed_keys: [
+                a_removed_key_begins_no_exchange_on_an_earlier_stream,
+                a_call_that_a_rotation_overtakes_is_repeated_with_the_new_key,
+            ],
+            rejections: [a_rejection_differs_from_an_unreachable_seed],
             replay: [recorded_traffic_has_no_effect, a_packet_reaches_a_non_member_once],
         });
         section!(large_state_with_keys, $setup, paced, [$($no_keys)?], {
@@ -218,6 +223,7 @@ macro_rules! every_scenario {
                 the_ca_is_replaced_in_three_steps,
                 a_member_of_a_removed_ca_returns_with_a_new_certificate,
             ],
+            rejections: [a_failed_handshake_is_a_rejection],
             certificate_files: [
                 unusable_renewals_are_refused,
                 an_early_certificate_takes_effect_at_its_time,
@@ -303,6 +309,11 @@ mod quic_with_keys {
             a_keyring_file_that_is_broken_or_early_cuts_off_nobody,
         ],
         streams: [a_removed_key_ends_the_reuse_of_a_stream],
+        removed_keys: [
+            a_removed_key_begins_no_exchange_on_an_earlier_stream,
+            a_call_that_a_rotation_overtakes_is_repeated_with_the_new_key,
+        ],
+        rejections: [a_rejection_differs_from_an_unreachable_seed],
         replay: [recorded_traffic_has_no_effect, a_packet_reaches_a_non_member_once],
     });
 }

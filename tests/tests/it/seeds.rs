@@ -167,6 +167,26 @@ async fn service_records_provide_ports_and_targets() {
 }
 
 #[tokio::test]
+async fn seeds_can_have_prefixes_and_commas() {
+    let server = NameServer::start().await;
+    let seed = node_using("seed", &server, |_| {}).await;
+    let port = seed.addr().port();
+    server.set_ips("one.example", [seed.addr().ip()]);
+    for name in ["_memberlist._udp.example", "headless.example"] {
+        server.set(name, RecordType::SRV, vec![service("one.example", port)]);
+    }
+    let list =
+        format!("dns+one.example:{port}, dnssrv+_memberlist._udp.example,dnssrv+headless.example");
+
+    let node = node_using("node", &server, |config| config.seeds = vec![list.clone()]).await;
+    for results in [node.seed_results().await.unwrap(), node.join(&list).await.unwrap()] {
+        assert!(results.len() == 3 && results.iter().all(SeedResult::is_joined), "{results:?}");
+    }
+    let error = seed_error(node.join("one.example;two.example").await);
+    assert!(error.contains("commas"), "{error}");
+}
+
+#[tokio::test]
 async fn large_dns_answers_are_requested_over_tcp() {
     let server = NameServer::start().await;
     let seed = node_using("seed", &server, |_| {}).await;

@@ -22,7 +22,7 @@ use memberlist_transport_tls::hmac_sha256;
 use quinn::{Connection, ConnectionError, ReadError, ReadToEndError};
 
 use crate::endpoint::CONNECTION_WINDOW_BYTES;
-use crate::error::{CloseCode, DialError, describe};
+use crate::error::{CloseCode, DialError};
 use crate::hello;
 
 /// The limit of an offer and of an answer. It is also all that an unproved peer can send on streams.
@@ -171,7 +171,7 @@ async fn receive(quinn: &Connection) -> Result<Vec<u8>, DialError> {
     };
     match read {
         Err(ReadToEndError::Read(ReadError::ConnectionLost(ended))) if !is_rejection(&ended) => {
-            Err(DialError::Refused(describe(&ended)))
+            Err(DialError::of(&ended))
         }
         read => Ok(read.unwrap_or_default()),
     }

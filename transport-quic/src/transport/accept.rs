@@ -8,7 +8,7 @@ use tokio::time::{Instant, timeout};
 
 use super::Shared;
 use crate::connection::Conn;
-use crate::error::{DialError, describe};
+use crate::error::DialError;
 
 /// Accepts connections until the transport is closed.
 pub(crate) async fn accept_connections(shared: Arc<Shared>) {
@@ -55,7 +55,7 @@ async fn handshake(shared: Arc<Shared>, incoming: Incoming) {
     let server = Arc::clone(&certificates.server);
     let accepting = async {
         let connecting = async { incoming.accept_with(server)?.await };
-        let quinn = connecting.await.map_err(|error| DialError::Refused(describe(&error)))?;
+        let quinn = connecting.await.map_err(|error| DialError::of(&error))?;
         let advertised = match &shared.proofs {
             Some(proofs) => Some(proofs.answer(&quinn).await?),
             None => None,

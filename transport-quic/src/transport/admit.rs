@@ -57,7 +57,7 @@ impl Shared {
         let mut pool = lock(&self.pool);
         if refused_at_once(conn, reason) {
             // This side completed the handshake, and the peer rejected it.
-            pool.fail(addr, DialError::Refused(describe(reason)));
+            pool.fail(addr, DialError::of(reason));
             self.counters.dials_failed.add_one();
         } else {
             pool.clear_failure(addr);

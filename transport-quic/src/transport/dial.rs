@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::Shared;
 use crate::connection::Conn;
-use crate::error::{DialError, describe};
+use crate::error::DialError;
 use crate::hello;
 use crate::pool::{Dialling, Pool};
 
@@ -144,11 +144,13 @@ impl Dial {
         let failure = dialled.as_ref().and_then(|dialled| dialled.as_ref().err()).cloned();
         if let Some(failure) = &failure {
             shared.counters.dials_failed.add_one();
-            if let DialError::Refused(text) = failure {
+            if let DialError::Rejected(text) = failure {
                 shared.reloader.note_failure(self.addr.ip(), text);
             }
             // The error is logged here, since packets and streams use the old connection and do not return the error.
-            if self.existing_id.is_some() && matches!(failure, DialError::Refused(_)) {
+            if self.existing_id.is_some()
+                && matches!(failure, DialError::Refused(_) | DialError::Rejected(_))
+            {
                 shared.warn(self.addr, &failure.to_string());
             }
         }
@@ -289,11 +291,10 @@ impl Shared {
                 match timeout(restart_after, answer).await {
                     Ok(Ok(())) => {
                         let connected = connecting.await;
-                        let connected =
-                            connected.map_err(|error| DialError::Refused(describe(&error)));
+                        let connected = connected.map_err(|error| DialError::of(&error));
                         break connected.map(|quinn| (quinn, began));
                     }
-                    Ok(Err(error)) => break Err(DialError::Refused(describe(&error))),
+                    Ok(Err(error)) => break Err(DialError::of(&error)),
                     // The round trip may take longer than the timeout, so the next attempt waits for longer.
                     Err(_) => restart_after *= 2,
                 }
@@ -311,7 +312,7 @@ impl Shared {
         let conn = conn.map_err(|code| {
             self.count_refused(code);
             code.close(&quinn);
-            DialError::Refused(code.reason().to_owned())
+            DialError::closed_with(code)
         })?;
         self.counters.connections_dialled.add_one();
         debug_assert_eq!(canonical_addr(conn.quinn.remote_address()), *lock(&conn.peer_addr));
@@ -346,7 +347,7 @@ async fn until_permit_expires() {
 async fn until_confirmed(quinn: &quinn::Connection) -> Result<(), DialError> {
     while quinn.stats().frame_rx.handshake_done == 0 {
         if let Some(reason) = quinn.close_reason() {
-            return Err(DialError::Refused(describe(&reason)));
+            return Err(DialError::of(&reason));
         }
         sleep(CONFIRMATION_INTERVAL).await;
     }

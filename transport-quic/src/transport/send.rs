@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use super::{MIN_PACKET_BYTES, Shared};
 use crate::QuicStream;
 use crate::connection::{Conn, SendOutcome};
-use crate::error::{DialError, describe};
+use crate::error::DialError;
 use crate::pool::Pool;
 
 /// How long a new stream waits for the replacement of a connection from before a reload.
@@ -132,7 +132,7 @@ impl Shared {
                 Err(_) => {
                     let conn = self.connection(to, name).await?;
                     let opened = conn.open_stream(self).await;
-                    opened.map_err(|error| DialError::Refused(describe(&error)))
+                    opened.map_err(|error| DialError::of(&error))
                 }
             }
         };

@@ -4,6 +4,9 @@ use std::time::Duration;
 
 use memberlist_transport::{Destination, OpenError, SendError, Transport};
 use memberlist_transport_tcp::{TcpTransport, TlsConfig, TlsError};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::timeout;
 
 use crate::common::{MAX_WAIT, receive, to, until, with_tls};
 
@@ -97,4 +100,69 @@ async fn streams_open_although_the_peer_has_too_many_handshakes() {
     let open = || a.open_stream(&to, MAX_WAIT);
     let (first, second, third) = tokio::join!(open(), open(), open());
     assert!(first.is_ok() && second.is_ok() && third.is_ok(), "{first:?} {second:?} {third:?}");
+}
+
+/// Relays one connection to `node`, and replaces that node's CA between the two halves of the handshake.
+async fn reload_during_handshake(relay: TcpListener, node: &TcpTransport) {
+    let (mut near, _) = relay.accept().await.unwrap();
+    let mut far = TcpStream::connect(node.advertise_addr()).await.unwrap();
+    let mut client_hello = Vec::with_capacity(16 * 1024);
+    near.read_buf(&mut client_hello).await.unwrap();
+    far.write_all(&client_hello).await.unwrap();
+    far.peek(&mut [0]).await.unwrap();
+
+    node.reload(TlsConfig::cluster_ca().unwrap().tls("node").unwrap()).unwrap();
+    tokio::spawn(async move { copy_bidirectional(&mut near, &mut far).await });
+}
+
+#[tokio::test]
+async fn a_reload_during_the_handshake_ends_the_stream_of_a_rejected_peer() {
+    let ca = TlsConfig::cluster_ca().unwrap();
+    let [peer, node] = [(); 2].map(|()| with_tls(ca.tls("node").unwrap()));
+    let relay = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let via = relay.local_addr().unwrap().into();
+
+    let (opened, ()) =
+        tokio::join!(peer.open_stream(&via, MAX_WAIT), reload_during_handshake(relay, &node));
+    let mut opened = opened.unwrap();
+    opened.write_all(b"x").await.unwrap();
+    opened.flush().await.unwrap();
+
+    let (mut accepted, _) = timeout(MAX_WAIT, node.accept_stream()).await.unwrap().unwrap();
+    let error = accepted.read_u8().await.unwrap_err();
+    assert_eq!(error.kind(), std::io::ErrorKind::PermissionDenied);
+}
+
+#[tokio::test]
+async fn a_reload_during_the_handshake_ends_the_connection_of_a_rejected_peer() {
+    let ca = TlsConfig::cluster_ca().unwrap();
+    let [peer, node] = [(); 2].map(|()| with_tls(ca.tls("node").unwrap()));
+    let relay = TcpListener::bind("127.0.0.1:0").await.unwrap();
+
+    peer.send_packet(&relay.local_addr().unwrap().into(), b"x").await.unwrap();
+    reload_during_handshake(relay, &node).await;
+    until("the connection is closed", || node.stats().connections_revoked == 1).await;
+    assert_eq!(node.stats().packets_received, 0);
+}
+
+#[tokio::test]
+async fn a_stream_ends_when_the_certificate_of_its_peer_expires() {
+    let ca = TlsConfig::cluster_ca().unwrap();
+    let mut config = crate::common::config();
+    config.tls = Some(ca.tls("long").unwrap());
+    config.read_timeout = Duration::from_secs(3600);
+    let node = TcpTransport::bind(config).unwrap();
+    let short = ca.issue_for("short", Duration::from_secs(3)).unwrap();
+    let [cert, key, ca] = [&short.cert_pem, &short.key_pem, ca.cert_pem()].map(str::as_bytes);
+    let short = TlsConfig::from_pem(cert, key, ca).unwrap();
+
+    let peer = with_tls(short.clone());
+    let _opened = peer.open_stream(&to(&node), MAX_WAIT).await.unwrap();
+    let (mut accepted, _) = timeout(MAX_WAIT, node.accept_stream()).await.unwrap().unwrap();
+    until("the certificate has expired", || short.check_expiry().is_err()).await;
+
+    // The clock now jumps to the next periodic check.
+    tokio::time::pause();
+    let error = accepted.read_u8().await.unwrap_err();
+    assert_eq!(error.kind(), std::io::ErrorKind::PermissionDenied);
 }

@@ -129,7 +129,8 @@ impl Entry {
     fn path(self) -> Result<Option<PathBuf>, &'static str> {
         match self {
             Self::Nothing => Ok(None),
-            Self::Text(text) if is_key(&text) => {
+            // An ordinary path can be base64 without padding, so only the standard form counts here.
+            Self::Text(text) if is_key(&text) && is_standard_base64(&text) => {
                 Err("must be the path of a file, not a key; put keys into `keys`")
             }
             Self::Text(text) => Ok(Some(text.into())),
@@ -165,6 +166,10 @@ fn entry<'de, M: MapAccess<'de>>(map: &mut M) -> Result<Entry, M::Error> {
 
 fn is_key(text: &str) -> bool {
     SecretKey::from_base64(text).is_ok()
+}
+
+fn is_standard_base64(text: &str) -> bool {
+    text.trim().len() % 4 == 0 && !text.contains(['-', '_'])
 }
 
 struct ReadEntry;

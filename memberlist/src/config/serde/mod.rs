@@ -14,15 +14,15 @@ mod tables;
 use std::fmt;
 
 use bytes::Bytes;
-use memberlist_protocol::config_serde::{ConfigSeed, SettingErrors, is_named, read_map};
+use memberlist_protocol::config_serde::{ConfigSeed, PRESET, SettingErrors, is_named, read_map};
 use memberlist_protocol::human_fields;
-use serde::de::{Deserializer, Error, MapAccess, Visitor};
+use serde::de::{Deserializer, Error, IgnoredAny, MapAccess, Visitor};
 use serde::ser::{SerializeMap, Serializer};
 use serde::{Deserialize, Serialize};
 
 use crate::config::{Config, InboundLabel};
-use crate::seeds::address::JoinAddress;
-use crate::seeds::resolve::host_error;
+use crate::seeds::address::{JoinAddress, split_lists};
+use crate::seeds::mistakes::host_error;
 
 // Fields that are read and written by the macro.
 human_fields!(Config {
@@ -112,6 +112,10 @@ impl<'de> Visitor<'de> for ReadConfig {
                 "metrics" => config.metrics = map.next_value()?,
                 #[cfg(feature = "dns")]
                 "dns" => config.dns = map.next_value()?,
+                PRESET => {
+                    map.next_value::<IgnoredAny>()?;
+                    errors.rule("", PRESET, "belongs in the table `protocol`");
+                }
                 _ => return config.read_field(name, map),
             }
             Ok(true)
@@ -130,7 +134,10 @@ impl<'de> Visitor<'de> for ReadConfig {
         for error in config.own_errors().into_iter().filter(|error| error.field != "seeds") {
             errors.rule("", error.field, error.rule);
         }
-        for error in config.seeds.iter().filter_map(|seed| seed_error(seed, config.default_port)) {
+        for error in split_lists(&config.seeds)
+            .iter()
+            .filter_map(|seed| seed_error(seed, config.default_port))
+        {
             errors.rule("", "seeds", &format!("has an invalid entry: {error}"));
         }
         errors.into_result().map(|()| config)
@@ -252,6 +259,12 @@ mod tests {
         let text = serde_json::to_string(&config).unwrap();
         assert!(text.contains(r#""meta":"zone=b""#), "{text}");
         assert_eq!(read(&text).unwrap().meta, config.meta);
+    }
+
+    #[test]
+    fn a_preset_at_the_top_names_its_table() {
+        let error = read(r#"{"name": "a", "preset": "wan"}"#).unwrap_err();
+        assert!(error.contains("`preset` belongs in the table `protocol`"), "{error}");
     }
 
     #[test]

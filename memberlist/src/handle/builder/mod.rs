@@ -43,6 +43,7 @@ use crate::exchange::shared::Shared;
 use crate::handle::{Inner, Memberlist};
 use crate::layers::Layers;
 use crate::log::macros::error;
+use crate::seeds::address::split_lists;
 use crate::seeds::resolve::Resolver;
 use crate::stream::context::StreamContext;
 use crate::stream::lanes::Lanes;
@@ -209,7 +210,7 @@ impl Builder {
         // The task has ended if the node has.
         #[cfg(feature = "encryption")]
         let _ = started.send(Arc::downgrade(&inner));
-        inner.use_seeds(inner.config.seeds.clone());
+        inner.use_seeds(split_lists(&inner.config.seeds));
         Ok(Memberlist::of(inner))
     }
 }

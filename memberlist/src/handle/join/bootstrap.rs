@@ -214,10 +214,11 @@ impl<T: Transport> Inner<T> {
     /// Starts the tasks for these seeds, and stops those for the former ones.
     pub(crate) fn use_seeds(self: &Arc<Self>, seeds: Vec<String>) {
         let mut running = lock(&self.seed_tasks);
-        let SeedTasks { current, results, tasks, rng, runtime } = &mut *running;
+        let SeedTasks { current, results, rejection, tasks, rng, runtime } = &mut *running;
         current.clone_from(&seeds);
         *tasks = JoinSet::new();
         *results = seeds.is_empty().then(Vec::new);
+        *rejection = None;
         self.seed_results_changed.notify_waiters();
         if seeds.is_empty() {
             return;

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use memberlist_protocol::{Member, NodeId, Peer};
-use memberlist_transport::Transport;
+use memberlist_transport::{Transport, lock};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
@@ -87,9 +87,16 @@ impl<T: Transport> Memberlist<T> {
         }
         results.sort_by_key(|(at, _)| *at);
         let results: Vec<SeedResult> = results.into_iter().map(|(_, result)| result).collect();
-        match results.iter().any(SeedResult::is_joined) {
-            true => Ok(results),
-            false => Err(JoinError::NoneReached(results)),
+
+        let has_joined_others = results.iter().flat_map(|it| &it.attempts).any(reached_a_member);
+        let rejection =
+            if has_joined_others { None } else { results.iter().find_map(SeedResult::rejection) };
+        lock(&self.inner.seed_tasks).rejection = rejection.cloned();
+
+        if results.iter().any(SeedResult::is_joined) {
+            Ok(results)
+        } else {
+            Err(JoinError::NoneReached(results))
         }
     }
 

@@ -12,7 +12,7 @@ use memberlist_transport::Transport;
 use tokio::time::{Instant, sleep};
 
 use super::Keys;
-use crate::keys::change::apply;
+use crate::keys::change::{apply, note_given_up};
 use crate::keys::expected::absent_members;
 use crate::keys::mismatches::Mismatch;
 use crate::keys::summary::Summary;
@@ -59,7 +59,7 @@ impl<T: Transport> Keys<'_, T> {
     pub(super) async fn ask(&self, requests: Requests) -> KeyReport {
         let (context, requests) = (&self.shared.context, &requests);
         let ask_one = |name: NodeId, peer: Peer| async move {
-            serve::ask(self.transport, context, &peer, None, None, &requests[&name]).await
+            serve::ask(self.transport, context, &peer, None, &requests[&name]).await
         };
         let answers = self.ask_others(requests.keys(), ask_one).await.into_iter();
         let mut answers: BTreeMap<_, _> = answers
@@ -89,6 +89,7 @@ impl<T: Transport> Keys<'_, T> {
         let answers = self.ask_others(members, exchange).await.into_iter();
         if !give_up.is_empty() {
             absent_members(self.local, give_up).await;
+            note_given_up(self.local, give_up).await;
         }
         let others = answers.filter_map(|(name, (_, answer))| Some((name, answer.ok()??)));
         others.chain([(context.own.clone(), spread::summary(self.local))]).collect()

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use memberlist_protocol::Shown;
 use memberlist_protocol::keys::{Rotation, Step};
-use memberlist_security::{Fingerprint, SecretKey};
+use memberlist_security::{Fingerprint, KeyInfo, SecretKey};
 use memberlist_transport::{Transport, lock};
 
 use super::Keys;
 use super::ask::Requests;
 use super::joiners::Joiners;
-use crate::keys::local::Rotating;
+use crate::keys::local::{Changes, Rotating};
 use crate::keys::summary::Fate;
 use crate::keys::{KeyReport, KeyRequest, KeysError, change, report};
 use crate::log::macros::warn;
@@ -32,6 +32,9 @@ impl<T: Transport> Keys<'_, T> {
     /// A member without a [`keyring_file`](crate::Encryption::keyring_file) has the new key in memory only.
     /// If it is restarted with its old key, the others reject it. The log and [`KeyReport::unsaved`] name such members.
     ///
+    /// If an earlier rotation is unfinished, this call finishes it instead, and sets [`KeyReport::resumed`]. It never
+    /// ends with a key that a [given-up](Self::give_up) member may have.
+    ///
     /// # Errors
     /// The same as for [`rotate_to`](Self::rotate_to). Call this method again to continue with the same key. If
     /// failed members have blocked the rotation, a call on any member continues it.
@@ -48,30 +51,51 @@ impl<T: Transport> Keys<'_, T> {
     }
 
     /// Returns the key of an unfinished rotation, or a new one. Two calls at the same time share one key.
-    ///
-    /// An unfinished rotation is not continued if the keys of the cluster were replaced in the meantime, or if the new
-    /// key is being removed.
     pub(super) fn rotating(&self) -> Result<SecretKey, KeysError> {
-        let held = self.local();
-        let primary = self.local.keyring.primary();
-        let is_replaced = |key| lock(&self.local.changes).successors.succeeds(&primary, key);
-        // An operator who forces a rotation may mean to replace the key of the other member's rotation too.
-        if !self.forced && held.iter().any(|held| held.retired && is_replaced(&held.fingerprint)) {
-            return Ok(self.local.keyring.keys().swap_remove(0));
-        }
+        // Other code takes the two locks in this order too.
+        let changes = lock(&self.local.changes);
         let mut rotating = lock(&self.local.rotating);
-        let wanted = |rotating: &&Rotating| {
-            let name = rotating.key.fingerprint();
-            let retired = held.iter().any(|held| held.fingerprint == name && held.retired);
-            !retired && [rotating.primary, name].contains(&primary)
-        };
-        if let Some(rotating) = rotating.as_ref().filter(wanted) {
-            return Ok(rotating.key.clone());
+        let unfinished = self.unfinished_key(&changes, rotating.as_ref());
+        if let Some(key) = unfinished {
+            if changes.given_up.holders_of(&key.fingerprint()).is_empty() {
+                return Ok(key);
+            }
         }
-        let size = held.first().map_or(memberlist_security::KeySize::Bits256, |k| k.size);
-        let key = SecretKey::generate(size)?;
-        *rotating = Some(Rotating { key: key.clone(), primary });
+
+        let primary = self.local().swap_remove(0);
+        let key = SecretKey::generate(primary.size)?;
+        *rotating = Some(Rotating {
+            key: key.clone(),
+            primary: primary.fingerprint,
+            is_forced: self.forced,
+        });
         Ok(key)
+    }
+
+    /// Returns the new key of a rotation that has steps left. `own` is the last rotation that this node has begun.
+    fn unfinished_key(&self, changes: &Changes, own: Option<&Rotating>) -> Option<SecretKey> {
+        let held = self.local();
+        let primary = held[0].fingerprint;
+        // The start of a grace period ends a rotation too.
+        let awaits_removal = |old: &KeyInfo| {
+            changes.successors.succeeds(&primary, &old.fingerprint)
+                && changes.history.grace_left(&old.fingerprint).is_none()
+        };
+        // Force must lock out all failed members, and these may have the key of a rotation that they have blocked.
+        let is_blocked = held.iter().any(|old| old.retired && awaits_removal(old));
+        if is_blocked && !self.forced {
+            return Some(self.local.keyring.keys().swap_remove(0));
+        }
+
+        let own = own.filter(|own| own.is_forced || !self.forced)?;
+        let new = own.key.fingerprint();
+        let has_steps_left = if new == primary {
+            held.iter().any(awaits_removal)
+        } else {
+            // Another rotation may have replaced the primary key, or may be removing the new one.
+            own.primary == primary && !held.iter().any(|it| it.fingerprint == new && it.retired)
+        };
+        has_steps_left.then(|| own.key.clone())
     }
 
     /// Replaces all keys by the given one.
@@ -99,9 +123,17 @@ impl<T: Transport> Keys<'_, T> {
     ///   new key, and keep the old ones. A [`forced`](Self::forced) rotation removes them.
     /// - [`KeysError::Unsettled`] if another rotation reverts steps of this one, or installs another key.
     ///   This is returned after at most one more interval.
+    /// - [`KeysError::StaleKeyring`] if the cluster has removed this node's primary key, and `key` is another one.
     /// - [`KeysError::Left`] if this node has left the cluster.
     pub async fn rotate_to(&self, key: SecretKey) -> Result<KeyReport, KeysError> {
         let name = key.fingerprint();
+        let primary = self.local.keyring.primary();
+        // The new key would travel under the removed one, and reach only other nodes that are locked out.
+        if name != primary && lock(&self.local.changes).history.is_removed(&primary) {
+            return Err(KeysError::StaleKeyring { key: primary, file: self.local.file.clone() });
+        }
+
+        let is_resumed = self.local.keyring.contains(&name);
         let ended = self.take_steps(key, None, |_| self.grace.is_zero()).await;
         if ended == Err(KeysError::Unsettled) {
             // If both callers repeat their rotations at once, these must not block each other again. So each caller
@@ -110,7 +142,9 @@ impl<T: Transport> Keys<'_, T> {
             let share = u32::from(u16::from_be_bytes([high, low]));
             tokio::time::sleep(self.pause / (1 << 16) * share).await;
         }
+
         let mut report = ended?;
+        report.resumed = is_resumed;
         if !self.grace.is_zero() {
             self.begin_grace(&report, name, self.grace).await;
         }
@@ -119,6 +153,7 @@ impl<T: Transport> Keys<'_, T> {
             warn_of_lockouts(&report);
         }
         warn_of_unsaved(&report);
+        warn_of_given_up(&report);
         Ok(report)
     }
 
@@ -217,6 +252,13 @@ fn warn_of_unsaved(report: &KeyReport) {
     if !report.unsaved.is_empty() {
         let members = report::names(&report.unsaved);
         warn!(members = %Shown(members), "these members cannot store the new key; a restart locks them out");
+    }
+}
+
+fn warn_of_given_up(report: &KeyReport) {
+    for (key, members) in &report.still_admit {
+        let members = report::names(members);
+        warn!(%key, members = %Shown(members), "this key admits given-up members until it is removed");
     }
 }
 

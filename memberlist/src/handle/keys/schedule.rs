@@ -176,8 +176,11 @@ impl<T: Transport> Keys<'_, T> {
         let is_next = |key: &SecretKey| {
             let key = key.fingerprint();
             let is_newer = succeeds_primary(self.local, key);
-            let fits =
-                if is_in_use(key) { is_newer || is_replaced } else { is_newer && needs_new_key };
+            let fits = if is_in_use(key) {
+                is_newer || is_replaced
+            } else {
+                is_newer && needs_new_key && !listed.still_admit.contains_key(&key)
+            };
             fits && !listed.expiring.contains_key(&key)
         };
         if let Some(next) = held.into_iter().rfind(is_next) {

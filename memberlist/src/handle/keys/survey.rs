@@ -47,7 +47,22 @@ impl<T: Transport> Keys<'_, T> {
         report.left = left.map(|member| member.name).collect::<BTreeSet<_>>().into_iter().collect();
         let grace = |key| Some((key, lock(&self.local.changes).history.grace_left(&key)?));
         report.expiring = report.keys().into_keys().filter_map(grace).collect();
+        report.still_admit = self.keys_of_given_up(report);
         statuses
+    }
+
+    /// Returns the keys of a report that admit given-up members. A member that has returned does not count.
+    fn keys_of_given_up(&self, report: &KeyReport) -> BTreeMap<Fingerprint, Vec<NodeId>> {
+        let changes = lock(&self.local.changes);
+        let mut keys = BTreeMap::new();
+        for key in report.keys().into_keys() {
+            let mut members = changes.given_up.holders_of(&key);
+            members.retain(|member| !report.answers.contains_key(member));
+            if !members.is_empty() {
+                keys.insert(key, members);
+            }
+        }
+        keys
     }
 
     pub(super) async fn surveyed(&self, mut report: KeyReport) -> KeyReport {
@@ -74,8 +89,9 @@ impl<T: Transport> Keys<'_, T> {
 
     /// Lets key changes on all members ignore these failed members, and returns the keys of every live member.
     ///
-    /// The next rotation locks these members out. Other failed members still keep old keys from being removed. A member
-    /// that returns before the rotation counts again.
+    /// The next rotation makes a key that these members never had. They are locked out once the older keys are removed,
+    /// which [`KeyReport::still_admit`] lists. Other failed members still keep old keys from being removed. A member that
+    /// returns before the removal counts again.
     ///
     /// # Errors
     /// - [`KeysError::NotFailed`] if a name is not among the [failed](KeyReport::failed) members. Nothing changes then.

@@ -1,7 +1,7 @@
 //! Resolves host names of seeds by DNS (cargo feature `dns`).
 //!
 //! The system's hosts file comes first, as for other programs. Other names are queried for IPv4 and IPv6
-//! addresses. A name that begins with an underscore, such as `_memberlist._udp.example.com`, is queried for
+//! addresses. A name that begins with `dnssrv+` or an underscore, such as `_memberlist._udp.example.com`, is queried for
 //! SRV records (RFC 2782). A truncated answer is fetched again over TCP, so a name may have hundreds of
 //! addresses.
 //!

@@ -81,6 +81,11 @@ impl<S: ReadWrite> BatchReader<S> {
         }
     }
 
+    /// Returns whether the key that opened the last frame has been removed.
+    pub(crate) fn has_removed_key(&self) -> bool {
+        self.inbound.has_removed_key()
+    }
+
     /// Returns the key that opened the last frame, or `None` if the stream is not encrypted.
     pub(crate) fn opened_with(&self) -> Option<KeyName> {
         self.inbound.opened_with()

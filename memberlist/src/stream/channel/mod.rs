@@ -19,8 +19,6 @@ use memberlist_transport::descriptors::{self, Spare};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-#[cfg(feature = "encryption")]
-use crate::layers::StreamKeys;
 use crate::layers::{KeyName, LayerError, StreamReader, StreamWriter};
 use crate::metrics::Open;
 use crate::metrics::sample::Role;
@@ -28,6 +26,7 @@ use crate::stream::challenge;
 use crate::stream::context::StreamContext;
 use crate::stream::error::ChannelError;
 use crate::stream::memory::{Excess, Share, StreamMemory};
+use crate::stream::refused::Refused;
 
 /// The size of one read, and the least number of bytes that a peer must send within a timeout.
 const READ_BYTES: usize = 16 * 1024;
@@ -269,6 +268,7 @@ impl<S: ReadWrite> Channel<S> {
     /// - `Refused` if an encrypted answer was expected and an unencrypted rejection arrived. Any other
     ///   unencrypted answer is an error as well.
     /// - `Busy` if the peer cannot serve the request now. This may be the answer to any request.
+    /// - `RemovedKey` if the peer has opened the stream, and the key of its message has been removed.
     pub(crate) async fn receive(&mut self) -> Result<StreamItem, ChannelError> {
         if let Some(early) = self.early.take() {
             return Ok(*early);
@@ -282,7 +282,7 @@ impl<S: ReadWrite> Channel<S> {
             }
         }
         let received = match received {
-            received if self.inbound.is_refusal() => Err(refusal_in(received)),
+            received if self.inbound.is_refusal() => Err(self.refusal_in(received)),
             Ok(StreamItem::Busy(busy)) if self.dialled.is_some() => Err(ChannelError::Busy(busy)),
             received => received,
         };
@@ -290,6 +290,27 @@ impl<S: ReadWrite> Channel<S> {
             self.context.layers.warn(addr, "rejected an answer", error);
         }
         received
+    }
+
+    /// Converts an unencrypted answer into an error, where an encrypted answer was expected. Only the text of a
+    /// rejection is passed on.
+    fn refusal_in(&self, received: Result<StreamItem, ChannelError>) -> ChannelError {
+        match received {
+            // A rotation has overtaken the request. The peer has not read it, and has the current primary key.
+            Ok(StreamItem::Error(text))
+                if Refused::parse(&text) == Refused::WrongKey
+                    && self.outbound.began_with_former_primary() =>
+            {
+                ChannelError::Busy(Busy { retry_after: Duration::ZERO, others: Vec::new() })
+            }
+            Ok(StreamItem::Error(text)) => {
+                ChannelError::Refused(format!("unauthenticated answer: {text}"))
+            }
+            Ok(_) | Err(ChannelError::Eof | ChannelError::Content(_)) => {
+                LayerError::PlaintextRefused.into()
+            }
+            Err(error) => error,
+        }
     }
 
     /// Reads the request of a stream that a peer has opened, and checks that it is no recording: see [`challenge`].
@@ -330,7 +351,7 @@ impl<S: ReadWrite> Channel<S> {
 
     /// Reads the next request on a stream that the peer reuses.
     ///
-    /// Returns `Eof` if its key has been removed, or if the process runs out of file descriptors before the request begins.
+    /// Returns `Eof` if the process runs out of file descriptors before the request begins.
     pub(crate) async fn receive_next(
         &mut self,
         within: Duration,
@@ -342,11 +363,7 @@ impl<S: ReadWrite> Channel<S> {
             let busy = Busy { retry_after: RETRY_AFTER_SHORTAGE, others: Vec::new() };
             self.send(MessageFrames::busy(&busy)).await?;
         }
-        let request = request?;
-        match self.inbound.opened_with() {
-            Some(key) if !self.context.layers.sealing.has_key(key) => Err(ChannelError::Eof),
-            _ => Ok(request),
-        }
+        request
     }
 
     /// Prepares a stream of this node for another request. Returns `false` if the peer has closed it, or if a new stream
@@ -380,8 +397,24 @@ impl<S: ReadWrite> Channel<S> {
         }
     }
 
-    /// `within` limits the time until the first progress.
+    /// Fails if the peer has opened this stream, and the key of its last message has been removed.
+    ///
+    /// The answers on a stream of this node are exempt, since this node began the exchange under a current key.
+    pub(crate) fn check_key(&self) -> Result<(), ChannelError> {
+        if self.dialled.is_none() && self.inbound.has_removed_key() {
+            return Err(ChannelError::RemovedKey);
+        }
+        Ok(())
+    }
+
+    /// Reads a message, and checks its key when it is complete. `within` limits the time until the first progress.
     async fn receive_any(&mut self, within: Duration) -> Result<StreamItem, ChannelError> {
+        let message = self.read_message(within).await?;
+        self.check_key()?;
+        Ok(message)
+    }
+
+    async fn read_message(&mut self, within: Duration) -> Result<StreamItem, ChannelError> {
         let mut buf = Vec::new();
         let (mut deadline, mut progress) = (Instant::now() + within, 0);
         loop {
@@ -479,19 +512,6 @@ impl<S: ReadWrite> Channel<S> {
         self.inbound.opened_with()
     }
 
-    /// Returns the keys from the beginning of the stream.
-    #[cfg(feature = "encryption")]
-    pub(crate) fn keys_at_start(&self) -> StreamKeys {
-        self.inbound.keys_at_start()
-    }
-
-    /// Allows the keys from the beginning of an earlier exchange.
-    #[cfg(feature = "encryption")]
-    pub(crate) fn set_keys_at_start(&mut self, keys: &StreamKeys) {
-        self.inbound.set_keys_at_start(keys.clone());
-        self.outbound.set_keys_at_start(keys.clone());
-    }
-
     /// Reserves the memory of a step of a delta sync until it is merged.
     pub(crate) async fn hold_sync(&mut self, body: &mut SyncBody) -> Result<(), ChannelError> {
         self.charge(body.records()).await?;
@@ -580,20 +600,6 @@ async fn in_time<R>(
         if let Ok(done) = timeout_at(check, &mut io).await {
             return Some(done);
         }
-    }
-}
-
-/// Converts an unencrypted answer into an error, where an encrypted answer was expected. Only the text of a rejection
-/// is passed on.
-fn refusal_in(received: Result<StreamItem, ChannelError>) -> ChannelError {
-    match received {
-        Ok(StreamItem::Error(text)) => {
-            ChannelError::Refused(format!("unauthenticated answer: {text}"))
-        }
-        Ok(_) | Err(ChannelError::Eof | ChannelError::Content(_)) => {
-            LayerError::PlaintextRefused.into()
-        }
-        Err(error) => error,
     }
 }
 

@@ -316,8 +316,14 @@ impl Membership {
             pulls.backoff_until = doublings.map(|doublings| now + BACKOFF.delay(first, doublings));
         }
         let effects = self.apply_answer(&pull, peer, answer.map_or(&[], |(_, deltas)| deltas), now);
-        let is_unreachable =
-            matches!(error, Some(ExchangeError::Timeout { .. } | ExchangeError::Io { .. }));
+        let is_unreachable = matches!(
+            error,
+            Some(
+                ExchangeError::Timeout { .. }
+                    | ExchangeError::Io { .. }
+                    | ExchangeError::Denied { .. }
+            )
+        );
         let next = match answer {
             Some((true, _)) => self.rest_of_old_answer(&pull, &effects, now),
             Some((false, _)) => None,

@@ -18,6 +18,8 @@ pub(crate) mod member_state;
 pub(crate) mod members;
 pub(crate) mod messages;
 pub(crate) mod partition;
+pub(crate) mod rejections;
+pub(crate) mod removed_keys;
 pub(crate) mod replay;
 pub(crate) mod requests;
 pub(crate) mod restart;

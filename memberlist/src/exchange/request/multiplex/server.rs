@@ -188,9 +188,7 @@ impl Admitted<'_> {
             let mut batch = reader.receive(MAX_SILENCE).await?;
             while tasks.try_join_next().is_some() {}
             let state = &mut *lock(&self.stream.state);
-            let is_key_removed =
-                reader.opened_with().is_some_and(|key| !context.layers.sealing.has_key(key));
-            if is_key_removed || reliable.is_closed() {
+            if reader.has_removed_key() || reliable.is_closed() {
                 self.stream.end(state);
             }
             while !batch.is_empty() {

@@ -1,0 +1,36 @@
+//! Lets a member finish sending its primary key to joiners before it removes their key.
+//!
+//! A node can join with the old key just before a rotation removes that key. No key is sent under a removed one, so the
+//! joiner would be a member that is locked out. The removal therefore waits for the transfers that have begun. A later
+//! joiner waits for the removal, and is then rejected.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{OwnedRwLockReadGuard, RwLock, RwLockWriteGuard};
+use tokio::time::timeout;
+
+/// The key transfers in progress. Each one holds the read lock.
+pub(crate) struct Transfers {
+    lock: Arc<RwLock<()>>,
+    max_wait: Duration,
+}
+
+impl Transfers {
+    pub(super) fn new(stream_timeout: Duration) -> Self {
+        // The member that has requested the removal waits for `stream_timeout`.
+        Self { lock: Arc::default(), max_wait: stream_timeout / 2 }
+    }
+
+    /// Waits for a pending removal, and delays later ones until the guard is dropped.
+    pub(super) async fn begin(&self) -> OwnedRwLockReadGuard<()> {
+        Arc::clone(&self.lock).read_owned().await
+    }
+
+    /// Waits until the transfers have ended, and delays new ones until the guard is dropped.
+    ///
+    /// Returns `None` after a time limit, so that a stalled peer cannot keep its key valid.
+    pub(super) async fn pause(&self) -> Option<RwLockWriteGuard<'_, ()>> {
+        timeout(self.max_wait, self.lock.write()).await.ok()
+    }
+}

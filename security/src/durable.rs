@@ -1,0 +1,210 @@
+//! Replaces files so that a crash leaves either the old or the new content.
+//!
+//! The content goes to a temporary file in the same directory, which is synced and then renamed. The crates of this
+//! workspace share the module. It is not a stable API.
+
+use std::fs::{self, File, OpenOptions};
+use std::hash::{BuildHasher, RandomState};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use tracing::warn;
+
+/// The age from which a temporary file counts as abandoned. A replacement takes milliseconds.
+const ABANDONED_AFTER: Duration = Duration::from_secs(60);
+/// The maximum number of symbolic links in a chain, as on Linux.
+const MAX_LINKS: usize = 40;
+
+/// The users that can read a new file. Only Unix distinguishes them.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Access {
+    /// Only the owner.
+    Owner,
+    /// All users that the umask allows.
+    Default,
+    /// The users that have these permissions.
+    Exactly(fs::Permissions),
+}
+
+impl Access {
+    /// Returns the permissions of the file at `path`, or `self` if there is no such file.
+    #[must_use]
+    pub fn or_as_existing(self, path: &Path) -> Self {
+        fs::metadata(path).map_or(self, |existing| Self::Exactly(existing.permissions()))
+    }
+}
+
+/// Replaces or creates a file, and syncs it and its directory. A symbolic link at `path` is replaced too: see [`target`].
+///
+/// If only the directory cannot be synced, for example because it is not readable, this function logs a warning.
+///
+/// # Errors
+/// Fails if the file cannot be written. The old file is then unchanged.
+pub fn replace(path: &Path, content: &[u8], access: Access) -> io::Result<()> {
+    replace_with(path, content, access, sync_dir)
+}
+
+fn replace_with(
+    path: &Path,
+    content: &[u8],
+    access: Access,
+    sync_dir: impl FnOnce(&Path) -> io::Result<()>,
+) -> io::Result<()> {
+    let mut temporary = Temporary::beside(path, access)?;
+    temporary.file.write_all(content)?;
+    temporary.file.sync_all()?;
+    temporary.rename_to(path)?;
+
+    if let Err(error) = sync_dir(dir_of(path)) {
+        warn!(target: "memberlist", path = %path.display(), %error,
+            "the file is saved, but its directory cannot be synced; after a system crash, the old file may be back");
+    }
+    Ok(())
+}
+
+/// Checks that this process can create the temporary file for [`replace`].
+///
+/// # Errors
+/// Returns the error of the operating system.
+pub fn check_directory(path: &Path) -> io::Result<()> {
+    Temporary::beside(path, Access::Owner).map(drop)
+}
+
+/// Returns the file that the symbolic links at `path` lead to, or `path` if it is no link. The file need not exist.
+pub fn target(path: &Path) -> PathBuf {
+    let mut path = path.to_owned();
+    for _ in 0..MAX_LINKS {
+        let Ok(next) = fs::read_link(&path) else { break };
+        path = dir_of(&path).join(next);
+    }
+    path
+}
+
+/// Removes the temporary files that killed processes have left beside `path`, and returns their number.
+///
+/// # Errors
+/// Fails if the directory cannot be read, or a file cannot be removed.
+pub fn remove_leftovers(path: &Path) -> io::Result<usize> {
+    let Some(name) = path.file_name() else { return Ok(0) };
+    let name = name.to_string_lossy();
+    let mut removed = 0;
+    for entry in fs::read_dir(dir_of(path))? {
+        let entry = entry?;
+        if !is_temporary(&entry.file_name().to_string_lossy(), &name) {
+            continue;
+        }
+        let metadata = entry.metadata()?;
+        // Another process may still be writing a younger file.
+        let age = metadata.modified()?.elapsed().unwrap_or_default();
+        if metadata.is_file() && age > ABANDONED_AFTER {
+            fs::remove_file(entry.path())?;
+            removed += 1;
+        }
+    }
+    Ok(removed)
+}
+
+/// Works like [`remove_leftovers`], and only logs an error, since a leftover does no harm.
+pub fn try_remove_leftovers(path: &Path) {
+    if let Err(error) = remove_leftovers(path) {
+        tracing::debug!(target: "memberlist", path = %path.display(), %error, "could not remove temporary files");
+    }
+}
+
+fn dir_of(path: &Path) -> &Path {
+    match path.parent() {
+        Some(dir) if !dir.as_os_str().is_empty() => dir,
+        _ => Path::new("."),
+    }
+}
+
+/// Returns the name of a temporary file: a dot, the file's name, and a random number.
+fn temporary_name(name: &str, random: u64) -> String {
+    format!(".{name}.{random:016x}")
+}
+
+/// Returns whether `candidate` is a temporary file for the file `name`.
+fn is_temporary(candidate: &str, name: &str) -> bool {
+    let random = candidate.rsplit_once('.').map(|(_, end)| u64::from_str_radix(end, 16));
+    matches!(random, Some(Ok(random)) if candidate == temporary_name(name, random))
+}
+
+/// A file that is removed when it is dropped, unless it was renamed.
+struct Temporary {
+    path: PathBuf,
+    file: File,
+    is_renamed: bool,
+}
+
+impl Temporary {
+    fn beside(target: &Path, access: Access) -> io::Result<Self> {
+        let name = target.file_name().ok_or(io::ErrorKind::InvalidInput)?.to_string_lossy();
+        // Each `RandomState` has another random key.
+        let path = dir_of(target).join(temporary_name(&name, RandomState::new().hash_one(())));
+
+        // `create_new` fails if another user has placed a file or link there.
+        let mut options = OpenOptions::new();
+        options.write(true).create_new(true);
+        #[cfg(unix)]
+        if access != Access::Default {
+            std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+        }
+        let temporary = Self { file: options.open(&path)?, path, is_renamed: false };
+        if let Access::Exactly(permissions) = access {
+            temporary.file.set_permissions(permissions)?;
+        }
+        Ok(temporary)
+    }
+
+    fn rename_to(mut self, path: &Path) -> io::Result<()> {
+        fs::rename(&self.path, path)?;
+        self.is_renamed = true;
+        Ok(())
+    }
+}
+
+impl Drop for Temporary {
+    fn drop(&mut self) {
+        if !self.is_renamed {
+            // The caller already has its result, and a later start removes the leftover.
+            let _ = fs::remove_file(&self.path);
+        }
+    }
+}
+
+/// Makes sure that the new name survives a crash. Only Unix can sync directories.
+fn sync_dir(dir: &Path) -> io::Result<()> {
+    if cfg!(unix) { File::open(dir)?.sync_all() } else { Ok(()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A directory without read permission cannot be opened to sync it.
+    #[test]
+    fn a_file_is_saved_even_if_its_dir_cannot_be_synced() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("file");
+        let unreadable = |_: &Path| Err(io::ErrorKind::PermissionDenied.into());
+        replace_with(&path, b"new", Access::Owner, unreadable).unwrap();
+        assert_eq!(fs::read(&path).unwrap(), b"new");
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
+    }
+
+    #[cfg(unix)]
+    #[test]
+    fn a_file_can_keep_its_permissions() {
+        use std::os::unix::fs::PermissionsExt;
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("file");
+        let replaced_mode = || {
+            replace(&path, b"new", Access::Owner.or_as_existing(&path)).unwrap();
+            fs::metadata(&path).unwrap().permissions().mode() & 0o777
+        };
+        assert_eq!(replaced_mode(), 0o600);
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o640)).unwrap();
+        assert_eq!(replaced_mode(), 0o640);
+    }
+}
