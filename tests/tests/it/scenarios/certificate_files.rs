@@ -206,7 +206,7 @@ pub(crate) async fn metrics_show_expiries_and_a_failed_reload(setup: Setup) {
     let end = SystemTime::now() + DAY;
     files.renew(&ca, |it| it.not_after = end.into());
     let end = end.duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs() as f64;
-    let (config, metrics) = crate::metrics::recorded("a");
+    let (config, metrics) = crate::node::metrics::recorded("a");
     let tls = files.tls().load().unwrap();
     let node = Cluster::new(setup).start_with_tls(Builder::new(config), tls).await.unwrap();
     metrics.until("memberlist.tls.expiry", &[("of", "certificate")], |at| at == end).await;

@@ -1,4 +1,5 @@
-//! Tests of the entries, their order, and clients that are slow. `tests/tests/it/request_load.rs` tests whole nodes.
+//! Tests of the entries, their order, and clients that are slow. `tests/tests/it/applications/request_load.rs` tests
+//! whole nodes.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -12,7 +12,7 @@ use memberlist::memory::{MemoryNetwork, MemoryTransport};
 use memberlist::{Member, Memberlist, Placement};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::applications::{addr, builder, cluster, start};
+use crate::applications::basics::{addr, builder, cluster, start};
 
 type Node = Memberlist<MemoryTransport>;
 

@@ -1,7 +1,7 @@
 //! The example `singleton` in clusters of several sizes, in virtual time.
 
 #[allow(dead_code, reason = "only the example's own binary calls `main`")]
-#[path = "../../../examples/singleton.rs"]
+#[path = "../../../../examples/singleton.rs"]
 mod example;
 
 #[tokio::test(start_paused = true)]

@@ -22,7 +22,7 @@ use tokio::time::sleep;
 use self::expiring_keys::ExpiringKeys;
 use self::oldest_member::{announce_start, oldest};
 use self::stored_peers::{load_peers, store_peers};
-use crate::applications::{addr, cluster};
+use crate::applications::basics::{addr, cluster};
 
 type Node = Memberlist<MemoryTransport>;
 
@@ -30,14 +30,14 @@ const SECOND: Duration = Duration::from_secs(1);
 
 #[test]
 fn the_manual_shows_the_tested_recipes() {
-    let page = include_str!("../../../memberlist/src/guide/recipes.md");
+    let page = include_str!("../../../../../memberlist/src/guide/recipes.md");
     let blocks = page.split("```rust\n").skip(1);
     let shown: Vec<_> = blocks.map(|block| block.split("```").next().unwrap()).collect();
     let tested = [
-        include_str!("recipes/api_seeds.rs"),
-        include_str!("recipes/stored_peers.rs"),
-        include_str!("recipes/expiring_keys.rs"),
-        include_str!("recipes/oldest_member.rs"),
+        include_str!("api_seeds.rs"),
+        include_str!("stored_peers.rs"),
+        include_str!("expiring_keys.rs"),
+        include_str!("oldest_member.rs"),
     ];
     assert_eq!(shown, tested);
 }

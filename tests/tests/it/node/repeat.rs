@@ -223,13 +223,13 @@ fn read_logs(file: &Path) -> Vec<Vec<String>> {
 
 #[test]
 fn runs_repeat_in_another_process() {
-    repeat_in_another_process("repeat::runs_repeat_in_another_process", 0..4);
+    repeat_in_another_process("node::repeat::runs_repeat_in_another_process", 0..4);
 }
 
 #[test]
 #[ignore = "takes minutes"]
 fn long_runs_of_200_seeds_repeat_in_another_process() {
-    repeat_in_another_process("repeat::long_runs_of_200_seeds_repeat_in_another_process", 0..200);
+    repeat_in_another_process("node::repeat::long_runs_of_200_seeds_repeat_in_another_process", 0..200);
 }
 
 #[test]

@@ -7,7 +7,7 @@ use memberlist::memory::MemoryNetwork;
 use memberlist::{MemberChange, MemberChanges, StateBatch, StateError, StateWatch};
 use tokio::time::sleep;
 
-use crate::applications::{addr, builder, cluster, start};
+use crate::applications::basics::{addr, builder, cluster, start};
 
 const SECOND: Duration = Duration::from_secs(1);
 

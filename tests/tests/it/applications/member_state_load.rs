@@ -8,7 +8,7 @@ use memberlist::security::{KeySize, Keyring, SecretKey};
 use memberlist::{Builder, Config, Encryption, Memberlist, StateBatch, StateWatch};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::applications::{addr, builder, start};
+use crate::applications::basics::{addr, builder, start};
 
 type Node = Memberlist<MemoryTransport>;
 

@@ -9,14 +9,14 @@ use memberlist::memory::{LinkConfig, MemoryNetwork, MemoryTransport};
 use tokio::time::{Instant, sleep};
 
 use super::{SECOND, cache, keys};
-use crate::applications::{builder, start};
+use crate::applications::basics::{builder, start};
 
 type Cache = Arc<cache::Cache<MemoryTransport>>;
 
 #[test]
 fn the_manual_shows_the_tested_cache_in_under_80_lines_of_code() {
     let code = include_str!("cache.rs");
-    assert!(include_str!("../../../../memberlist/src/guide/replicas.md").contains(code));
+    assert!(include_str!("../../../../../memberlist/src/guide/replicas.md").contains(code));
     let is_code = |line: &&str| !line.is_empty() && !line.starts_with("//");
     assert!(code.lines().map(str::trim).filter(is_code).count() < 80);
 }

@@ -1,0 +1,12 @@
+//! The API that applications build on, and the programs of the manual.
+
+mod basics;
+mod member_state;
+mod member_state_load;
+mod placement;
+mod recipes;
+mod request_load;
+mod runtimes;
+mod short_programs;
+mod singleton;
+mod typed;

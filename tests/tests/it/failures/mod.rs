@@ -1,0 +1,6 @@
+//! Members that crash, pause, flap or restart.
+
+mod hosts;
+mod pause;
+mod steady;
+mod stress;

@@ -1,0 +1,6 @@
+//! How nodes find their cluster: seeds, DNS, join bursts and merges.
+
+mod burst;
+mod other_transports;
+mod seeds;
+mod splits;

@@ -1,0 +1,10 @@
+//! Nodes over particular transports and networks.
+
+mod addresses;
+mod any;
+mod faulty;
+mod packet_limits;
+mod proxies;
+mod quic;
+mod quic_keys;
+mod wrapper;
