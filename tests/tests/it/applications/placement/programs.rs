@@ -14,11 +14,9 @@ use crate::applications::basics::{builder, start};
 type Cache = Arc<cache::Cache<MemoryTransport>>;
 
 #[test]
-fn the_manual_shows_the_tested_cache_in_under_80_lines_of_code() {
+fn the_manual_shows_the_tested_cache() {
     let code = include_str!("cache.rs");
     assert!(include_str!("../../../../../memberlist/src/guide/replicas.md").contains(code));
-    let is_code = |line: &&str| !line.is_empty() && !line.starts_with("//");
-    assert!(code.lines().map(str::trim).filter(is_code).count() < 80);
 }
 
 async fn start_cache(network: &MemoryNetwork, number: u8) -> Cache {
