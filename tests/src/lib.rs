@@ -13,11 +13,13 @@
 //!
 //! A scenario works with any [`Setup`]. It gets its nodes from a [`Cluster`], and waits for conditions with [`until`] and
 //! [`agree`], never for time alone. `tests/it/cluster.rs` lists the scenarios and the setups.
+//!
+//! The other tests of `it` are grouped by topic: `applications`, `failures`, `joins`, `keys`, `node` and `transports`.
+//! They also get their nodes from a [`Cluster`], because each further transport type compiles the node again.
 
 pub mod cluster;
 pub mod events;
 pub mod fake_peer;
-pub mod key_cluster;
 pub mod keys;
 pub mod lossy;
 pub mod own_streams;

@@ -56,7 +56,10 @@ impl Setup {
     }
 
     pub(crate) fn configure(self, config: &mut Config) {
-        config.protocol.wire_format = self.wire_format();
+        // In a setup with the default format, a test may choose the format of each node.
+        if self.wire_format() != WireFormat::Native {
+            config.protocol.wire_format = self.wire_format();
+        }
         if matches!(self, Self::NetWithKeys | Self::QuicWithKeys) {
             config.encryption.get_or_insert_with(|| Encryption::new(keyring(&[1])));
         }

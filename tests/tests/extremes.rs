@@ -5,13 +5,8 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use memberlist::memory::{MemoryNetwork, MemoryTransport};
 use memberlist::{Builder, Config, Delegate, StartError, StateError};
-use memberlist_tests::quick;
-
-fn bind(network: &MemoryNetwork) -> MemoryTransport {
-    network.bind("10.0.0.1:0".parse().unwrap()).unwrap()
-}
+use memberlist_tests::{Cluster, quick};
 
 /// The name of a setting, and the function that sets it.
 type Setting = (&'static str, fn(&mut Config, u64));
@@ -88,15 +83,15 @@ impl Delegate for App {
 
 /// Starts two nodes with these settings, which join, exchange messages and stop.
 async fn live(change: impl Fn(&mut Config)) -> Result<(), StartError> {
-    let network = MemoryNetwork::new(1);
+    let cluster = Cluster::in_memory(1);
     let config = |name: &str| {
         let mut config = quick(name);
         change(&mut config);
         config
     };
-    let a = Builder::new(config("a")).delegate(App).start(bind(&network)).await?;
+    let a = cluster.try_start(Builder::new(config("a")).delegate(App), cluster.transport()).await?;
     let (builder, mut messages) = Builder::new(config("b")).messages();
-    let b = builder.start(bind(&network)).await?;
+    let b = cluster.try_start(builder, cluster.transport()).await?;
     match a.set_state("key", "value").await {
         Ok(()) => assert_eq!(a.member_state("a").get_str("key"), Some("value")),
         Err(StateError::TotalTooLarge { limit, .. }) => {

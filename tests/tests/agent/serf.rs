@@ -4,8 +4,8 @@ use std::fs;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use memberlist::net::NetTransport;
 use memberlist::{Builder, Bytes, Config, Delegate, WireFormat};
+use memberlist_tests::cluster::{localhost, start_net};
 use memberlist_tests::process::{BOUND, know_each_other};
 use memberlist_tests::program::{Agent, KEY, TempDir, program, run_to_end};
 
@@ -33,8 +33,7 @@ async fn messages_of_serf_go_to_the_log_without_their_content() {
 
     let mut config = Config::local("serf");
     config.protocol.wire_format = WireFormat::Hashicorp;
-    let transport = NetTransport::bind_addr("127.0.0.1:0".parse().unwrap()).unwrap();
-    let node = Builder::new(config).delegate(Serf).start(transport).await.unwrap();
+    let node = start_net(localhost(), Builder::new(config).delegate(Serf)).await;
     node.join([a.addr.clone()]).await.unwrap();
     node.send_reliable("a", INSTALL_KEY).await.unwrap();
     let log = a.log.take().unwrap();

@@ -4,7 +4,8 @@ use std::io::{BufRead, Read};
 use std::process::{Command, Output};
 use std::time::Instant;
 
-use memberlist::{Config, MemberState, Memberlist};
+use memberlist::{Builder, Config, MemberState};
+use memberlist_tests::cluster::{localhost, start_net};
 use memberlist_tests::process::{BOUND, events};
 use memberlist_tests::program::{Agent, TempDir, cluster, program};
 use serde_json::{Value, json};
@@ -82,7 +83,7 @@ async fn keys_and_values_of_peers_stay_text_and_lose_nothing() {
     let dir = TempDir::new("state-binary");
     let mut a = start(&dir, "a", &[]);
     let hostile = "\u{1b}[2J\n\u{9b}\u{202e}";
-    let node = Memberlist::bind("127.0.0.1:0", Config::local("b")).await.unwrap();
+    let node = start_net(localhost(), Builder::new(Config::local("b"))).await;
     node.set_state(hostile, hostile).await.unwrap();
     node.set_state("binary", b"\xff\x1b").await.unwrap();
     a.ask("state watch", "state_snapshot");

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use memberlist::net::NetTransport;
-use memberlist::{Builder, ExchangeError, JoinError, Memberlist};
+use memberlist::{Builder, ExchangeError, JoinError};
+use memberlist_tests::cluster::{localhost, start_net};
 use memberlist_tests::{MAX_WAIT, Setup, agree, quick, until, within};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -252,8 +252,7 @@ async fn the_error_explains_a_seed_that_closes_the_stream_unread() {
             stream.readable().await.unwrap();
         }
     });
-    let transport = NetTransport::bind_addr("127.0.0.1:0".parse().unwrap()).unwrap();
-    let node = Memberlist::start(transport, quick("node")).await.unwrap();
+    let node = start_net(localhost(), Builder::new(quick("node"))).await;
     let joined = within("the join", node.join([seed.as_str()])).await;
     let Err(JoinError::NoneReached(results)) = joined else { panic!("{joined:?}") };
     let error = results[0].attempts[0].result.as_ref().unwrap_err();

@@ -1,37 +1,19 @@
 //! What applications build on, mostly in virtual time: requests, settled views and weak handles.
 
-use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::join_all;
-use memberlist::memory::{MemoryNetwork, MemoryTransport};
 use memberlist::{
-    Builder, Bytes, Config, Delegate, IncomingRequests, Memberlist, RequestError, UserMessage,
-    WaitError, WeakMemberlist, WireFormat,
+    Bytes, Delegate, IncomingRequests, RequestError, UserMessage, WaitError, WeakMemberlist,
+    WireFormat,
 };
-use memberlist_tests::{Cluster, Setup, within};
+use memberlist_tests::cluster::{addr, builder};
+use memberlist_tests::{Cluster, Setup, TestTransport, within};
 use tokio::time::{Instant, sleep, timeout};
 
-type Node = Memberlist<MemoryTransport>;
-
 const MINUTE: Duration = Duration::from_secs(60);
-
-pub(crate) fn addr(number: u8) -> SocketAddr {
-    ([10, 0, 0, number + 1], 7946).into()
-}
-
-pub(crate) fn builder(number: u8) -> Builder {
-    Builder::new(Config::lan(format!("n{number}")))
-}
-
-/// Starts a node, and joins `n0`.
-pub(crate) async fn start(network: &MemoryNetwork, number: u8, builder: Builder) -> Node {
-    let node = builder.start(network.bind(addr(number)).unwrap()).await.unwrap();
-    node.join(addr(0)).await.unwrap();
-    node
-}
 
 async fn echo(mut requests: IncomingRequests) {
     while let Some(request) = requests.next().await {
@@ -40,20 +22,12 @@ async fn echo(mut requests: IncomingRequests) {
     }
 }
 
-pub(crate) async fn cluster(network: &MemoryNetwork, size: u8) -> Vec<Node> {
-    let mut nodes = Vec::new();
-    for number in 0..size {
-        nodes.push(start(network, number, builder(number)).await);
-    }
-    nodes
-}
-
 #[tokio::test(start_paused = true)]
 async fn only_the_timeout_of_a_request_limits_its_handler() {
-    let network = MemoryNetwork::new(1);
+    let cluster = Cluster::in_memory(1);
     let (server, mut requests) = builder(0).requests();
-    let _server = start(&network, 0, server).await;
-    let client = start(&network, 1, builder(1)).await;
+    let _server = cluster.start_and_join(0, server).await;
+    let client = cluster.start_and_join(1, builder(1)).await;
     for seconds in [1, 4, 9, 11, 35, 59, 61] {
         let answering = async {
             let request = requests.next().await.unwrap();
@@ -72,10 +46,10 @@ async fn only_the_timeout_of_a_request_limits_its_handler() {
 
 #[tokio::test(start_paused = true)]
 async fn an_answer_above_the_limit_is_dropped() {
-    let network = MemoryNetwork::new(1);
+    let cluster = Cluster::in_memory(1);
     let (server, mut requests) = builder(0).requests();
-    let _server = start(&network, 0, server).await;
-    let client = start(&network, 1, builder(1)).await;
+    let _server = cluster.start_and_join(0, server).await;
+    let client = cluster.start_and_join(1, builder(1)).await;
     let answering = async { requests.next().await.unwrap().respond(vec![0; (20 << 20) + 1]) };
     let (answer, ()) = tokio::join!(client.request("n0", "", MINUTE), answering);
     assert_eq!(answer.err(), Some(RequestError::Dropped));
@@ -83,10 +57,10 @@ async fn an_answer_above_the_limit_is_dropped() {
 
 #[tokio::test(start_paused = true)]
 async fn a_request_that_may_have_arrived_is_not_repeated() {
-    let network = MemoryNetwork::new(1);
+    let cluster = Cluster::in_memory(1);
     let (server, mut requests) = builder(0).requests();
-    let server = start(&network, 0, server).await;
-    let client = start(&network, 1, builder(1)).await;
+    let server = cluster.start_and_join(0, server).await;
+    let client = cluster.start_and_join(1, builder(1)).await;
     let crashing = async {
         let request = requests.next().await;
         server.shutdown().await;
@@ -98,14 +72,14 @@ async fn a_request_that_may_have_arrived_is_not_repeated() {
 
 #[tokio::test(start_paused = true)]
 async fn in_a_mixed_cluster_only_the_format_of_go_has_no_handler() {
-    let network = MemoryNetwork::new(1);
+    let cluster = Cluster::in_memory(1);
     let mut nodes = Vec::new();
     for (number, format) in (0..).zip([WireFormat::Hashicorp, WireFormat::Mixed, WireFormat::Mixed])
     {
         let (mut builder, requests) = builder(number).requests();
         builder.config().protocol.wire_format = format;
         tokio::spawn(echo(requests));
-        nodes.push(start(&network, number, builder).await);
+        nodes.push(cluster.start_and_join(number, builder).await);
     }
     assert_eq!(nodes[2].request("n1", "hi", MINUTE).await, Ok("hi".into()));
     assert_eq!(nodes[2].request("n0", "", MINUTE).await, Err(RequestError::NoHandler));
@@ -113,11 +87,11 @@ async fn in_a_mixed_cluster_only_the_format_of_go_has_no_handler() {
 
 #[tokio::test(start_paused = true)]
 async fn cancelled_requests_free_their_streams_and_do_not_reach_the_handler() {
-    let network = MemoryNetwork::new(1);
+    let cluster = Cluster::in_memory(1);
     let (mut server, mut requests) = builder(0).requests();
     server.config().max_inbound_streams = 4;
-    let _server = start(&network, 0, server).await;
-    let client = start(&network, 1, builder(1)).await;
+    let _server = cluster.start_and_join(0, server).await;
+    let client = cluster.start_and_join(1, builder(1)).await;
     for _ in 0..20 {
         let request = client.request("n0", "", MINUTE);
         assert!(timeout(Duration::from_millis(50), request).await.is_err(), "not busy");
@@ -152,12 +126,12 @@ async fn streams_that_stay_open_hold_no_memory_of_their_answers() {
 
 #[tokio::test(start_paused = true)]
 async fn small_zones_ask_other_zones_to_confirm_a_view() {
-    let network = MemoryNetwork::new(1);
+    let cluster = Cluster::in_memory(1);
     let mut nodes = Vec::new();
     for number in 0..6 {
         let mut builder = builder(number);
         builder.config().protocol.zone = format!("zone-{}", number / 2);
-        nodes.push(start(&network, number, builder).await);
+        nodes.push(cluster.start_and_join(number, builder).await);
     }
     sleep(MINUTE).await;
     nodes[0].wait_until_settled(Duration::from_millis(100)).await.unwrap();
@@ -166,8 +140,8 @@ async fn small_zones_ask_other_zones_to_confirm_a_view() {
 #[tokio::test(start_paused = true)]
 async fn a_view_settles_at_once_in_a_quiet_cluster() {
     for size in [2, 3, 4, 30] {
-        let network = MemoryNetwork::new(1);
-        let nodes = cluster(&network, size).await;
+        let cluster = Cluster::in_memory(1);
+        let nodes = cluster.numbered(size).await;
         sleep(MINUTE).await;
         let began = Instant::now();
         nodes[1].wait_until_settled(MINUTE).await.unwrap();
@@ -177,10 +151,10 @@ async fn a_view_settles_at_once_in_a_quiet_cluster() {
 
 #[tokio::test(start_paused = true)]
 async fn no_view_settles_on_a_part_of_a_join_burst() {
-    let network = &MemoryNetwork::new(1);
-    let _seed = start(network, 0, builder(0)).await;
+    let cluster = &Cluster::in_memory(1);
+    let _seed = cluster.start_and_join(0, builder(0)).await;
     let settled = join_all((1..50).map(|number| async move {
-        let node = start(network, number, builder(number)).await;
+        let node = cluster.start_and_join(number, builder(number)).await;
         node.wait_until_settled(MINUTE).await.unwrap();
         (node.member_count(), node)
     }));
@@ -191,15 +165,15 @@ async fn no_view_settles_on_a_part_of_a_join_burst() {
 #[tokio::test(start_paused = true)]
 async fn a_node_that_is_cut_off_settles_only_after_the_repair() {
     for seconds in [1, 3, 15, 60, 300] {
-        let network = MemoryNetwork::new(1);
-        let nodes = cluster(&network, 5).await;
+        let cluster = Cluster::in_memory(1);
+        let nodes = cluster.numbered(5).await;
         nodes[0].wait_until_settled(MINUTE).await.unwrap();
         sleep(MINUTE).await;
-        network.partition(&[addr(0)], &[1, 2, 3, 4].map(addr));
+        cluster.network().partition(&[addr(0)], &[1, 2, 3, 4].map(addr));
         sleep(Duration::from_secs(2)).await;
         let cut_off = nodes[0].wait_until_settled(Duration::from_secs(seconds)).await;
         assert!(matches!(cut_off, Err(WaitError::Unsettled { .. })), "{seconds} s: {cut_off:?}");
-        network.heal();
+        cluster.network().heal();
         nodes[0].wait_until_settled(5 * MINUTE).await.unwrap();
         assert_eq!(nodes[0].member_count(), 5, "{seconds} s");
     }
@@ -207,8 +181,8 @@ async fn a_node_that_is_cut_off_settles_only_after_the_repair() {
 
 #[tokio::test(start_paused = true)]
 async fn a_lone_node_updates_its_meta_at_once_and_never_settles() {
-    let network = MemoryNetwork::new(1);
-    let node = start(&network, 0, builder(0)).await;
+    let cluster = Cluster::in_memory(1);
+    let node = cluster.start_and_join(0, builder(0)).await;
     within("the update", node.update_meta("ready")).await.unwrap();
     assert_eq!(
         node.wait_until_settled(MINUTE).await,
@@ -218,8 +192,8 @@ async fn a_lone_node_updates_its_meta_at_once_and_never_settles() {
 
 #[tokio::test(start_paused = true)]
 async fn waits_fail_after_shutdown() {
-    let network = MemoryNetwork::new(1);
-    let nodes = cluster(&network, 2).await;
+    let cluster = Cluster::in_memory(1);
+    let nodes = cluster.numbered(2).await;
     nodes[1].shutdown().await;
     assert!(matches!(nodes[1].wait_for_members(2, MINUTE).await, Err(WaitError::Closed(_))));
     assert!(matches!(nodes[1].wait_until_settled(MINUTE).await, Err(WaitError::Closed(_))));
@@ -227,7 +201,7 @@ async fn waits_fail_after_shutdown() {
 
 /// Returns each message to its sender, as the documentation of `Delegate` recommends.
 #[derive(Clone, Default)]
-struct Echo(Arc<OnceLock<WeakMemberlist<MemoryTransport>>>);
+struct Echo(Arc<OnceLock<WeakMemberlist<TestTransport>>>);
 
 impl Delegate for Echo {
     fn notify_message(&self, message: UserMessage) {
@@ -240,12 +214,12 @@ impl Delegate for Echo {
 
 #[tokio::test(start_paused = true)]
 async fn a_delegate_answers_under_the_paused_clock_and_does_not_keep_its_node() {
-    let network = MemoryNetwork::new(1);
+    let cluster = Cluster::in_memory(1);
     let echo = Echo::default();
-    let server = start(&network, 0, builder(0).delegate(echo.clone())).await;
+    let server = cluster.start_and_join(0, builder(0).delegate(echo.clone())).await;
     echo.0.set(server.downgrade()).unwrap();
     let (client, mut messages) = builder(1).messages();
-    let client = start(&network, 1, client).await;
+    let client = cluster.start_and_join(1, client).await;
     sleep(Duration::from_secs(1)).await;
     client.send("n0", "hi").await.unwrap();
     assert_eq!(within("the answer", messages.next()).await.unwrap().payload, "hi");

@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use futures::FutureExt;
-use memberlist::memory::MemoryNetwork;
 use memberlist::{MemberChange, MemberChanges, StateBatch, StateError, StateWatch};
+use memberlist_tests::Cluster;
+use memberlist_tests::cluster::{addr, builder};
 use tokio::time::sleep;
-
-use crate::applications::basics::{addr, builder, cluster, start};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -35,8 +34,8 @@ async fn next_changes(changes: &mut MemberChanges) -> Vec<String> {
 
 #[tokio::test(start_paused = true)]
 async fn a_watch_has_a_snapshot_and_then_the_changes_of_its_prefix() {
-    let network = MemoryNetwork::new(1);
-    let nodes = cluster(&network, 3).await;
+    let cluster = Cluster::in_memory(1);
+    let nodes = cluster.numbered(3).await;
     assert_eq!(next_list(&mut nodes[0].watch_state("")).await, Some(vec![]));
     nodes[0].set_state("s/own", "0").await.unwrap();
     nodes[1].update_state(StateBatch::new().set("s/a", "1").set("t", "1")).await.unwrap();
@@ -53,7 +52,7 @@ async fn a_watch_has_a_snapshot_and_then_the_changes_of_its_prefix() {
 
     nodes[1].leave(SECOND * 5).await.unwrap();
     nodes[2].shutdown().await;
-    let restarted = start(&network, 2, builder(2)).await;
+    let restarted = cluster.start_and_join(2, builder(2)).await;
     restarted.set_state("s/d", "1").await.unwrap();
     assert_eq!(next_list(&mut watch).await.unwrap(), ["n1 -s/b", "n2 -s/c", "n2 s/d=1"]);
     nodes[0].shutdown().await;
@@ -63,7 +62,7 @@ async fn a_watch_has_a_snapshot_and_then_the_changes_of_its_prefix() {
 
 #[tokio::test(start_paused = true)]
 async fn a_rejected_batch_changes_no_key() {
-    let nodes = cluster(&MemoryNetwork::new(1), 1).await;
+    let nodes = Cluster::in_memory(1).numbered(1).await;
     let batch = StateBatch::new().set("a", "1").set("b", vec![0; 70_000]);
     let error = nodes[0].update_state(batch).await.unwrap_err();
     assert_eq!(error.to_string(), "the value of \"b\" has 70000 bytes; the limit is 65536");
@@ -72,7 +71,7 @@ async fn a_rejected_batch_changes_no_key() {
 
 #[tokio::test(start_paused = true)]
 async fn ready_members_share_the_keys_and_a_leave_moves_only_its_own() {
-    let nodes = cluster(&MemoryNetwork::new(1), 5).await;
+    let nodes = Cluster::in_memory(1).numbered(5).await;
     assert_eq!(nodes[0].owner_of("key", "ready"), None);
     for node in &nodes[1..] {
         node.set_state("ready", "").await.unwrap();
@@ -93,8 +92,8 @@ async fn ready_members_share_the_keys_and_a_leave_moves_only_its_own() {
 
 #[tokio::test(start_paused = true)]
 async fn member_changes_follow_the_filter() {
-    let network = MemoryNetwork::new(1);
-    let nodes = cluster(&network, 4).await;
+    let cluster = Cluster::in_memory(1);
+    let nodes = cluster.numbered(4).await;
     nodes[1].set_state("ready", "").await.unwrap();
     let mut changes = nodes[0].member_changes(|_, state| state.contains_key("ready"));
     assert_eq!(next_changes(&mut changes).await, ["insert n1"]);
@@ -106,10 +105,10 @@ async fn member_changes_follow_the_filter() {
     nodes[2].delete_state("ready").await.unwrap();
     assert_eq!(next_changes(&mut changes).await, ["remove n2"]);
 
-    network.partition(&[addr(1)], &[addr(0), addr(2), addr(3)]);
+    cluster.network().partition(&[addr(1)], &[addr(0), addr(2), addr(3)]);
     sleep(SECOND * 60).await;
     assert_eq!(next_changes(&mut changes).await, ["remove n1"]);
-    network.heal();
+    cluster.network().heal();
     sleep(SECOND * 60).await;
     assert_eq!(next_changes(&mut changes).await, ["insert n1"]);
     nodes[0].shutdown().await;
@@ -118,8 +117,8 @@ async fn member_changes_follow_the_filter() {
 
 #[tokio::test(start_paused = true)]
 async fn a_quick_restart_is_no_event_for_existing_subscriptions() {
-    let network = MemoryNetwork::new(1);
-    let nodes = cluster(&network, 3).await;
+    let cluster = Cluster::in_memory(1);
+    let nodes = cluster.numbered(3).await;
     let mut changes = nodes[0].member_changes(|member, _| member.id() == "n2");
     assert_eq!(next_changes(&mut changes).await, ["insert n2"]);
     let mut events = nodes[0].subscribe();
@@ -128,7 +127,7 @@ async fn a_quick_restart_is_no_event_for_existing_subscriptions() {
     watch.changed().await.unwrap();
 
     nodes[2].shutdown().await;
-    let restarted = start(&network, 2, builder(2)).await;
+    let restarted = cluster.start_and_join(2, builder(2)).await;
     restarted.set_state("k", "v").await.unwrap();
     assert_eq!(next_changes(&mut changes).await, ["remove n2", "insert n2"]);
     assert_eq!(events.next().now_or_never(), None);
@@ -139,11 +138,11 @@ async fn a_quick_restart_is_no_event_for_existing_subscriptions() {
 
 #[tokio::test(start_paused = true)]
 async fn a_partition_holds_changes_back_until_it_heals() {
-    let network = MemoryNetwork::new(1);
-    let nodes = cluster(&network, 3).await;
+    let cluster = Cluster::in_memory(1);
+    let nodes = cluster.numbered(3).await;
     nodes[0].set_state("small", "1").await.unwrap();
     sleep(SECOND).await;
-    network.partition(&[addr(0)], &[addr(1), addr(2)]);
+    cluster.network().partition(&[addr(0)], &[addr(1), addr(2)]);
     nodes[0].delete_state("small").await.unwrap();
     nodes[1].set_state("large", [7; 60_000]).await.unwrap();
     let have = |owner, key| -> Vec<bool> {
@@ -152,7 +151,7 @@ async fn a_partition_holds_changes_back_until_it_heals() {
     sleep(2 * SECOND).await;
     assert_eq!(have("n0", "small"), [false, true, true]);
     assert_eq!(have("n1", "large"), [false, true, true]);
-    network.heal();
+    cluster.network().heal();
     sleep(5 * SECOND).await;
     assert_eq!(have("n0", "small"), [false; 3]);
     assert_eq!(have("n1", "large"), [true; 3]);

@@ -3,14 +3,12 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use memberlist::memory::{LinkConfig, MemoryNetwork, MemoryTransport};
+use memberlist::memory::LinkConfig;
 use memberlist::security::{KeySize, Keyring, SecretKey};
-use memberlist::{Builder, Config, Encryption, Memberlist, StateBatch, StateWatch};
+use memberlist::{Builder, Config, Encryption, StateBatch, StateWatch};
+use memberlist_tests::cluster::{addr, builder};
+use memberlist_tests::{Cluster, TestNode};
 use tokio::time::{Instant, sleep, timeout};
-
-use crate::applications::basics::{addr, builder, start};
-
-type Node = Memberlist<MemoryTransport>;
 
 const MILLISECOND: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
@@ -20,9 +18,9 @@ fn link(delay_millis: u32) -> LinkConfig {
 }
 
 /// Returns a quiet cluster whose links have a delay of 1 ms. A cluster with zones also has a key and a label.
-async fn cluster(seed: u64, size: u8, zones: u8) -> (MemoryNetwork, Vec<Node>) {
-    let network = MemoryNetwork::new(seed);
-    network.set_default_link(link(1));
+async fn quiet_cluster(seed: u64, size: usize, zones: usize) -> (Cluster, Vec<TestNode>) {
+    let cluster = Cluster::in_memory(seed);
+    cluster.network().set_default_link(link(1));
     let key = SecretKey::generate(KeySize::Bits256).unwrap();
     let mut nodes = Vec::new();
     for number in 0..size {
@@ -32,10 +30,10 @@ async fn cluster(seed: u64, size: u8, zones: u8) -> (MemoryNetwork, Vec<Node>) {
             config.label = "prod".to_owned();
             config.encryption = Some(Encryption::new(Keyring::new(key.clone())));
         }
-        nodes.push(start(&network, number, Builder::new(config)).await);
+        nodes.push(cluster.start_and_join(number, Builder::new(config)).await);
     }
     sleep(5 * SECOND).await;
-    (network, nodes)
+    (cluster, nodes)
 }
 
 /// Returns bytes that cannot be compressed.
@@ -56,7 +54,7 @@ fn batch(seed: usize, bytes: usize) -> StateBatch {
 }
 
 /// Rewrites this many bytes in each interval, until the node is shut down.
-fn keep_writing(node: &Node, bytes: usize, interval: Duration) {
+fn keep_writing(node: &TestNode, bytes: usize, interval: Duration) {
     let node = node.clone();
     tokio::spawn(async move {
         for batch in [batch(1, bytes), batch(2, bytes), batch(3, bytes)].iter().cycle() {
@@ -67,7 +65,7 @@ fn keep_writing(node: &Node, bytes: usize, interval: Duration) {
 }
 
 /// Returns the time until all readers have the owner's current version.
-async fn spread(owner: &Node, readers: &[Node]) -> Duration {
+async fn spread(owner: &TestNode, readers: &[TestNode]) -> Duration {
     let began = Instant::now();
     let version = owner.member_state(owner.name()).version();
     while readers.iter().any(|reader| reader.member_state(owner.name()).version() < version) {
@@ -78,7 +76,12 @@ async fn spread(owner: &Node, readers: &[Node]) -> Duration {
 }
 
 /// Lets the last node change a value several times. Returns the longest time until all nodes have it.
-async fn slowest_change(nodes: &[Node], bytes: usize, rounds: usize, pause: Duration) -> Duration {
+async fn slowest_change(
+    nodes: &[TestNode],
+    bytes: usize,
+    rounds: usize,
+    pause: Duration,
+) -> Duration {
     let owner = &nodes[nodes.len() - 1];
     let mut slowest = Duration::ZERO;
     for round in 0..rounds {
@@ -99,10 +102,10 @@ async fn busy_writers_do_not_delay_the_small_change_of_another_member() {
     ];
     let mut delays = Vec::new();
     for (size, zones, writers, bytes, interval, pause) in cases {
-        let (_network, nodes) = cluster(1, size, zones).await;
+        let (_cluster, nodes) = quiet_cluster(1, size, zones).await;
         nodes[..writers].iter().for_each(|node| keep_writing(node, bytes, MILLISECOND * interval));
         delays.push(slowest_change(&nodes, 2000, 5, SECOND * pause).await);
-        join_all(nodes.iter().map(Node::shutdown)).await;
+        join_all(nodes.iter().map(TestNode::shutdown)).await;
     }
     assert!(delays.iter().all(|delay| *delay <= 100 * MILLISECOND), "{delays:?}");
 }
@@ -112,18 +115,18 @@ async fn lost_hosts_do_not_delay_a_change_among_the_survivors() {
     let mut delays = Vec::new();
     for (size, lost, bytes) in [(12, 5, 2000), (12, 5, 60_000), (24, 10, 2000)] {
         for seed in 0..8 {
-            let (network, nodes) = cluster(seed, size, 0).await;
+            let (cluster, nodes) = quiet_cluster(seed, size, 0).await;
             let (gone, rest) = nodes.split_at(lost);
             for node in gone {
                 node.set_state("routes", noise(1, 2000)).await.unwrap();
             }
             // The notices are on their way, and the pulls will get no answer.
             sleep(MILLISECOND).await;
-            let addrs = |nodes: &[Node]| nodes.iter().map(Node::addr).collect::<Vec<_>>();
-            network.partition(&addrs(gone), &addrs(rest));
+            let addrs = |nodes: &[TestNode]| nodes.iter().map(TestNode::addr).collect::<Vec<_>>();
+            cluster.network().partition(&addrs(gone), &addrs(rest));
             sleep(SECOND).await;
             delays.push(slowest_change(rest, bytes, 12, SECOND).await);
-            join_all(nodes.iter().map(Node::shutdown)).await;
+            join_all(nodes.iter().map(TestNode::shutdown)).await;
         }
     }
     assert!(delays.iter().all(|delay| *delay <= SECOND), "{delays:?}");
@@ -131,16 +134,16 @@ async fn lost_hosts_do_not_delay_a_change_among_the_survivors() {
 
 #[tokio::test(start_paused = true)]
 async fn a_joiner_beside_busy_writers_gets_small_maps_first_and_settles_with_all() {
-    let (network, nodes) = cluster(1, 4, 0).await;
+    let (cluster, nodes) = quiet_cluster(1, 4, 0).await;
     nodes[..2].iter().for_each(|node| keep_writing(node, 576_000, 500 * MILLISECOND));
     nodes[2].update_state(batch(1, 960_000)).await.unwrap();
     nodes[3].set_state("ready", "").await.unwrap();
     sleep(SECOND).await;
     for number in 0..4 {
-        network.set_link(addr(number), addr(4), link(20));
-        network.set_link(addr(4), addr(number), link(20));
+        cluster.network().set_link(addr(number), addr(4), link(20));
+        cluster.network().set_link(addr(4), addr(number), link(20));
     }
-    let joiner = [start(&network, 4, builder(4)).await];
+    let joiner = [cluster.start_and_join(4, builder(4)).await];
     let delay = spread(&nodes[3], &joiner).await;
     assert!(delay < 300 * MILLISECOND, "{delay:?}");
     joiner[0].wait_until_settled(20 * SECOND).await.unwrap();
@@ -151,16 +154,16 @@ async fn a_joiner_beside_busy_writers_gets_small_maps_first_and_settles_with_all
 async fn concurrent_joiners_settle_only_with_the_maps_of_their_seed() {
     let mut early = 0;
     for seed in 0..3 {
-        let (network, nodes) = cluster(seed, 10, 0).await;
+        let (cluster, nodes) = quiet_cluster(seed, 10, 0).await;
         for node in &nodes {
             node.update_state(batch(1, 960_000)).await.unwrap();
         }
         sleep(5 * SECOND).await;
-        network.set_default_link(link(20));
+        cluster.network().set_default_link(link(20));
         sleep(10 * SECOND).await;
-        let join = async |number: u8| {
-            sleep(50 * MILLISECOND * u32::from(number - 10)).await;
-            let node = builder(number).start(network.bind(addr(number)).unwrap()).await.unwrap();
+        let join = async |number: usize| {
+            sleep(50 * MILLISECOND * (number - 10) as u32).await;
+            let node = cluster.start_at(addr(number), builder(number)).await;
             node.set_state("phase", "starting").await.unwrap();
             node.join(addr(0)).await.unwrap();
             node.wait_until_settled(60 * SECOND).await.unwrap();
@@ -175,12 +178,12 @@ async fn concurrent_joiners_settle_only_with_the_maps_of_their_seed() {
 
 #[tokio::test(start_paused = true)]
 async fn a_node_above_the_total_limit_settles_and_is_unhealthy_until_the_maps_fit() {
-    let network = MemoryNetwork::new(1);
+    let cluster = Cluster::in_memory(1);
     let mut nodes = Vec::new();
     for number in 0..6 {
         let mut config = Config::lan(format!("n{number}"));
         config.protocol.max_member_state_bytes = 130_000;
-        let node = Memberlist::start(network.bind(addr(number)).unwrap(), config).await.unwrap();
+        let node = cluster.start_at(addr(number), Builder::new(config)).await;
         node.update_state(batch(1, 64_000)).await.unwrap();
         node.join(addr(0)).await.unwrap();
         nodes.push(node);
@@ -209,11 +212,11 @@ async fn a_node_above_the_total_limit_settles_and_is_unhealthy_until_the_maps_fi
 
 #[tokio::test(start_paused = true)]
 async fn a_node_that_cannot_get_a_map_is_unhealthy_within_a_minute_and_settles() {
-    let (network, nodes) = cluster(1, 4, 0).await;
+    let (cluster, nodes) = quiet_cluster(1, 4, 0).await;
     for number in 0..3 {
         let blocked = LinkConfig { streams_ok: false, ..link(1) };
-        network.set_link(addr(number), addr(3), blocked);
-        network.set_link(addr(3), addr(number), blocked);
+        cluster.network().set_link(addr(number), addr(3), blocked);
+        cluster.network().set_link(addr(3), addr(number), blocked);
     }
     nodes[0].update_state(batch(1, 2000)).await.unwrap();
     sleep(60 * SECOND).await;
@@ -224,8 +227,8 @@ async fn a_node_that_cannot_get_a_map_is_unhealthy_within_a_minute_and_settles()
         assert!(node.health().await.unwrap().is_healthy());
     }
     for number in 0..3 {
-        network.set_link(addr(number), addr(3), link(1));
-        network.set_link(addr(3), addr(number), link(1));
+        cluster.network().set_link(addr(number), addr(3), link(1));
+        cluster.network().set_link(addr(3), addr(number), link(1));
     }
     spread(&nodes[0], &nodes).await;
     assert!(nodes[3].health().await.unwrap().is_healthy());
@@ -233,9 +236,13 @@ async fn a_node_that_cannot_get_a_map_is_unhealthy_within_a_minute_and_settles()
 
 #[tokio::test(start_paused = true)]
 async fn all_nodes_behind_a_firewall_for_streams_report_a_missing_map() {
-    let (network, nodes) = cluster(1, 30, 0).await;
+    let (cluster, nodes) = quiet_cluster(1, 30, 0).await;
     for (near, far) in (0..4).flat_map(|near| (4..30).map(move |far| (near, far))) {
-        network.set_link(addr(near), addr(far), LinkConfig { streams_ok: false, ..link(1) });
+        cluster.network().set_link(
+            addr(near),
+            addr(far),
+            LinkConfig { streams_ok: false, ..link(1) },
+        );
     }
     nodes[0].update_state(batch(1, 2000)).await.unwrap();
     sleep(60 * SECOND).await;
@@ -251,13 +258,13 @@ async fn all_nodes_behind_a_firewall_for_streams_report_a_missing_map() {
 
 #[tokio::test(start_paused = true)]
 async fn a_change_spreads_over_streams_alone_while_half_of_the_members_are_cut_off() {
-    let (network, nodes) = cluster(1, 28, 2).await;
+    let (cluster, nodes) = quiet_cluster(1, 28, 2).await;
     let near: Vec<_> = nodes.iter().step_by(2).cloned().collect();
     near[0].set_state("ready", "").await.unwrap();
     spread(&near[0], &nodes).await;
     for (from, to) in (0..28).flat_map(|from| (0..28).map(move |to| (from, to))) {
         let link = LinkConfig { packets_ok: false, streams_ok: from % 2 == to % 2, ..link(1) };
-        network.set_link(addr(from), addr(to), link);
+        cluster.network().set_link(addr(from), addr(to), link);
     }
     let delay = slowest_change(&near, 2000, 2, 20 * SECOND).await;
     assert!(delay < 20 * SECOND, "{delay:?}");
@@ -277,8 +284,8 @@ async fn a_leave_delivers_the_last_change_to_all_watchers() {
     let mut missed = Vec::new();
     let cases = [(5, 0, 1, 1), (12, 3, 2000, 1), (12, 0, 512_000, 20), (40, 0, 2000, 1)];
     for (size, zones, bytes, delay) in cases {
-        let (network, nodes) = cluster(1, size, zones).await;
-        network.set_default_link(link(delay));
+        let (cluster, nodes) = quiet_cluster(1, size, zones).await;
+        cluster.network().set_default_link(link(delay));
         let watchers = nodes[1..].iter().map(|node| sees_a_value(node.watch_state("k")));
         let write = async {
             nodes[0].set_state("earlier", "").await.unwrap();
@@ -295,8 +302,8 @@ async fn a_leave_delivers_the_last_change_to_all_watchers() {
 #[tokio::test(start_paused = true)]
 async fn a_lost_member_and_further_writes_do_not_make_a_leave_miss_its_timeout() {
     for limit in [SECOND, 60 * SECOND] {
-        let (network, nodes) = cluster(1, 5, 0).await;
-        network.partition(&[addr(4)], &[0, 1, 2, 3].map(addr));
+        let (cluster, nodes) = quiet_cluster(1, 5, 0).await;
+        cluster.network().partition(&[addr(4)], &[0, 1, 2, 3].map(addr));
         keep_writing(&nodes[0], 8, MILLISECOND);
         sleep(10 * MILLISECOND).await;
         let began = Instant::now();

@@ -1,45 +1,38 @@
 //! Requests under load and during faults, in virtual time with default settings.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
-use memberlist::memory::{LinkConfig, MemoryNetwork, MemoryTransport};
+use memberlist::memory::LinkConfig;
 use memberlist::security::{KeySize, Keyring, SecretKey};
 use memberlist::{
-    Builder, Bytes, Config, Encryption, IncomingRequests, LeaveError, Memberlist, RequestError,
-    WireFormat,
+    Builder, Bytes, Config, Encryption, IncomingRequests, LeaveError, RequestError, WireFormat,
 };
+use memberlist_tests::cluster::addr_on_one_host as addr;
 use memberlist_tests::keys::keyring;
 use memberlist_tests::transport::{Hooks, Inner};
-use memberlist_tests::{MAX_WAIT, TestTransport, agree};
+use memberlist_tests::{Cluster, MAX_WAIT, TestNode, TestTransport, agree};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::scenarios::requests::{copy_each_put, noise};
 
-type Node = Memberlist<MemoryTransport>;
-
 fn secs(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
 }
 
-fn addr(i: u16) -> SocketAddr {
-    ([10, 0, 0, 1], 7000 + i).into()
-}
-
-async fn cluster(
-    network: &MemoryNetwork,
+async fn nodes_with_queues(
+    cluster: &Cluster,
     size: u16,
     adjust: impl Fn(&mut Config),
-) -> (Vec<Node>, Vec<IncomingRequests>) {
+) -> (Vec<TestNode>, Vec<IncomingRequests>) {
     let mut started = Vec::new();
     for i in 0..size {
         let mut config = Config::lan(format!("n{i}"));
         adjust(&mut config);
         let (builder, requests) = Builder::new(config).requests();
-        let node = builder.start(network.bind(addr(i)).unwrap()).await.unwrap();
+        let node = cluster.start_at(addr(i), builder).await;
         if i > 0 {
             node.join(addr(0)).await.unwrap();
         }
@@ -51,8 +44,8 @@ async fn cluster(
 
 #[tokio::test(start_paused = true)]
 async fn requests_end_when_the_death_of_their_member_is_known() {
-    let network = MemoryNetwork::new(1);
-    let (nodes, mut queues) = cluster(&network, 5, |_| {}).await;
+    let cluster = Cluster::in_memory(1);
+    let (nodes, mut queues) = nodes_with_queues(&cluster, 5, |_| {}).await;
     let mut calls = JoinSet::new();
     let mut call = |payload: Bytes| {
         let node = nodes[1].clone();
@@ -60,7 +53,7 @@ async fn requests_end_when_the_death_of_their_member_is_known() {
     };
     (0..500).for_each(|_| call("work".into()));
     let _accepted = queues[0].next().await.unwrap();
-    network.partition(&[addr(0)], &[1, 2, 3, 4].map(addr));
+    cluster.network().partition(&[addr(0)], &[1, 2, 3, 4].map(addr));
     // A large payload leaves the node only when the member asks for it.
     let large = noise(0, 100_000);
     (0..500).for_each(|_| call(large.clone()));
@@ -76,8 +69,8 @@ async fn requests_end_when_the_death_of_their_member_is_known() {
 
 #[tokio::test(start_paused = true)]
 async fn a_member_that_has_left_can_answer_an_accepted_request() {
-    let network = MemoryNetwork::new(1);
-    let (nodes, mut queues) = cluster(&network, 3, |_| {}).await;
+    let cluster = Cluster::in_memory(1);
+    let (nodes, mut queues) = nodes_with_queues(&cluster, 3, |_| {}).await;
     let handler = async {
         let request = queues[0].next().await.unwrap();
         nodes[0].leave(secs(5)).await.unwrap();
@@ -90,8 +83,8 @@ async fn a_member_that_has_left_can_answer_an_accepted_request() {
 
 #[tokio::test(start_paused = true)]
 async fn expired_requests_in_the_queue_hold_no_memory() {
-    let network = MemoryNetwork::new(1);
-    let (nodes, _unread_queues) = cluster(&network, 3, |_| {}).await;
+    let cluster = Cluster::in_memory(1);
+    let (nodes, _unread_queues) = nodes_with_queues(&cluster, 3, |_| {}).await;
     let payload = noise(0, 16 << 20);
     for _ in 0..5 {
         let result = nodes[1].request("n0", payload.clone(), secs(2)).await;
@@ -107,8 +100,8 @@ async fn expired_requests_in_the_queue_hold_no_memory() {
 
 #[tokio::test(start_paused = true)]
 async fn a_handler_sees_whether_the_sender_waits() {
-    let network = MemoryNetwork::new(1);
-    let (nodes, mut queues) = cluster(&network, 2, |_| {}).await;
+    let cluster = Cluster::in_memory(1);
+    let (nodes, mut queues) = nodes_with_queues(&cluster, 2, |_| {}).await;
     for sender in &nodes {
         let (result, request) = tokio::join!(sender.request("n0", "work", secs(2)), async {
             let request = queues[0].next().await.unwrap();
@@ -124,8 +117,8 @@ async fn a_handler_sees_whether_the_sender_waits() {
 
 #[tokio::test(start_paused = true)]
 async fn a_dropped_queue_ends_its_requests() {
-    let network = MemoryNetwork::new(1);
-    let (nodes, queues) = cluster(&network, 2, |_| {}).await;
+    let cluster = Cluster::in_memory(1);
+    let (nodes, queues) = nodes_with_queues(&cluster, 2, |_| {}).await;
     let (result, ()) = tokio::join!(nodes[1].request("n0", "work", secs(60)), async {
         sleep(secs(1)).await;
         drop(queues);
@@ -136,27 +129,27 @@ async fn a_dropped_queue_ends_its_requests() {
 /// The members do not probe, so the request has to find out the member's format.
 #[tokio::test(start_paused = true)]
 async fn in_the_mixed_format_a_request_survives_lost_pings() {
-    let network = MemoryNetwork::new(1);
+    let cluster = Cluster::in_memory(1);
     let mixed = |config: &mut Config| {
         config.protocol.wire_format = WireFormat::Mixed;
         config.protocol.probe_interval = Duration::ZERO;
     };
-    network.set_default_link(LinkConfig { loss: 1.0, ..LinkConfig::default() });
-    let (nodes, mut queues) = cluster(&network, 2, mixed).await;
+    cluster.network().set_default_link(LinkConfig { loss: 1.0, ..LinkConfig::default() });
+    let (nodes, mut queues) = nodes_with_queues(&cluster, 2, mixed).await;
     let mut requests = queues.remove(0);
     tokio::spawn(async move { requests.next().await.unwrap().respond("done") });
     let (answer, ()) = tokio::join!(nodes[1].request("n0", "work", secs(60)), async {
         sleep(secs(3)).await;
-        network.set_default_link(LinkConfig::default());
+        cluster.network().set_default_link(LinkConfig::default());
     });
     assert_eq!(answer.unwrap(), "done");
 }
 
-fn delayed_network() -> MemoryNetwork {
-    let network = MemoryNetwork::new(1);
+fn delayed_cluster() -> Cluster {
+    let cluster = Cluster::in_memory(1);
     let delay = Duration::from_millis(1);
-    network.set_default_link(LinkConfig { delay, ..LinkConfig::default() });
-    network
+    cluster.network().set_default_link(LinkConfig { delay, ..LinkConfig::default() });
+    cluster
 }
 
 /// Returns each payload from a task of its own. The payload `fast` needs no work.
@@ -177,8 +170,8 @@ fn echo_after(work: Duration, mut requests: IncomingRequests) {
 #[tokio::test(start_paused = true)]
 async fn slow_requests_hold_up_neither_a_fast_one_nor_a_message() {
     for (count, len) in [(5000, 4), (100, 100_000)] {
-        let network = delayed_network();
-        let (nodes, mut queues) = cluster(&network, 2, |_| {}).await;
+        let cluster = delayed_cluster();
+        let (nodes, mut queues) = nodes_with_queues(&cluster, 2, |_| {}).await;
         echo_after(secs(30), queues.remove(0));
         let payload = noise(0, len);
         let slow =
@@ -200,9 +193,10 @@ async fn slow_requests_hold_up_neither_a_fast_one_nor_a_message() {
 #[tokio::test(start_paused = true)]
 async fn many_senders_wait_for_one_receiver() {
     for max_streams in [256, 4] {
-        let network = delayed_network();
+        let cluster = delayed_cluster();
         let (nodes, mut queues) =
-            cluster(&network, 21, |config| config.max_inbound_streams = max_streams).await;
+            nodes_with_queues(&cluster, 21, |config| config.max_inbound_streams = max_streams)
+                .await;
         echo_after(Duration::from_millis(100), queues.remove(0));
         let calls = (0..1000).map(async |call: usize| {
             let answer = nodes[1 + call % 20].request("n0", call.to_string(), secs(60)).await;
@@ -214,13 +208,13 @@ async fn many_senders_wait_for_one_receiver() {
 
 #[tokio::test(start_paused = true)]
 async fn reliable_messages_wait_for_a_receiver_at_its_limit_of_streams() {
-    let network = delayed_network();
+    let cluster = delayed_cluster();
     let mut config = Config::lan("receiver");
     config.max_inbound_streams = 4;
     config.message_capacity = 1;
     let (builder, mut messages) = Builder::new(config).messages();
-    let receiver = builder.start(network.bind(addr(1)).unwrap()).await.unwrap();
-    let (nodes, _queues) = cluster(&network, 1, |_| {}).await;
+    let receiver = cluster.start_at(addr(1), builder).await;
+    let (nodes, _queues) = nodes_with_queues(&cluster, 1, |_| {}).await;
     nodes[0].join(receiver.addr()).await.unwrap();
     tokio::spawn(async move {
         sleep(secs(40)).await;
@@ -232,8 +226,8 @@ async fn reliable_messages_wait_for_a_receiver_at_its_limit_of_streams() {
 /// The requests exceed the receiver's memory for small and for large payloads, and its application is late.
 #[tokio::test(start_paused = true)]
 async fn requests_wait_for_memory_and_leave_the_memory_of_the_protocol() {
-    let network = MemoryNetwork::new(1);
-    let (nodes, mut queues) = cluster(&network, 3, |_| {}).await;
+    let cluster = Cluster::in_memory(1);
+    let (nodes, mut queues) = nodes_with_queues(&cluster, 3, |_| {}).await;
     let payloads = [noise(0, 16 << 20), noise(1, 60_000)];
     let sizes = std::iter::repeat_n(0, 5).chain(std::iter::repeat_n(1, 300));
     let calls =
@@ -257,12 +251,12 @@ async fn requests_wait_for_memory_and_leave_the_memory_of_the_protocol() {
 
 #[tokio::test(start_paused = true)]
 async fn requests_continue_during_a_key_rotation() {
-    let network = delayed_network();
+    let cluster = delayed_cluster();
     let key = SecretKey::generate(KeySize::Bits256).unwrap();
     let encrypted = |config: &mut Config| {
         config.encryption = Some(Encryption::new(Keyring::new(key.clone())));
     };
-    let (nodes, mut queues) = cluster(&network, 3, encrypted).await;
+    let (nodes, mut queues) = nodes_with_queues(&cluster, 3, encrypted).await;
     echo_after(secs(100), queues.remove(0));
     let calls = try_join_all((0..200).map(async |call| {
         sleep(Duration::from_millis(500) * call).await;
@@ -279,9 +273,9 @@ async fn requests_continue_during_a_key_rotation() {
 #[tokio::test(start_paused = true)]
 async fn a_leave_delivers_accepted_answers() {
     for len in [4, 20 << 20] {
-        let network = delayed_network();
-        network.set_bandwidth(addr(0), Some(2 << 20));
-        let (nodes, mut queues) = cluster(&network, 3, |_| {}).await;
+        let cluster = delayed_cluster();
+        cluster.network().set_bandwidth(addr(0), Some(2 << 20));
+        let (nodes, mut queues) = nodes_with_queues(&cluster, 3, |_| {}).await;
         let handler = async {
             queues[0].next().await.unwrap().respond(noise(0, len));
             nodes[0].leave(secs(30)).await.unwrap();
@@ -294,11 +288,11 @@ async fn a_leave_delivers_accepted_answers() {
 
 #[tokio::test(start_paused = true)]
 async fn a_leave_reports_an_answer_without_a_receipt() {
-    let network = delayed_network();
-    let (nodes, mut queues) = cluster(&network, 3, |_| {}).await;
+    let cluster = delayed_cluster();
+    let (nodes, mut queues) = nodes_with_queues(&cluster, 3, |_| {}).await;
     let handler = async {
         let request = queues[0].next().await.unwrap();
-        network.set_link(
+        cluster.network().set_link(
             addr(0),
             addr(1),
             LinkConfig { streams_ok: false, ..LinkConfig::default() },
@@ -314,8 +308,8 @@ async fn a_leave_reports_an_answer_without_a_receipt() {
 async fn callers_wait_above_the_limit_of_open_requests() {
     const LIMIT: usize = 65_536;
     const FURTHER: usize = 100;
-    let network = MemoryNetwork::new(1);
-    let (nodes, mut queues) = cluster(&network, 3, |_| {}).await;
+    let cluster = Cluster::in_memory(1);
+    let (nodes, mut queues) = nodes_with_queues(&cluster, 3, |_| {}).await;
     let requests = &mut queues[0];
     let mut calls = JoinSet::new();
     for _ in 0..LIMIT + FURTHER {
@@ -355,10 +349,10 @@ impl Hooks for Mesh {
 #[tokio::test(start_paused = true)]
 async fn nested_requests_succeed_with_keys_label_mesh_zones_and_packet_loss() {
     const SIZE: u16 = 36;
-    let network = MemoryNetwork::new(1);
+    let cluster = Cluster::in_memory(1);
     let delay = Duration::from_millis(2);
     let link = LinkConfig { delay, jitter: delay, loss: 0.05, ..LinkConfig::default() };
-    network.set_default_link(link);
+    cluster.network().set_default_link(link);
     let mut nodes = Vec::new();
     for i in 0..SIZE {
         let mut config = Config::lan(format!("n{i}"));
@@ -366,8 +360,11 @@ async fn nested_requests_succeed_with_keys_label_mesh_zones_and_packet_loss() {
         config.label = "store".into();
         config.protocol.zone = format!("zone-{}", i % 2);
         let (builder, requests) = Builder::new(config).requests();
-        let transport = Inner::Memory(network.bind(addr(i)).unwrap());
-        let node = builder.start(TestTransport::new(transport, Arc::new(Mesh))).await.unwrap();
+        let transport = Inner::Memory(cluster.network().bind(addr(i)).unwrap());
+        let node = cluster
+            .try_start(builder, TestTransport::new(transport, Arc::new(Mesh)))
+            .await
+            .unwrap();
         // Two members of different zones are each other's replicas.
         tokio::spawn(copy_each_put(node.clone(), format!("n{}", i ^ 1), requests));
         if i > 0 {

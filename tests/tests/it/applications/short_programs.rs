@@ -5,7 +5,6 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::StreamExt;
-use memberlist::net::NetTransport;
 use memberlist::{
     Builder, Bytes, Config, Delegate, Encryption, Event, Memberlist, StartError, WaitError,
 };
@@ -75,8 +74,7 @@ async fn members_can_be_awaited_and_watched() {
 #[tokio::test]
 async fn events_and_messages_are_streams() {
     let (builder, messages) = Builder::new(Config::local("a")).messages();
-    let transport = NetTransport::bind_addr("127.0.0.1:0".parse().unwrap());
-    let a: Memberlist = builder.start(transport.unwrap()).await.unwrap();
+    let a: Memberlist = builder.bind("127.0.0.1:0").await.unwrap();
     let b = node("b").await;
     let joined = a.subscribe().filter_map(async |event| match event {
         Event::Joined(member) => Some(member.id().to_string()),
@@ -115,11 +113,11 @@ impl Delegate for States {
 #[tokio::test]
 async fn a_node_receives_no_state_of_its_own() {
     let states = States("of a", Arc::default());
-    let bind = || NetTransport::bind_addr("127.0.0.1:0".parse().unwrap()).unwrap();
-    let a = Builder::new(Config::local("a")).delegate(states.clone()).start(bind()).await.unwrap();
+    let own = Builder::new(Config::local("a")).delegate(states.clone());
+    let a = own.bind("127.0.0.1:0").await.unwrap();
     assert!(a.join(a.addr()).await.unwrap()[0].is_own());
     let other = Builder::new(Config::local("b")).delegate(States("of b", Arc::default()));
-    let b = other.start(bind()).await.unwrap();
+    let b = other.bind("127.0.0.1:0").await.unwrap();
     b.join(a.addr()).await.unwrap();
     // States are delivered in order, so its own one would be the first.
     let received = async {

@@ -1,25 +1,21 @@
 //! The steady mark as applications see it.
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
-use memberlist::memory::MemoryNetwork;
-use memberlist::{Config, Member, Memberlist};
+use memberlist::{Builder, Config, Member};
+use memberlist_tests::Cluster;
+use memberlist_tests::cluster::addr_on_one_host as addr;
 use tokio::time::sleep;
-
-fn addr(i: u16) -> SocketAddr {
-    ([10, 0, 0, 1], 7000 + i).into()
-}
 
 #[tokio::test(start_paused = true)]
 async fn a_member_watch_shows_when_the_mark_is_set_and_cleared() {
-    let network = MemoryNetwork::new(1);
+    let cluster = Cluster::in_memory(1);
     let mut nodes = Vec::new();
     let mut lists = Vec::new();
     for i in 0..4 {
         let mut config = Config::lan(format!("n{i}"));
         config.seeds = vec![addr(0).to_string()];
-        let node = Memberlist::start(network.bind(addr(i)).unwrap(), config).await.unwrap();
+        let node = cluster.start_at(addr(i), Builder::new(config)).await;
         let (latest, list) = tokio::sync::watch::channel(Vec::new());
         let mut watch = node.watch_members();
         tokio::spawn(async move {
@@ -38,9 +34,9 @@ async fn a_member_watch_shows_when_the_mark_is_set_and_cleared() {
 
     for _ in 0..4 {
         sleep(Duration::from_secs(20)).await;
-        network.partition(&[addr(3)], &[0, 1, 2].map(addr));
+        cluster.network().partition(&[addr(3)], &[0, 1, 2].map(addr));
         sleep(Duration::from_secs(20)).await;
-        network.heal();
+        cluster.network().heal();
     }
     sleep(Duration::from_secs(30)).await;
     assert_eq!(is_steady_in_watches(), [Some(false); 4]);

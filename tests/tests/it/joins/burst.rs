@@ -6,18 +6,16 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures::future::try_join_all;
-use memberlist::memory::{LinkConfig, MemoryNetwork, MemoryTransport};
-use memberlist::net::NetTransport;
+use memberlist::memory::LinkConfig;
 use memberlist::protocol::DropReason;
 use memberlist::protocol::wire::Dialect;
 use memberlist::protocol::wire::stream::{FrameNumber, MessageFrames, PushPullStart, preamble};
 use memberlist::protocol::{ExchangeError, NodeId};
 use memberlist::security::{Keyring, SecretKey};
-use memberlist::{
-    Builder, Config, Delegate, Encryption, JoinError, Memberlist, Transport, WireFormat,
-};
-use memberlist_tests::transport::{Hooks, Inner};
-use memberlist_tests::{Cluster, Setup, TestTransport, quick, within};
+use memberlist::{Builder, Config, Delegate, Encryption, JoinError, Transport, WireFormat};
+use memberlist_tests::cluster::{localhost, start_net};
+use memberlist_tests::transport::Hooks;
+use memberlist_tests::{Cluster, Setup, TestNode, TestTransport, quick, within};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
@@ -39,22 +37,18 @@ impl Hooks for Counts {
     }
 }
 
-fn network() -> MemoryNetwork {
-    let network = MemoryNetwork::new(1);
+fn delayed_cluster() -> Cluster {
+    let cluster = Cluster::in_memory(1);
     let delay = Duration::from_millis(2);
-    network.set_default_link(LinkConfig { delay, ..LinkConfig::default() });
-    network
-}
-
-fn bind(network: &MemoryNetwork) -> MemoryTransport {
-    network.bind("10.0.0.1:0".parse().unwrap()).unwrap()
+    cluster.network().set_default_link(LinkConfig { delay, ..LinkConfig::default() });
+    cluster
 }
 
 /// 300 nodes join at the same time. The seed serves eight streams and four push/pulls at a time.
 #[tokio::test(start_paused = true)]
 async fn all_nodes_of_a_join_burst_join() {
     const JOINING: usize = 300;
-    let (network, counts) = (network(), Arc::new(Counts::default()));
+    let (cluster, counts) = (delayed_cluster(), Arc::new(Counts::default()));
     let config = |name: &str| {
         let mut config = quick(name);
         // Many nodes share one process, so each sends less.
@@ -65,11 +59,10 @@ async fn all_nodes_of_a_join_burst_join() {
     let mut small = config("seed");
     small.max_inbound_streams = 8;
     small.protocol.max_push_pulls = 4;
-    let transport = TestTransport::new(Inner::Memory(bind(&network)), counts.clone());
-    let seed = Memberlist::start(transport, small).await.unwrap();
+    let seed = cluster.start_with_hooks(Builder::new(small), counts.clone()).await;
     let mut joins = JoinSet::new();
     for i in 0..JOINING {
-        let node = Memberlist::start(bind(&network), config(&format!("n{i}"))).await.unwrap();
+        let node = cluster.start(Builder::new(config(&format!("n{i}")))).await;
         let to = seed.addr().to_string();
         joins.spawn(async move {
             let joined = node.join([to]).await.map(drop).map_err(|error| error.to_string());
@@ -103,21 +96,18 @@ impl Delegate for Large {
 }
 
 /// A seed with one place for push/pulls.
-async fn small_seed(
-    network: &MemoryNetwork,
-    change: impl FnOnce(&mut Config),
-) -> Memberlist<MemoryTransport> {
+async fn small_seed(cluster: &Cluster, change: impl FnOnce(&mut Config)) -> TestNode {
     let mut config = quick("seed");
     config.protocol.max_push_pulls = 1;
     config.protocol.compression = false;
     change(&mut config);
-    Builder::new(config).delegate(Large).start(bind(network)).await.unwrap()
+    cluster.start(Builder::new(config).delegate(Large)).await
 }
 
 /// Takes the only place for push/pulls until the stream is dropped: sends a request, and reads one byte of the answer.
 async fn occupy(
-    from: &MemoryTransport,
-    seed: &Memberlist<MemoryTransport>,
+    from: &TestTransport,
+    seed: &TestNode,
     dialect: Dialect,
 ) -> impl AsyncRead + Send + Unpin + use<> {
     let limit = Duration::from_secs(5);
@@ -145,8 +135,8 @@ fn error_of<T>(joined: Result<T, JoinError>) -> ExchangeError {
 /// `stream_timeout`.
 #[tokio::test(start_paused = true)]
 async fn a_push_pull_in_gos_format_waits_before_it_is_rejected() {
-    let network = network();
-    let seed = small_seed(&network, |config| {
+    let cluster = delayed_cluster();
+    let seed = small_seed(&cluster, |config| {
         config.protocol.wire_format = WireFormat::Hashicorp;
         config.protocol.stream_timeout = Duration::from_secs(9);
     })
@@ -154,8 +144,8 @@ async fn a_push_pull_in_gos_format_waits_before_it_is_rejected() {
     let mut config = quick("go");
     config.protocol.wire_format = WireFormat::Hashicorp;
     config.protocol.stream_timeout = Duration::from_secs(10);
-    let node = Memberlist::start(bind(&network), config).await.unwrap();
-    let (idle, to) = (bind(&network), seed.addr().to_string());
+    let node = cluster.start(Builder::new(config)).await;
+    let (idle, to) = (cluster.transport(), seed.addr().to_string());
     let held = occupy(&idle, &seed, Dialect::Hashicorp).await;
 
     let began = Instant::now();
@@ -183,9 +173,9 @@ fn key() -> SecretKey {
 #[tokio::test(start_paused = true)]
 async fn a_join_fails_if_the_seed_stays_busy() {
     for encrypted in [false, true] {
-        let network = network();
+        let cluster = delayed_cluster();
         let encryption = || encrypted.then(|| Encryption::new(Keyring::new(key())));
-        let seed = small_seed(&network, |config| {
+        let seed = small_seed(&cluster, |config| {
             // Each attempt waits for a thirtieth of this in the seed's queue.
             config.protocol.stream_timeout = Duration::from_secs(60);
             config.encryption = encryption().map(|mut encryption| {
@@ -195,11 +185,11 @@ async fn a_join_fails_if_the_seed_stays_busy() {
             });
         })
         .await;
-        let idle = bind(&network);
+        let idle = cluster.transport();
         let held = occupy(&idle, &seed, Dialect::Native).await;
         let mut config = quick("node");
         config.encryption = encryption();
-        let node = Memberlist::start(bind(&network), config).await.unwrap();
+        let node = cluster.start(Builder::new(config)).await;
         let began = Instant::now();
         let error = error_of(node.join([seed.addr().to_string()]).await);
         assert!(matches!(error, ExchangeError::Busy { attempts: 2.., .. }), "{error}");
@@ -211,10 +201,10 @@ async fn a_join_fails_if_the_seed_stays_busy() {
 
 #[tokio::test(start_paused = true)]
 async fn a_join_that_is_cancelled_between_attempts_is_not_retried() {
-    let network = network();
-    let seed = small_seed(&network, |_| {}).await;
-    let idle = bind(&network);
-    let node = Memberlist::start(bind(&network), quick("node")).await.unwrap();
+    let cluster = delayed_cluster();
+    let seed = small_seed(&cluster, |_| {}).await;
+    let idle = cluster.transport();
+    let node = cluster.start(Builder::new(quick("node"))).await;
     let _held = occupy(&idle, &seed, Dialect::Native).await;
     let joining =
         tokio::time::timeout(Duration::from_secs(1), node.join([seed.addr().to_string()]));
@@ -297,8 +287,7 @@ async fn a_hostile_seed_causes_a_limited_number_of_attempts() {
                 let _ = stream.write_all(&bytes).await;
             }
         });
-        let transport = NetTransport::bind_addr("127.0.0.1:0".parse().unwrap()).unwrap();
-        let node = Memberlist::start(transport, quick("node")).await.unwrap();
+        let node = start_net(localhost(), Builder::new(quick("node"))).await;
         let error = error_of(within("the end of the join", node.join([&seed])).await).to_string();
         let refused = error.contains("refused");
         assert!(
@@ -328,12 +317,13 @@ impl Hooks for Releases {
 #[tokio::test(start_paused = true)]
 async fn each_node_releases_the_connections_of_its_join_once() {
     const NODES: usize = 40;
-    let network = network();
+    let cluster = delayed_cluster();
     let mut nodes = Vec::new();
     for i in 0..NODES {
         let releases = Arc::new(Releases::default());
-        let transport = TestTransport::new(Inner::Memory(bind(&network)), releases.clone());
-        let node = Memberlist::start(transport, Config::lan(format!("n{i}"))).await.unwrap();
+        let node = cluster
+            .start_with_hooks(Builder::new(Config::lan(format!("n{i}"))), releases.clone())
+            .await;
         nodes.push((node, releases));
     }
     let seed = nodes[0].0.addr();

@@ -8,11 +8,10 @@ use std::time::Duration;
 use hickory_proto::op::{Message, ResponseCode};
 use hickory_proto::rr::rdata::{A, AAAA, SRV};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
-use memberlist::memory::MemoryNetwork;
 use memberlist::net::{NetConfig, NetTransport};
-use memberlist::{Builder, Config, JoinError, Memberlist, NodeState, SeedResult};
-use memberlist_tests::cluster::own_loopback;
-use memberlist_tests::{Cluster, Setup, agree, quick, until, within};
+use memberlist::{Builder, Config, JoinError, NodeState, SeedResult};
+use memberlist_tests::cluster::{host, own_loopback, start_net};
+use memberlist_tests::{Cluster, Setup, TestNode, agree, quick, until, within};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, UdpSocket};
 
@@ -109,16 +108,12 @@ impl NameServer {
 }
 
 /// Starts a node over UDP and TCP that uses this name server.
-async fn node_using(
-    name: &str,
-    server: &NameServer,
-    change: impl FnOnce(&mut Config),
-) -> Memberlist<NetTransport> {
+async fn node_using(name: &str, server: &NameServer, change: impl FnOnce(&mut Config)) -> TestNode {
     let mut config = quick(name);
     config.dns.servers = vec![server.addr];
     change(&mut config);
-    let transport = NetTransport::bind_addr(SocketAddr::new(own_loopback(), 0)).unwrap();
-    Builder::new(config).start(transport).await.unwrap()
+    let net = NetConfig::new(SocketAddr::new(own_loopback(), 0));
+    start_net(net, Builder::new(config)).await
 }
 
 fn service(target: &str, port: u16) -> RData {
@@ -229,8 +224,8 @@ async fn a_first_node_joins_when_the_name_of_the_cluster_gets_an_address() {
     .await;
     until("the first queries", || server.queries().0 >= 2).await;
     assert_eq!(first.member_count(), 1);
-    let transport = NetTransport::bind_addr(SocketAddr::new(ip, port)).unwrap();
-    let second = Builder::new(quick("second")).start(transport).await.unwrap();
+    let net = NetConfig::new(SocketAddr::new(ip, port));
+    let second = start_net(net, Builder::new(quick("second"))).await;
     server.set_ips("cluster.example", [ip]);
     agree(&[&first, &second]).await;
     // Without seed checks, a node with other members sends no more queries.
@@ -242,26 +237,25 @@ async fn a_first_node_joins_when_the_name_of_the_cluster_gets_an_address() {
 
 #[tokio::test(start_paused = true)]
 async fn a_node_joins_its_seeds_while_it_is_alone_and_has_not_left() {
-    let network = MemoryNetwork::new(7);
-    let at = |i: u8| SocketAddr::from(([10, 0, 0, i], 7946));
+    let cluster = Cluster::in_memory(7);
     let mut config = quick("a");
     config.seeds = vec!["10.0.0.2".to_owned(), "10.0.0.1".to_owned()];
-    let a = Memberlist::start(network.bind(at(1)).unwrap(), config).await.unwrap();
+    let a = cluster.start_at(host(1), Builder::new(config)).await;
     tokio::time::sleep(Duration::from_secs(100)).await;
     assert_eq!(a.member_count(), 1, "the node does not join itself");
-    let b = Memberlist::start(network.bind(at(2)).unwrap(), quick("b")).await.unwrap();
+    let b = cluster.start_at(host(2), Builder::new(quick("b"))).await;
     agree(&[&a, &b]).await;
     // The node is alone again, and joins again.
     b.shutdown().await;
     until("b is dead", || a.member_count() == 1).await;
-    let b = Memberlist::start(network.bind(at(2)).unwrap(), quick("b2")).await.unwrap();
+    let b = cluster.start_at(host(2), Builder::new(quick("b2"))).await;
     until("a has joined the new node", || b.member_count() == 2).await;
 
     a.leave(Duration::from_secs(30)).await.unwrap();
     tokio::time::sleep(Duration::from_secs(200)).await;
     assert_eq!(b.member_count(), 1, "a node that has left does not join its seeds");
     drop(a);
-    until("its address is free", || network.bind(at(1)).is_ok()).await;
+    until("its address is free", || cluster.network().bind(host(1)).is_ok()).await;
 }
 
 #[tokio::test]
@@ -269,7 +263,7 @@ async fn invalid_seeds_are_rejected_at_the_start() {
     let mut config = quick("a");
     config.seeds = vec!["10.0.0.1:x".to_owned()];
     let cluster = Cluster::new(Setup::Memory);
-    let started = Builder::new(config).start(cluster.transport()).await;
+    let started = cluster.try_start(Builder::new(config), cluster.transport()).await;
     let error = started.err().unwrap().to_string();
     assert!(error.contains("`seeds`"), "{error}");
 }
@@ -366,16 +360,15 @@ async fn a_service_that_is_not_offered_is_an_error() {
 async fn a_join_by_the_name_of_a_large_cluster_takes_few_streams() {
     const MEMBERS: u8 = 60;
     let server = NameServer::start().await;
-    let network = MemoryNetwork::new(8);
-    let start = async |host: u8| {
-        let mut config = quick(&format!("n{host}"));
+    let cluster = Cluster::in_memory(8);
+    let start = async |number: u8| {
+        let mut config = quick(&format!("n{number}"));
         config.dns.servers = vec![server.addr];
-        let transport = network.bind(SocketAddr::from(([10, 0, 0, host], 7946))).unwrap();
-        Memberlist::start(transport, config).await.unwrap()
+        cluster.start_at(host(number), Builder::new(config)).await
     };
     let mut nodes = Vec::new();
-    for host in 1..=MEMBERS {
-        nodes.push(start(host).await);
+    for number in 1..=MEMBERS {
+        nodes.push(start(number).await);
     }
     for node in &nodes[1..] {
         node.join(["10.0.0.1"]).await.unwrap();
@@ -398,8 +391,7 @@ async fn a_join_takes_few_streams_if_members_advertise_other_addresses() {
         // The node is reachable at every loopback address.
         let mut net = NetConfig::new("0.0.0.0:0".parse().unwrap());
         net.advertise_addr = Some(SocketAddr::new(advertised, 0));
-        let transport = NetTransport::bind(net).unwrap();
-        nodes.push(Memberlist::start(transport, quick(&format!("n{i}"))).await.unwrap());
+        nodes.push(start_net(net, Builder::new(quick(&format!("n{i}")))).await);
     }
     for node in &nodes[1..] {
         node.join([nodes[0].addr().to_string()]).await.unwrap();
@@ -419,8 +411,8 @@ async fn a_join_ends_when_the_node_is_shut_down_during_a_lookup() {
     let mut config = quick("node");
     config.dns.servers = vec![silent.local_addr().unwrap()];
     config.dns.timeout = Duration::from_secs(3600);
-    let transport = NetTransport::bind_addr(SocketAddr::new(own_loopback(), 0)).unwrap();
-    let node = Memberlist::start(transport, config).await.unwrap();
+    let net = NetConfig::new(SocketAddr::new(own_loopback(), 0));
+    let node = start_net(net, Builder::new(config)).await;
     let joining = tokio::spawn({
         let node = node.clone();
         async move { node.join(["seed.example"]).await }
@@ -503,15 +495,15 @@ async fn a_complete_cluster_does_not_join_its_members_by_their_other_ip_version(
     for advertised in [v4, v6] {
         let server = NameServer::start().await;
         server.set_ips("cluster.example", (1..=3).flat_map(|host| [v4(host), v6(host)]));
-        let network = MemoryNetwork::new(9);
+        let cluster = Cluster::in_memory(9);
         let mut nodes = Vec::new();
         for host in 1..=3 {
             let mut config = Config::wan(format!("n{host}"));
             config.dns.servers = vec![server.addr];
             config.seed_check_interval = Duration::from_secs(1);
             config.protocol.push_pull_interval = Duration::ZERO;
-            let transport = network.bind(SocketAddr::new(advertised(host), 7946)).unwrap();
-            nodes.push(Memberlist::start(transport, config).await.unwrap());
+            let at = SocketAddr::new(advertised(host), 7946);
+            nodes.push(cluster.start_at(at, Builder::new(config)).await);
         }
         for node in &nodes[1..] {
             node.join(nodes[0].addr()).await.unwrap();

@@ -1,20 +1,15 @@
 //! Seed checks merge clusters that share seeds, and no others. The nodes have default settings.
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use memberlist::{Builder, Config, NodeState};
-use memberlist_tests::cluster::state;
+use memberlist_tests::cluster::{addr_on_one_host as addr, state};
 use memberlist_tests::{Cluster, MAX_WAIT, Setup, TestNode, agree};
 use tokio::time::sleep;
 
 const FORMATS: [Setup; 3] = [Setup::Memory, Setup::Hashicorp, Setup::Mixed];
 /// The time after which seed checks are rare, and members that are gone have been reaped.
 const LONG: Duration = Duration::from_secs(120);
-
-fn addr(i: u16) -> SocketAddr {
-    ([10, 0, 0, 1], 7000 + i).into()
-}
 
 fn config(name: &str, seeds: &[u16]) -> Config {
     let mut config = Config::lan(name);

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use memberlist::security::KeyringFile;
-use memberlist_tests::key_cluster::KeyCluster;
+use memberlist_tests::Cluster;
 use memberlist_tests::keys::{fingerprint, key};
 
 const YEAR: Duration = Duration::from_secs(365 * 24 * 60 * 60);
@@ -16,12 +16,14 @@ const YEAR: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 #[tokio::test(start_paused = true)]
 async fn each_file_keeps_its_meaning() {
     // The absence of member 2 counts from the day on which the files were written.
-    let mut cluster = KeyCluster::new(1, |config| config.protocol.reconnect_timeout = YEAR * 100);
+    let mut cluster = Cluster::in_memory(1)
+        .with_keyring_files(|config| config.protocol.reconnect_timeout = YEAR * 100);
     let stored = Path::new(env!("CARGO_MANIFEST_DIR")).join("vectors/stored/0.1.3/keyring");
     for suffix in ["", "history", "members", "rotation"] {
-        fs::copy(stored.with_extension(suffix), cluster.file(0).with_extension(suffix)).unwrap();
+        fs::copy(stored.with_extension(suffix), cluster.keyring_file(0).with_extension(suffix))
+            .unwrap();
     }
-    cluster.start(0).await;
+    cluster.start_member(0).await;
     assert_eq!(cluster.held(0), [3, 2].map(fingerprint));
 
     let report = cluster.keys(0).list().await;
@@ -32,8 +34,8 @@ async fn each_file_keeps_its_meaning() {
     assert!(report.expiring[&fingerprint(2)] > YEAR * 50, "{report:?}");
 
     // This member gets the new key, and drops the removed one.
-    KeyringFile::save(cluster.file(2), &[key(2), key(1)]).unwrap();
-    cluster.start(2).await;
+    KeyringFile::save(cluster.keyring_file(2), &[key(2), key(1)]).unwrap();
+    cluster.start_member(2).await;
     cluster
         .until("the member is up to date", 60, || cluster.held(2) == [3, 2].map(fingerprint))
         .await;

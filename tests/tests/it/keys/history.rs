@@ -5,14 +5,15 @@ use std::time::Duration;
 
 use memberlist::security::KeyringFile;
 use memberlist::{KeysError, NodeId, WireFormat};
-use memberlist_tests::key_cluster::KeyCluster;
+use memberlist_tests::Cluster;
+use memberlist_tests::cluster::addr;
 use memberlist_tests::keys::{fingerprint, key};
 use tokio::time::sleep;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-async fn cluster(members: usize) -> KeyCluster {
-    KeyCluster::new(1, |_| {}).with_members(members).await
+async fn cluster(members: usize) -> Cluster {
+    Cluster::in_memory(1).with_keyring_files(|_| {}).with_members(members).await
 }
 
 fn names(members: &[NodeId]) -> Vec<&str> {
@@ -25,8 +26,9 @@ fn blocking(error: KeysError) -> Vec<String> {
 }
 
 /// Member 3 is lost with key 1. Member 2 is stopped before the forced removal of that key.
-async fn with_missed_removal(format: WireFormat) -> KeyCluster {
-    let mut cluster = KeyCluster::new(1, move |config| config.protocol.wire_format = format)
+async fn with_missed_removal(format: WireFormat) -> Cluster {
+    let mut cluster = Cluster::in_memory(1)
+        .with_keyring_files(move |config| config.protocol.wire_format = format)
         .with_members(4)
         .await;
     cluster.crash(3).await;
@@ -47,14 +49,17 @@ async fn a_returning_member_drops_a_removed_key_and_admits_no_host_with_it() {
             cluster.crash(i).await;
         }
         for i in [0, 1, 2] {
-            cluster.start(i).await;
+            cluster.start_member(i).await;
         }
         cluster.until_whole().await;
         cluster.until("the key is dropped", 2, || cluster.stored(2) == [fingerprint(2)]).await;
-        cluster.start(3).await;
-        assert!(cluster.nodes[&3].join(KeyCluster::addr(2)).await.is_err());
+        cluster.start_member(3).await;
+        assert!(cluster.members[&3].join(addr(2)).await.is_err());
         sleep(MINUTE * 5).await;
-        assert_eq!((cluster.held(3), cluster.nodes[&2].member_count()), (vec![fingerprint(1)], 3));
+        assert_eq!(
+            (cluster.held(3), cluster.members[&2].member_count()),
+            (vec![fingerprint(1)], 3)
+        );
     }
 }
 
@@ -63,27 +68,28 @@ async fn the_other_side_of_a_partition_drops_a_removed_key() {
     let cluster = cluster(10).await;
     cluster.keys(0).install(key(2)).await;
     cluster.keys(0).activate(fingerprint(2)).await.unwrap();
-    let addrs: Vec<_> = (0..10).map(KeyCluster::addr).collect();
-    cluster.network.partition(&addrs[..3], &addrs[3..]);
+    let addrs: Vec<_> = (0..10).map(addr).collect();
+    cluster.network().partition(&addrs[..3], &addrs[3..]);
     // The exchanges of histories have become rare by then.
     sleep(MINUTE * 12).await;
     cluster.keys(0).forced().remove(fingerprint(1)).await.unwrap();
-    cluster.network.heal();
+    cluster.network().heal();
     cluster.until_whole().await;
     cluster.until("the key is dropped", 60, || cluster.all_hold(&[fingerprint(2)])).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn in_the_mixed_format_a_member_that_has_missed_a_rotation_gets_the_key() {
-    let cluster = KeyCluster::new(1, |config| config.protocol.wire_format = WireFormat::Mixed)
+    let cluster = Cluster::in_memory(1)
+        .with_keyring_files(|config| config.protocol.wire_format = WireFormat::Mixed)
         .with_members(8)
         .await;
-    let addrs: Vec<_> = (0..8).map(KeyCluster::addr).collect();
+    let addrs: Vec<_> = (0..8).map(addr).collect();
     cluster.keys(7).rotate_to(key(2)).await.unwrap();
-    cluster.network.partition(&addrs[..6], &addrs[6..]);
+    cluster.network().partition(&addrs[..6], &addrs[6..]);
     sleep(MINUTE * 3).await;
     assert_eq!(blocking(cluster.keys(0).rotate_to(key(3)).await.unwrap_err()), ["n006", "n007"]);
-    cluster.network.heal();
+    cluster.network().heal();
     cluster.until_whole().await;
     cluster.keys(0).rotate_to(key(3)).await.unwrap();
     assert!(cluster.all_hold(&[fingerprint(3)]));
@@ -91,13 +97,16 @@ async fn in_the_mixed_format_a_member_that_has_missed_a_rotation_gets_the_key() 
 
 #[tokio::test(start_paused = true)]
 async fn the_only_seed_gets_the_key_of_a_rotation_that_it_has_missed() {
-    let mut cluster = KeyCluster::new(1, |config| config.seeds.truncate(1)).with_members(3).await;
+    let mut cluster = Cluster::in_memory(1)
+        .with_keyring_files(|config| config.seeds.truncate(1))
+        .with_members(3)
+        .await;
     cluster.crash(0).await;
     cluster.until_whole().await;
     assert_eq!(blocking(cluster.keys(1).rotate_to(key(2)).await.unwrap_err()), ["n000"]);
     sleep(MINUTE).await;
-    assert!(cluster.nodes[&1].health().await.unwrap().is_healthy());
-    cluster.start(0).await;
+    assert!(cluster.members[&1].health().await.unwrap().is_healthy());
+    cluster.start_member(0).await;
     cluster.until("the seed has the key", 60, || cluster.held(0).contains(&fingerprint(2))).await;
     cluster.until_whole().await;
 }
@@ -107,12 +116,12 @@ async fn the_only_seed_gets_the_key_of_a_rotation_that_it_has_missed() {
 async fn members_that_encrypt_with_a_removed_key_return_to_a_common_one() {
     let cluster = cluster(6).await;
     cluster.keys(0).install(key(2)).await;
-    let addrs: Vec<_> = (0..6).map(KeyCluster::addr).collect();
-    cluster.network.partition(&addrs[..3], &addrs[3..]);
+    let addrs: Vec<_> = (0..6).map(addr).collect();
+    cluster.network().partition(&addrs[..3], &addrs[3..]);
     sleep(MINUTE * 5).await;
     assert!(cluster.keys(0).remove(fingerprint(2)).await.unwrap().is_complete());
     assert!(cluster.keys(5).activate(fingerprint(2)).await.unwrap().is_complete());
-    cluster.network.heal();
+    cluster.network().heal();
     cluster.until_whole().await;
     cluster.until("the key is dropped", 60, || cluster.all_hold(&[fingerprint(1)])).await;
 }
@@ -122,11 +131,14 @@ async fn a_restored_keyring_file_is_reported_and_brings_no_key_back() {
     let mut cluster = cluster(3).await;
     cluster.keys(0).rotate_to(key(2)).await.unwrap();
     for (restored, restarts) in [(&[1][..], false), (&[2, 1], false), (&[1, 2], true)] {
-        KeyringFile::save(cluster.file(2), &restored.iter().map(|n| key(*n)).collect::<Vec<_>>())
-            .unwrap();
+        KeyringFile::save(
+            cluster.keyring_file(2),
+            &restored.iter().map(|n| key(*n)).collect::<Vec<_>>(),
+        )
+        .unwrap();
         if restarts {
             cluster.crash(2).await;
-            cluster.start(2).await;
+            cluster.start_member(2).await;
             assert_eq!(cluster.held(2), [fingerprint(2)]);
         }
         sleep(MINUTE).await;
@@ -134,7 +146,7 @@ async fn a_restored_keyring_file_is_reported_and_brings_no_key_back() {
         assert_eq!(names(&cluster.keys(0).list().await.stale), ["n002"]);
         assert!(cluster.keys(2).status().reload_error.unwrap().contains("stale"));
     }
-    fs::copy(cluster.file(0), cluster.file(2)).unwrap();
+    fs::copy(cluster.keyring_file(0), cluster.keyring_file(2)).unwrap();
     cluster
         .until("the file is current", 5, || cluster.keys(2).status().reload_error.is_none())
         .await;
@@ -147,7 +159,7 @@ async fn a_command_installs_a_removed_key_again_and_a_stale_member_does_not_undo
     cluster.keys(0).rotate_to(key(2)).await.unwrap();
     cluster.stop(2).await;
     cluster.keys(0).with_grace(MINUTE * 10).rotate_to(key(1)).await.unwrap();
-    cluster.start(2).await;
+    cluster.start_member(2).await;
     cluster.until("all use the key again", 30, || cluster.all_hold(&[1, 2].map(fingerprint))).await;
     cluster.until("the grace period ends", 11 * 60, || cluster.all_hold(&[fingerprint(1)])).await;
 }
@@ -157,8 +169,11 @@ async fn an_edit_of_the_keyring_files_can_be_rolled_back() {
     let cluster = cluster(2).await;
     for edit in [&[2, 1][..], &[2], &[1, 2], &[1]] {
         for i in [0, 1] {
-            KeyringFile::save(cluster.file(i), &edit.iter().map(|n| key(*n)).collect::<Vec<_>>())
-                .unwrap();
+            KeyringFile::save(
+                cluster.keyring_file(i),
+                &edit.iter().map(|n| key(*n)).collect::<Vec<_>>(),
+            )
+            .unwrap();
         }
         let wanted: Vec<_> = edit.iter().map(|n| fingerprint(*n)).collect();
         cluster.until("the edit is applied", 30, || cluster.all_hold(&wanted)).await;
@@ -182,8 +197,8 @@ async fn members_that_are_given_up_block_no_rotation() {
     // This member misses the command, and has both names in its file.
     cluster.stop(2).await;
     assert_eq!(names(&cluster.keys(0).give_up(&["n003"]).await.unwrap().failed), ["n004"]);
-    cluster.start(2).await;
-    cluster.start(4).await;
+    cluster.start_member(2).await;
+    cluster.start_member(4).await;
     cluster.until_whole().await;
     sleep(MINUTE).await;
     for i in [2, 1] {
@@ -198,7 +213,7 @@ async fn a_member_that_left_while_another_was_down_blocks_no_rotation() {
     sleep(MINUTE).await;
     cluster.stop(2).await;
     cluster.stop(3).await;
-    cluster.start(2).await;
+    cluster.start_member(2).await;
     sleep(MINUTE).await;
     cluster.keys(2).rotate().await.unwrap();
 }
@@ -211,7 +226,7 @@ async fn each_member_estimates_the_messages_and_the_age_for_the_whole_cluster() 
     // A restarted member, and a new one without any files.
     cluster.crash(5).await;
     for i in [5, 10] {
-        cluster.start(i).await;
+        cluster.start_member(i).await;
     }
     sleep(Duration::from_secs(5)).await;
     for i in 0..=10 {
@@ -230,8 +245,8 @@ async fn each_member_estimates_the_messages_and_the_age_for_the_whole_cluster() 
 #[cfg(unix)]
 #[tokio::test(start_paused = true)]
 async fn the_target_of_a_linked_keyring_is_written_with_the_files_beside_it() {
-    let mut cluster = KeyCluster::new(1, |_| {});
-    let link = cluster.file(1);
+    let mut cluster = Cluster::in_memory(1).with_keyring_files(|_| {});
+    let link = cluster.keyring_file(1);
     let volume = link.with_file_name("volume");
     fs::create_dir(&volume).unwrap();
     std::os::unix::fs::symlink("volume/ring", &link).unwrap();

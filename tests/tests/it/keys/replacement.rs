@@ -5,7 +5,8 @@ use std::time::Duration;
 use memberlist::memory::LinkConfig;
 use memberlist::security::{Fingerprint, KeyringFile};
 use memberlist::{KeysError, NodeId};
-use memberlist_tests::key_cluster::KeyCluster;
+use memberlist_tests::Cluster;
+use memberlist_tests::cluster::addr;
 use memberlist_tests::keys::{fingerprint, key};
 use tokio::time::sleep;
 
@@ -13,8 +14,8 @@ const SECOND: Duration = Duration::from_secs(1);
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Member 3 has blocked a rotation. Member 2 was lost afterwards, so it has the returned key.
-async fn with_blocked_rotation() -> (KeyCluster, Fingerprint) {
-    let mut cluster = KeyCluster::new(1, |_| {}).with_members(4).await;
+async fn with_blocked_rotation() -> (Cluster, Fingerprint) {
+    let mut cluster = Cluster::in_memory(1).with_keyring_files(|_| {}).with_members(4).await;
     cluster.crash(3).await;
     cluster.until_whole().await;
     let error = cluster.keys(0).rotate().await.unwrap_err();
@@ -25,10 +26,10 @@ async fn with_blocked_rotation() -> (KeyCluster, Fingerprint) {
     (cluster, blocked)
 }
 
-async fn assert_locked_out(cluster: &mut KeyCluster, i: usize) {
-    cluster.start(i).await;
+async fn assert_locked_out(cluster: &mut Cluster, i: usize) {
+    cluster.start_member(i).await;
     sleep(SECOND * 120).await;
-    assert_eq!(cluster.nodes[&0].member_count(), 2);
+    assert_eq!(cluster.members[&0].member_count(), 2);
 }
 
 #[tokio::test(start_paused = true)]
@@ -84,7 +85,7 @@ async fn a_rotation_names_the_keys_that_still_admit_a_given_up_member() {
     }
 
     cluster.crash(0).await;
-    cluster.start(0).await;
+    cluster.start_member(0).await;
     cluster.until_whole().await;
     let (_, report) = cluster.keys(0).with_grace(DAY).rotate().await.unwrap();
     let given_up = vec![NodeId::new("n002").unwrap()];
@@ -96,9 +97,9 @@ async fn a_rotation_names_the_keys_that_still_admit_a_given_up_member() {
 async fn a_member_with_a_stale_keyring_file_can_rotate() {
     // The watcher retries the file with a backoff, so the rotation meets it at different steps.
     for stale_for in 1..8 {
-        let cluster = KeyCluster::new(1, |_| {}).with_members(3).await;
+        let cluster = Cluster::in_memory(1).with_keyring_files(|_| {}).with_members(3).await;
         cluster.keys(0).rotate_to(key(2)).await.unwrap();
-        KeyringFile::save(cluster.file(2), &[key(2), key(1)]).unwrap();
+        KeyringFile::save(cluster.keyring_file(2), &[key(2), key(1)]).unwrap();
         sleep(SECOND * stale_for).await;
 
         let (new, _) = cluster.keys(2).rotate().await.unwrap();
@@ -109,14 +110,14 @@ async fn a_member_with_a_stale_keyring_file_can_rotate() {
 
 #[tokio::test(start_paused = true)]
 async fn a_member_with_only_a_removed_key_names_its_stale_file() {
-    let mut cluster = KeyCluster::new(1, |_| {}).with_members(3).await;
+    let mut cluster = Cluster::in_memory(1).with_keyring_files(|_| {}).with_members(3).await;
     cluster.keys(0).rotate_to(key(2)).await.unwrap();
     cluster.crash(2).await;
-    KeyringFile::save(cluster.file(2), &[key(1)]).unwrap();
-    cluster.start(2).await;
+    KeyringFile::save(cluster.keyring_file(2), &[key(1)]).unwrap();
+    cluster.start_member(2).await;
 
     let error = cluster.keys(2).rotate().await.unwrap_err().to_string();
-    assert!(error.contains(&format!("{} is stale", cluster.file(2).display())), "{error}");
+    assert!(error.contains(&format!("{} is stale", cluster.keyring_file(2).display())), "{error}");
     assert_eq!(cluster.held(2), [fingerprint(1)]);
 }
 
@@ -125,13 +126,13 @@ async fn a_member_with_only_a_removed_key_names_its_stale_file() {
 async fn a_distant_node_that_joins_before_the_removal_gets_the_new_key() {
     let mut joined_at = Vec::new();
     for delay_ms in (0..4000).step_by(200) {
-        let mut cluster = KeyCluster::new(1, |config| config.seeds.clear());
+        let mut cluster = Cluster::in_memory(1).with_keyring_files(|config| config.seeds.clear());
         for i in 0..3 {
-            cluster.start(i).await;
+            cluster.start_member(i).await;
         }
-        cluster.nodes[&1].join(KeyCluster::addr(0)).await.unwrap();
+        cluster.members[&1].join(addr(0)).await.unwrap();
         cluster
-            .network
+            .network()
             .set_default_link(LinkConfig { delay: SECOND * 75 / 1000, ..LinkConfig::default() });
 
         let rotating = cluster.keys(0);
@@ -140,7 +141,7 @@ async fn a_distant_node_that_joins_before_the_removal_gets_the_new_key() {
                 sleep(SECOND / 100).await;
             }
             sleep(Duration::from_millis(delay_ms)).await;
-            cluster.nodes[&2].join(KeyCluster::addr(1)).await
+            cluster.members[&2].join(addr(1)).await
         };
         let (rotated, joined) = tokio::join!(rotating.rotate_to(key(2)), joining);
         rotated.unwrap();

@@ -4,27 +4,16 @@
 
 use std::time::Duration;
 
-use memberlist::memory::{MemoryNetwork, MemoryTransport};
-use memberlist::security::Fingerprint;
 use memberlist::transport::memory::LinkConfig;
-use memberlist::{Config, Encryption, Keys, KeysError, Memberlist, NodeState};
-use memberlist_tests::keys::{fingerprint, key, keyring};
+use memberlist::{Builder, Config, Encryption, KeysError, NodeState};
+use memberlist_tests::keys::{fingerprint, held, key, keyring, keys};
 use memberlist_tests::wait::until;
+use memberlist_tests::{Cluster, TestNode};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-type Node = Memberlist<MemoryTransport>;
-
-fn keys(node: &Node) -> Keys<'_, MemoryTransport> {
-    node.keys().unwrap()
-}
-
-fn held(node: &Node) -> Vec<Fingerprint> {
-    keys(node).local().iter().map(|info| info.fingerprint).collect()
-}
-
 /// Checks that all members can decrypt what the others encrypt.
-fn check_no_member_is_cut_off(nodes: &[Node], what: &str) {
+fn check_no_member_is_cut_off(nodes: &[TestNode], what: &str) {
     let all: Vec<_> = nodes.iter().map(held).collect();
     let understood = |sealing: &Vec<_>| all.iter().all(|held| held.contains(&sealing[0]));
     assert!(all.iter().all(understood), "{what}: {all:?}");
@@ -35,25 +24,28 @@ type Distance = (u64, fn(&str) -> Config);
 const FAR: Distance = (150, |name| Config::wan(name));
 const NEAR: Distance = (3, |name| Config::lan(name));
 
-struct Cluster {
-    network: MemoryNetwork,
-    nodes: Vec<Node>,
-    rng: StdRng,
-}
-
-async fn start(network: &MemoryNetwork, (_, preset): Distance, name: &str, keys: &[u8]) -> Node {
+async fn start_with_keys(
+    cluster: &Cluster,
+    (_, preset): Distance,
+    name: &str,
+    keys: &[u8],
+) -> TestNode {
     let mut config = preset(name);
     config.encryption = Some(Encryption::new(keyring(keys)));
-    let transport = network.bind("10.0.0.1:0".parse().unwrap()).unwrap();
-    Memberlist::start(transport, config).await.unwrap()
+    cluster.start(Builder::new(config)).await
 }
 
 /// Starts members with these keys, and waits until they know each other. Then each link gets a random delay.
-async fn cluster(distance: Distance, seed: u64, members: usize, keys: &[u8]) -> Cluster {
-    let network = MemoryNetwork::new(seed);
+async fn distant_members(
+    distance: Distance,
+    seed: u64,
+    members: usize,
+    keys: &[u8],
+) -> (Cluster, Vec<TestNode>, StdRng) {
+    let cluster = Cluster::in_memory(seed);
     let mut nodes = Vec::new();
     for i in 0..members {
-        nodes.push(start(&network, distance, &format!("n{i}"), keys).await);
+        nodes.push(start_with_keys(&cluster, distance, &format!("n{i}"), keys).await);
     }
     for node in &nodes[1..] {
         node.join([nodes[0].addr().to_string()]).await.unwrap();
@@ -62,15 +54,17 @@ async fn cluster(distance: Distance, seed: u64, members: usize, keys: &[u8]) -> 
     until("they know each other", agree).await;
     let mut rng = StdRng::seed_from_u64(seed);
     let ms = Duration::from_millis;
-    network.set_default_link(LinkConfig { delay: ms(distance.0 / 2), ..Default::default() });
+    cluster
+        .network()
+        .set_default_link(LinkConfig { delay: ms(distance.0 / 2), ..Default::default() });
     for from in &nodes {
         for to in &nodes {
             let delay = ms(rng.random_range(1..distance.0));
             let link = LinkConfig { delay, jitter: ms(distance.0 / 4), ..Default::default() };
-            network.set_link(from.addr(), to.addr(), link);
+            cluster.network().set_link(from.addr(), to.addr(), link);
         }
     }
-    Cluster { network, nodes, rng }
+    (cluster, nodes, rng)
 }
 
 #[tokio::test(start_paused = true)]
@@ -78,7 +72,7 @@ async fn simultaneous_rotations_cut_off_no_member() {
     for seed in 0..20 {
         // In half of the runs, the new keys are already installed, as after an earlier attempt.
         let all: &[u8] = if seed % 2 == 0 { &[1] } else { &[1, 2, 3] };
-        let Cluster { nodes, mut rng, network: _network } = cluster(FAR, seed, 4, all).await;
+        let (_, nodes, mut rng) = distant_members(FAR, seed, 4, all).await;
         let wait = Duration::from_millis(rng.random_range(0..8000));
         let (one, other) = (keys(&nodes[0]), keys(&nodes[3]));
         let late = async {
@@ -92,7 +86,7 @@ async fn simultaneous_rotations_cut_off_no_member() {
 
 #[tokio::test(start_paused = true)]
 async fn simultaneous_rotations_succeed_if_they_are_repeated() {
-    async fn until_done(node: &Node, wait: u64) {
+    async fn until_done(node: &TestNode, wait: u64) {
         tokio::time::sleep(Duration::from_millis(wait)).await;
         for _ in 0..30 {
             if keys(node).rotate().await.is_ok() {
@@ -103,7 +97,7 @@ async fn simultaneous_rotations_succeed_if_they_are_repeated() {
         panic!("the rotations always block each other");
     }
     for seed in 0..10 {
-        let Cluster { nodes, mut rng, network: _network } = cluster(FAR, seed, 4, &[1]).await;
+        let (_, nodes, mut rng) = distant_members(FAR, seed, 4, &[1]).await;
         let wait = rng.random_range(0..2000);
         tokio::join!(until_done(&nodes[0], 0), until_done(&nodes[3], wait));
         let primary = held(&nodes[0])[0];
@@ -115,13 +109,13 @@ async fn simultaneous_rotations_succeed_if_they_are_repeated() {
 #[tokio::test(start_paused = true)]
 async fn a_node_that_joins_during_a_rotation_gets_the_new_key() {
     for seed in 0..30 {
-        let Cluster { network, mut nodes, mut rng } = cluster(NEAR, seed, 4, &[1]).await;
+        let (cluster, mut nodes, mut rng) = distant_members(NEAR, seed, 4, &[1]).await;
         // Shortly before the old key is removed.
         let wait = Duration::from_millis(rng.random_range(900..1100));
         let seed_addr = nodes[3].addr().to_string();
         let joining = async {
             tokio::time::sleep(wait).await;
-            let joiner = start(&network, NEAR, "joiner", &[1]).await;
+            let joiner = start_with_keys(&cluster, NEAR, "joiner", &[1]).await;
             joiner.join([seed_addr]).await.is_ok().then_some(joiner)
         };
         let rotator = keys(&nodes[0]);
@@ -139,13 +133,13 @@ async fn a_node_that_joins_during_a_rotation_gets_the_new_key() {
 /// Messages that were encrypted with the old key have time to arrive, even if probes are off.
 #[tokio::test(start_paused = true)]
 async fn the_old_key_stays_for_a_while() {
-    let network = MemoryNetwork::new(1);
+    let cluster = Cluster::in_memory(1);
     let quiet = |name: &str| {
         let mut config = Config::lan(name);
         config.protocol.probe_interval = Duration::ZERO;
         config
     };
-    let node = start(&network, (1, quiet), "n0", &[1]).await;
+    let node = start_with_keys(&cluster, (1, quiet), "n0", &[1]).await;
     let began = tokio::time::Instant::now();
     keys(&node).rotate_to(key(2)).await.unwrap();
     assert!(began.elapsed() >= Duration::from_secs(1));
@@ -154,7 +148,7 @@ async fn the_old_key_stays_for_a_while() {
 /// The rotation was cancelled when some members had its key. Then another rotation replaced all keys.
 #[tokio::test(start_paused = true)]
 async fn the_key_of_a_cancelled_rotation_is_not_used_again() {
-    let Cluster { nodes, network: _network, .. } = cluster(FAR, 1, 4, &[1]).await;
+    let (_, nodes, _) = distant_members(FAR, 1, 4, &[1]).await;
     let has_begun = || nodes[1..].iter().any(|node| held(node).len() == 2);
     tokio::select! {
         _ = async { keys(&nodes[0]).rotate().await } => panic!("the rotation ended before it was cancelled"),
@@ -172,7 +166,7 @@ async fn the_key_of_a_cancelled_rotation_is_not_used_again() {
 /// The node still runs, and could return with the old key.
 #[tokio::test(start_paused = true)]
 async fn a_node_that_has_left_is_reported_and_cannot_rotate() {
-    let Cluster { nodes, network: _network, .. } = cluster(FAR, 1, 3, &[1]).await;
+    let (_, nodes, _) = distant_members(FAR, 1, 3, &[1]).await;
     nodes[2].leave(Duration::from_secs(30)).await.unwrap();
     for refused in [
         keys(&nodes[2]).rotate_to(key(2)).await.map(drop),

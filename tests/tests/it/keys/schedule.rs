@@ -5,10 +5,11 @@ use std::fs;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use memberlist::memory::{LinkConfig, MemoryNetwork};
+use memberlist::memory::LinkConfig;
 use memberlist::security::{Fingerprint, KeyringFile};
-use memberlist::{Bytes, Config, Encryption, Memberlist, StartError};
-use memberlist_tests::key_cluster::KeyCluster;
+use memberlist::{Builder, Bytes, Config, Encryption, StartError};
+use memberlist_tests::Cluster;
+use memberlist_tests::cluster::addr;
 use memberlist_tests::keys::{fingerprint, key};
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, IteratorRandom};
@@ -23,8 +24,8 @@ fn scheduled(config: &mut Config) {
     config.encryption.as_mut().unwrap().rotate_every = Some(INTERVAL);
 }
 
-async fn until_replaced(cluster: &KeyCluster, old: Fingerprint, seconds: u64) -> Fingerprint {
-    let first = *cluster.nodes.keys().next().unwrap();
+async fn until_replaced(cluster: &Cluster, old: Fingerprint, seconds: u64) -> Fingerprint {
+    let first = *cluster.members.keys().next().unwrap();
     let is_replaced = || cluster.all_hold(&[cluster.held(first)[0], old]);
     cluster.until("the key is replaced", seconds, is_replaced).await;
     cluster.held(first)[0]
@@ -32,21 +33,21 @@ async fn until_replaced(cluster: &KeyCluster, old: Fingerprint, seconds: u64) ->
 
 #[tokio::test(start_paused = true)]
 async fn a_member_that_returns_within_the_grace_period_gets_the_new_key() {
-    let mut cluster = KeyCluster::new(1, scheduled).with_members(4).await;
+    let mut cluster = Cluster::in_memory(1).with_keyring_files(scheduled).with_members(4).await;
     sleep(INTERVAL - MINUTE).await;
     assert!(cluster.all_hold(&[fingerprint(1)]));
     cluster.stop(3).await;
     let new = until_replaced(&cluster, fingerprint(1), 90).await;
     sleep(INTERVAL / 2 - MINUTE / 2).await;
-    cluster.start(3).await;
+    cluster.start_member(3).await;
     cluster.until_whole().await;
     cluster.until("the old key is removed", 60, || cluster.all_hold(&[new])).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn another_member_continues_with_the_same_key_and_reports_who_blocks_it() {
-    let mut cluster = KeyCluster::new(1, scheduled).with_members(5).await;
-    cluster.network.set_default_link(LinkConfig { delay: SECOND / 20, ..LinkConfig::default() });
+    let mut cluster = Cluster::in_memory(1).with_keyring_files(scheduled).with_members(5).await;
+    cluster.network().set_default_link(LinkConfig { delay: SECOND / 20, ..LinkConfig::default() });
     cluster.until("the key is installed", 700, || cluster.held(1).len() == 2).await;
     let new = cluster.held(1)[1];
     cluster.crash(0).await;
@@ -69,15 +70,15 @@ async fn another_member_continues_with_the_same_key_and_reports_who_blocks_it() 
 #[tokio::test(start_paused = true)]
 async fn the_count_of_the_whole_cluster_starts_a_rotation_and_that_of_one_busy_member_does_not() {
     for (counts, is_replaced) in [([1_u64 << 30; 3], true), ([0, 0, 1 << 31], false)] {
-        let mut cluster = KeyCluster::new(1, scheduled).with_members(3).await;
+        let mut cluster = Cluster::in_memory(1).with_keyring_files(scheduled).with_members(3).await;
         for (i, count) in counts.into_iter().enumerate() {
             cluster.crash(i).await;
             fs::write(
-                cluster.file(i).with_extension("history"),
+                cluster.keyring_file(i).with_extension("history"),
                 format!("primary {} 0 {count}", fingerprint(1)),
             )
             .unwrap();
-            cluster.start(i).await;
+            cluster.start_member(i).await;
             cluster.until_whole().await;
         }
         sleep(MINUTE).await;
@@ -95,8 +96,8 @@ async fn a_schedule_is_refused_with_a_read_only_keyring_file() {
     let mut permissions = fs::metadata(&path).unwrap().permissions();
     permissions.set_readonly(true);
     fs::set_permissions(&path, permissions).unwrap();
-    let transport = MemoryNetwork::new(1).bind(KeyCluster::addr(0)).unwrap();
-    let error = Memberlist::start(transport, config).await.unwrap_err();
+    let cluster = Cluster::in_memory(1);
+    let error = cluster.try_start(Builder::new(config), cluster.transport()).await.unwrap_err();
     assert!(matches!(error, StartError::ReadOnlyKeyring { .. }), "{error}");
 }
 
@@ -104,9 +105,9 @@ async fn a_schedule_is_refused_with_a_read_only_keyring_file() {
 #[tokio::test(start_paused = true)]
 async fn the_end_of_a_grace_period_does_not_revert_another_rotation() {
     for offset in (0..9000).step_by(300).map(Duration::from_millis) {
-        let cluster = KeyCluster::new(1, |_| {}).with_members(3).await;
+        let cluster = Cluster::in_memory(1).with_keyring_files(|_| {}).with_members(3).await;
         cluster
-            .network
+            .network()
             .set_default_link(LinkConfig { delay: SECOND / 20, ..LinkConfig::default() });
         cluster.keys(0).with_grace(SECOND * 5).rotate_to(key(2)).await.unwrap();
         sleep(SECOND * 2 + offset).await;
@@ -125,13 +126,13 @@ async fn the_end_of_a_grace_period_does_not_revert_another_rotation() {
 
 #[tokio::test(start_paused = true)]
 async fn a_grace_period_ends_although_the_first_member_has_returned_to_the_old_key() {
-    let cluster = KeyCluster::new(1, |_| {}).with_members(3).await;
+    let cluster = Cluster::in_memory(1).with_keyring_files(|_| {}).with_members(3).await;
     // No member sends a key that was installed by hand.
     for i in 0..3 {
         cluster.keys(i).install_here(key(2)).await.unwrap();
     }
     cluster.keys(1).with_grace(MINUTE).rotate_to(key(2)).await.unwrap();
-    KeyringFile::save(cluster.file(0), &[key(1)]).unwrap();
+    KeyringFile::save(cluster.keyring_file(0), &[key(1)]).unwrap();
     cluster
         .until("the restored file is applied", 10, || cluster.held(0)[0] == fingerprint(1))
         .await;
@@ -141,20 +142,20 @@ async fn a_grace_period_ends_although_the_first_member_has_returned_to_the_old_k
 /// Rotates a WAN cluster three times, while a member leaves and another joins every 4 s.
 async fn rotate_with_churn(members: usize) {
     let wan = |config: &mut Config| config.protocol = Config::wan("").protocol;
-    let mut cluster = KeyCluster::new(1, wan).with_members(members).await;
+    let mut cluster = Cluster::in_memory(1).with_keyring_files(wan).with_members(members).await;
     cluster
-        .network
+        .network()
         .set_default_link(LinkConfig { delay: Duration::from_millis(75), ..LinkConfig::default() });
     let mut next = members;
     for round in 0..3 {
-        let first = cluster.nodes[&0].clone();
+        let first = cluster.members[&0].clone();
         let began = Instant::now();
         let rotation =
             tokio::spawn(async move { (first.keys().unwrap().rotate().await, began.elapsed()) });
         while !rotation.is_finished() {
-            fs::copy(cluster.file(0), cluster.file(next)).unwrap();
-            cluster.start(next).await;
-            let leaving = cluster.nodes.remove(&(next + 2 - members)).unwrap();
+            fs::copy(cluster.keyring_file(0), cluster.keyring_file(next)).unwrap();
+            cluster.start_member(next).await;
+            let leaving = cluster.members.remove(&(next + 2 - members)).unwrap();
             tokio::spawn(async move { leaving.leave(MINUTE).await.unwrap() });
             next += 1;
             sleep(SECOND * 4).await;
@@ -180,7 +181,7 @@ async fn a_rotation_of_500_members_finishes_while_members_join_and_leave() {
 
 /// A cluster with a schedule, its faults, and the messages between its members.
 struct Unattended {
-    cluster: KeyCluster,
+    cluster: Cluster,
     rng: StdRng,
     next_member: usize,
     acknowledged: BTreeSet<Bytes>,
@@ -191,7 +192,7 @@ struct Unattended {
 
 impl Unattended {
     async fn start(&mut self, i: usize) {
-        let mut messages = self.cluster.start(i).await;
+        let mut messages = self.cluster.start_member(i).await;
         let received = Arc::clone(&self.received);
         tokio::spawn(async move {
             while let Some(message) = messages.next().await {
@@ -204,7 +205,7 @@ impl Unattended {
     async fn run_for(&mut self, time: Duration) {
         let end = Instant::now() + time;
         while Instant::now() < end {
-            let pair = self.cluster.nodes.values().sample(&mut self.rng, 2);
+            let pair = self.cluster.members.values().sample(&mut self.rng, 2);
             let (from, to) = (pair[0].clone(), pair[1].name().to_owned());
             let payload = Bytes::from(self.rng.random::<u64>().to_string());
             self.sending.spawn(async move {
@@ -214,7 +215,7 @@ impl Unattended {
                 self.acknowledged.extend(sent.unwrap());
             }
             // The old key, and a new one from each side of a partition.
-            let longest = self.cluster.nodes.keys().map(|i| self.cluster.held(*i).len()).max();
+            let longest = self.cluster.members.keys().map(|i| self.cluster.held(*i).len()).max();
             assert!(longest <= Some(4), "a keyring has {longest:?} keys");
             sleep_until(end.min(Instant::now() + SECOND * 2)).await;
         }
@@ -222,19 +223,23 @@ impl Unattended {
 
     /// Causes one fault and repairs it. A member that has left returns within the grace period.
     async fn disturb(&mut self) {
-        let victim = *self.cluster.nodes.keys().choose(&mut self.rng).unwrap();
+        let victim = *self.cluster.members.keys().choose(&mut self.rng).unwrap();
         let time = SECOND * *[1, 20, 100, 240].choose(&mut self.rng).unwrap();
         match self.rng.random_range(0..4) {
             0 => {
-                let addrs = self.cluster.nodes.keys().map(|i| KeyCluster::addr(*i));
+                let addrs = self.cluster.members.keys().map(|i| addr(*i));
                 let (one, other): (Vec<_>, Vec<_>) = addrs.partition(|_| self.rng.random());
-                self.cluster.network.partition(&one, &other);
+                self.cluster.network().partition(&one, &other);
                 self.run_for(time).await;
-                self.cluster.network.heal();
+                self.cluster.network().heal();
             }
             // A new member with a copy of a current keyring replaces one that is no seed.
             1 if victim > 1 => {
-                fs::copy(self.cluster.file(victim), self.cluster.file(self.next_member)).unwrap();
+                fs::copy(
+                    self.cluster.keyring_file(victim),
+                    self.cluster.keyring_file(self.next_member),
+                )
+                .unwrap();
                 self.start(self.next_member).await;
                 self.next_member += 1;
                 self.cluster.stop(victim).await;
@@ -256,7 +261,7 @@ impl Unattended {
 
 async fn run_unattended(seed: u64, members: usize, rotations: usize) {
     let mut run = Unattended {
-        cluster: KeyCluster::new(seed, scheduled),
+        cluster: Cluster::in_memory(seed).with_keyring_files(scheduled),
         rng: StdRng::seed_from_u64(seed),
         next_member: members,
         acknowledged: BTreeSet::new(),
@@ -265,7 +270,7 @@ async fn run_unattended(seed: u64, members: usize, rotations: usize) {
         primaries: BTreeSet::new(),
     };
     run.cluster
-        .network
+        .network()
         .set_default_link(LinkConfig { delay: SECOND / 25, ..LinkConfig::default() });
     for i in 0..members {
         run.start(i).await;

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use memberlist::security::{KeySize, SecretKey};
 use memberlist::{Builder, Config, Encryption};
+use memberlist_tests::cluster::host;
 use memberlist_tests::keys::{held, key, keys};
 use memberlist_tests::wait::describe;
 use memberlist_tests::{Cluster, Setup, TestNode, agree};
@@ -131,9 +132,7 @@ impl Run {
 
 async fn run(seed: u64) -> Result<Duration, String> {
     let mut rng = StdRng::seed_from_u64(seed);
-    let addrs: Vec<_> = (0..rng.random_range(2..=5))
-        .map(|i| SocketAddr::from(([10, 0, 0, 10 + i], 7946)))
-        .collect();
+    let addrs: Vec<_> = (0..rng.random_range(2..=5)).map(|i| host(10 + i)).collect();
     let nodes = addrs.iter().map(|_| None).collect();
     let directory = tempfile::tempdir().unwrap();
     let mut run =

@@ -1,23 +1,22 @@
 //! On the in-memory network under a paused clock, the network's seed decides the whole run.
 
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use memberlist::memory::{LinkConfig, MemoryNetwork, MemoryTransport};
+use memberlist::memory::LinkConfig;
 use memberlist::security::Fingerprint;
 use memberlist::{
     Builder, Bytes, Config, Delegate, Encryption, Event, Member, Memberlist, UserMessage,
     WireFormat,
 };
+use memberlist_tests::cluster::host;
 use memberlist_tests::keys::key;
+use memberlist_tests::{Cluster, TestNode};
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
-
-type Node = Memberlist<MemoryTransport>;
 
 const MEMBERS: u8 = 6;
 const SECOND: Duration = Duration::from_secs(1);
@@ -73,22 +72,18 @@ impl Delegate for Application {
     }
 }
 
-fn addr(host: u8) -> SocketAddr {
-    ([10, 0, 0, host], 7946).into()
-}
-
 struct Run {
     seed: u64,
-    network: MemoryNetwork,
+    cluster: Cluster,
     log: Log,
     keyrings: PathBuf,
     tasks: JoinSet<()>,
 }
 
 impl Run {
-    async fn start(&mut self, name: &str, host: u8) -> Node {
+    async fn start(&mut self, name: &str, number: u8) -> TestNode {
         let mut config = Config::lan(name);
-        config.seeds = vec![addr(0).to_string(), addr(1).to_string()];
+        config.seeds = vec![host(0).to_string(), host(1).to_string()];
         config.label = "blue".into();
         config.encryption =
             Some(Encryption::from_file(self.keyrings.join(name), vec![key(1)]).unwrap());
@@ -98,7 +93,7 @@ impl Run {
         let log = self.log.clone();
         let application = Application { name: name.to_owned(), log, runtime: Handle::current() };
         let (builder, mut requests) = Builder::new(config).delegate(application).requests();
-        let node = builder.start(self.network.bind(addr(host)).unwrap()).await.unwrap();
+        let node = self.cluster.start_at(host(number), builder).await;
         self.tasks.spawn(async move {
             while let Some(request) = requests.next().await {
                 request.respond("answer");
@@ -118,22 +113,22 @@ impl Run {
     /// Injects each kind of fault, and rotates the key in between. Returns the new key.
     async fn live(&mut self) -> Option<Fingerprint> {
         let mut nodes = Vec::new();
-        for host in 0..MEMBERS {
-            nodes.push(self.start(&format!("n{host}"), host).await);
+        for number in 0..MEMBERS {
+            nodes.push(self.start(&format!("n{number}"), number).await);
         }
         sleep(5 * SECOND).await;
         let rotated = nodes[2].keys().unwrap().rotate().await.ok().map(|(key, _)| key);
         self.log.add("n2", format!("rotated: {}", rotated.is_some()));
-        self.network.set_bandwidth(addr(1), Some(20_000));
-        self.network.freeze(addr(2));
-        self.network.crash(addr(3));
+        self.cluster.network().set_bandwidth(host(1), Some(20_000));
+        self.cluster.network().freeze(host(2));
+        self.cluster.network().crash(host(3));
         sleep(4 * SECOND).await;
-        self.network.thaw(addr(2));
+        self.cluster.network().thaw(host(2));
         nodes[3] = self.start("n3", 3).await;
-        self.network.vanish(addr(4));
-        self.network.partition(&[addr(0), addr(2)], &[addr(1), addr(3), addr(5)]);
+        self.cluster.network().vanish(host(4));
+        self.cluster.network().partition(&[host(0), host(2)], &[host(1), host(3), host(5)]);
         sleep(25 * SECOND).await;
-        self.network.heal();
+        self.cluster.network().heal();
         nodes[4] = self.start("n4", 4).await;
         sleep(10 * SECOND).await;
         self.log.add("n5", format!("left: {}", nodes[5].leave(5 * SECOND).await.is_ok()));
@@ -148,7 +143,7 @@ impl Run {
 }
 
 /// Writes state and sends to the members in turn, until the node is shut down.
-async fn work(node: Node, log: Log) {
+async fn work(node: TestNode, log: Log) {
     for round in 0.. {
         let text = format!("{} {round}", node.name());
         if node.set_state("round", text.clone()).await.is_err() {
@@ -169,12 +164,12 @@ async fn work(node: Node, log: Log) {
 fn run(seed: u64) -> (Vec<String>, Option<Fingerprint>) {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     runtime.enable_all().start_paused(true).build().unwrap().block_on(async {
-        let network = MemoryNetwork::new(seed);
-        network.set_shows_crashes(true);
+        let cluster = Cluster::in_memory(seed);
+        cluster.network().set_shows_crashes(true);
         // Without delays, many things happen at the same instant, and only their order can differ.
         if seed % 2 == 1 {
             let delay = Duration::from_millis(10);
-            network.set_default_link(LinkConfig {
+            cluster.network().set_default_link(LinkConfig {
                 delay,
                 jitter: delay,
                 loss: 0.1,
@@ -184,9 +179,9 @@ fn run(seed: u64) -> (Vec<String>, Option<Fingerprint>) {
         let keyrings = tempfile::tempdir().unwrap();
         let log = Log { began: Instant::now(), lines: Arc::default() };
         let mut run =
-            Run { seed, network, log, keyrings: keyrings.path().into(), tasks: JoinSet::new() };
+            Run { seed, cluster, log, keyrings: keyrings.path().into(), tasks: JoinSet::new() };
         let key = run.live().await;
-        run.log.add("network", run.network.digest());
+        run.log.add("network", run.cluster.network().digest());
         let lines = run.log.lines.lock().unwrap().clone();
         (lines, key)
     })
@@ -229,7 +224,10 @@ fn runs_repeat_in_another_process() {
 #[test]
 #[ignore = "takes minutes"]
 fn long_runs_of_200_seeds_repeat_in_another_process() {
-    repeat_in_another_process("node::repeat::long_runs_of_200_seeds_repeat_in_another_process", 0..200);
+    repeat_in_another_process(
+        "node::repeat::long_runs_of_200_seeds_repeat_in_another_process",
+        0..200,
+    );
 }
 
 #[test]
@@ -242,11 +240,10 @@ fn the_seed_decides_the_run_but_not_the_generated_keys() {
 
 #[tokio::test(start_paused = true)]
 async fn each_process_at_an_address_has_another_run_id() {
-    let network = MemoryNetwork::new(1);
+    let cluster = Cluster::in_memory(1);
     let mut run_ids = Vec::new();
     for _ in 0..2 {
-        let node =
-            Memberlist::start(network.bind(addr(1)).unwrap(), Config::lan("a")).await.unwrap();
+        let node = cluster.start_at(host(1), Builder::new(Config::lan("a"))).await;
         run_ids.push(node.local_member().unwrap().run_id().unwrap());
         node.shutdown().await;
     }

@@ -1,19 +1,13 @@
 //! Combinations of settings. A node works with them, or returns an error at the start that names the conflict.
 
-use memberlist::memory::{MemoryNetwork, MemoryTransport};
 use memberlist::protocol::DropReason;
-use memberlist::{Config, Encryption, InboundLabel, Memberlist, NodeState, StartError};
+use memberlist::{Builder, Config, Encryption, InboundLabel, NodeState, StartError};
 use memberlist_tests::keys::keyring;
-use memberlist_tests::{quick, until};
+use memberlist_tests::{Cluster, TestNode, quick, until};
 
-type Node = Memberlist<MemoryTransport>;
-
-fn bind(network: &MemoryNetwork) -> MemoryTransport {
-    network.bind("10.0.0.1:0".parse().unwrap()).unwrap()
-}
-
-async fn started(config: Config) -> Result<Node, StartError> {
-    Memberlist::start(bind(&MemoryNetwork::new(1)), config).await
+async fn started(config: Config) -> Result<TestNode, StartError> {
+    let cluster = Cluster::in_memory(1);
+    cluster.try_start(Builder::new(config), cluster.transport()).await
 }
 
 /// Returns settings with a key, a label of this length, and this limit for the meta.
@@ -50,19 +44,19 @@ async fn a_node_whose_alive_message_does_not_fit_a_packet_is_not_started() {
 /// The member can also refute a suspicion.
 #[tokio::test(start_paused = true)]
 async fn the_longest_alive_message_reaches_all_members() {
-    let network = MemoryNetwork::new(1);
-    let start = |name: &str| Memberlist::start(bind(&network), with_layers(name, 255, 886));
-    let (a, b) = (start("a").await.unwrap(), start(&"c".repeat(100)).await.unwrap());
+    let cluster = Cluster::in_memory(1);
+    let start = |name: &str| cluster.start(Builder::new(with_layers(name, 255, 886)));
+    let (a, b) = (start("a").await, start(&"c".repeat(100)).await);
     b.join([a.addr().to_string()]).await.unwrap();
     b.update_meta(vec![7; 886]).await.unwrap();
     let seen = |state, meta| {
         a.member(b.name()).is_some_and(|m| m.state == state && m.node.meta.len() == meta)
     };
     until("the meta arrives", || seen(NodeState::Alive, 886)).await;
-    network.block(a.addr(), b.addr());
-    network.block(b.addr(), a.addr());
+    cluster.network().block(a.addr(), b.addr());
+    cluster.network().block(b.addr(), a.addr());
     until("the member is suspected", || seen(NodeState::Suspect, 886)).await;
-    network.heal();
+    cluster.network().heal();
     until("the member refutes", || seen(NodeState::Alive, 886)).await;
     assert_eq!(b.stats().await.unwrap().drops(DropReason::TooLargeToSend), 0);
 }

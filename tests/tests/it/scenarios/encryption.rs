@@ -197,8 +197,7 @@ pub(crate) async fn a_label_that_is_too_long_is_an_error(setup: Setup) {
     let cluster = Cluster::new(setup);
     let mut config = quick("a");
     config.label = "x".repeat(256);
-    let transport = cluster.transport();
-    let error = Builder::new(config).start(transport).await.unwrap_err();
+    let error = cluster.try_start(Builder::new(config), cluster.transport()).await.unwrap_err();
     assert!(error.to_string().contains("255"), "{error}");
 }
 

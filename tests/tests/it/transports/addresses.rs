@@ -2,18 +2,18 @@
 
 use std::net::SocketAddr;
 
-use memberlist::net::{NetConfig, NetTransport};
-use memberlist::{Config, Memberlist};
+use memberlist::Builder;
+use memberlist::net::NetConfig;
+use memberlist_tests::cluster::start_net;
 use memberlist_tests::wait::{until_async, until_pinged};
-use memberlist_tests::{agree, quick};
+use memberlist_tests::{TestNode, agree, quick};
 
-async fn node(name: &str, bind: &[&str], advertise: Option<&str>) -> Memberlist<NetTransport> {
+async fn node(name: &str, bind: &[&str], advertise: Option<&str>) -> TestNode {
     let addr = |text: &&str| -> SocketAddr { text.parse().unwrap() };
     let mut net = NetConfig::new(addr(&bind[0]));
     net.bind_addrs = bind.iter().map(addr).collect();
     net.advertise_addr = advertise.as_ref().map(addr);
-    let config: Config = quick(name);
-    Memberlist::start(NetTransport::bind(net).unwrap(), config).await.unwrap()
+    start_net(net, Builder::new(quick(name))).await
 }
 
 /// Some nodes advertise an IPv4 address, others an IPv6 address. All nodes have both.

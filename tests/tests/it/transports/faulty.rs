@@ -5,13 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use memberlist::Memberlist;
-use memberlist::memory::MemoryNetwork;
+use memberlist::Builder;
 use memberlist::transport::{RecvError, Source};
 use memberlist_protocol::DropReason;
-use memberlist_tests::transport::{Fate, Hooks, Inner};
+use memberlist_tests::transport::{Fate, Hooks};
 use memberlist_tests::wait::until_async;
-use memberlist_tests::{TestNode, TestTransport, Traffic, quick, within};
+use memberlist_tests::{Cluster, Traffic, quick, within};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
@@ -55,16 +54,12 @@ impl Hooks for LongNames {
     }
 }
 
-async fn start(network: &MemoryNetwork, name: &str, hooks: Arc<dyn Hooks>) -> TestNode {
-    let inner = Inner::Memory(network.bind("10.0.0.1:0".parse().unwrap()).unwrap());
-    Memberlist::start(TestTransport::new(inner, hooks), quick(name)).await.unwrap()
-}
-
 /// The node waits once for a moment, and not for each packet.
 #[tokio::test(start_paused = true)]
 async fn a_network_without_room_delays_a_node_only_once() {
     const PACKETS: u64 = 50;
-    let node = start(&MemoryNetwork::new(1), "a", Arc::new(NoRoom)).await;
+    let cluster = Cluster::in_memory(1);
+    let node = cluster.start_with_hooks(Builder::new(quick("a")), Arc::new(NoRoom)).await;
     let unused_addr: SocketAddr = "10.0.0.9:7946".parse().unwrap();
     let began = Instant::now();
     // The node handles the commands of all packets in one turn.
@@ -83,7 +78,8 @@ async fn a_network_without_room_delays_a_node_only_once() {
 #[tokio::test(start_paused = true)]
 async fn broken_sockets_are_retried_with_backoff() {
     let broken = Arc::new(CannotReceive::default());
-    let node = start(&MemoryNetwork::new(1), "a", broken.clone()).await;
+    let cluster = Cluster::in_memory(1);
+    let node = cluster.start_with_hooks(Builder::new(quick("a")), broken.clone()).await;
     sleep(Duration::from_secs(30)).await;
     within("an answer", node.stats()).await.unwrap();
     for calls in [&broken.receives, &broken.accepts] {
@@ -95,9 +91,9 @@ async fn broken_sockets_are_retried_with_backoff() {
 /// If such a peer counted as one without a verified name, it could send messages in the name of any member.
 #[tokio::test(start_paused = true)]
 async fn peers_whose_verified_name_is_too_long_are_rejected() {
-    let network = MemoryNetwork::new(1);
-    let a = start(&network, "a", Arc::new(LongNames)).await;
-    let b = start(&network, "b", Arc::new(())).await;
+    let cluster = Cluster::in_memory(1);
+    let a = cluster.start_with_hooks(Builder::new(quick("a")), Arc::new(LongNames)).await;
+    let b = cluster.start_with_hooks(Builder::new(quick("b")), Arc::new(())).await;
     let refused = async || a.stats().await.unwrap().drops(DropReason::IdentityMismatch);
     b.join([a.addr().to_string()]).await.unwrap_err();
     let streams = refused().await;

@@ -1,10 +1,9 @@
 //! Nodes whose transport carries only smaller packets than the protocol would send.
 
-use memberlist::memory::{MemoryNetwork, MemoryTransport};
 use memberlist::protocol::{BroadcastError, DropReason};
-use memberlist::{Builder, Finding, Memberlist, Messages, SendError, StartError};
+use memberlist::{Builder, Finding, Messages, SendError, StartError};
 use memberlist_tests::cluster::join_all;
-use memberlist_tests::{Cluster, Setup, agree, quick, within};
+use memberlist_tests::{Cluster, Setup, TestNode, agree, quick, within};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
@@ -16,14 +15,10 @@ fn refused(outcome: Result<(), SendError>) -> usize {
     }
 }
 
-fn bind(network: &MemoryNetwork) -> MemoryTransport {
-    network.bind("10.0.0.1:0".parse().unwrap()).unwrap()
-}
-
-async fn two(network: &MemoryNetwork) -> ([Memberlist<MemoryTransport>; 2], Messages) {
-    let a = Builder::new(quick("a")).start(bind(network)).await.unwrap();
+async fn two(cluster: &Cluster) -> ([TestNode; 2], Messages) {
+    let a = cluster.node("a").await;
     let (builder, messages) = Builder::new(quick("b")).messages();
-    let b = builder.start(bind(network)).await.unwrap();
+    let b = cluster.start(builder).await;
     a.join([b.addr().to_string()]).await.unwrap();
     agree(&[&a, &b]).await;
     ([a, b], messages)
@@ -31,9 +26,9 @@ async fn two(network: &MemoryNetwork) -> ([Memberlist<MemoryTransport>; 2], Mess
 
 #[tokio::test(start_paused = true)]
 async fn messages_up_to_the_limit_of_the_transport_arrive() {
-    let network = MemoryNetwork::new(1);
-    network.set_max_packet_bytes(1200);
-    let ([a, _b], mut messages) = two(&network).await;
+    let cluster = Cluster::in_memory(1);
+    cluster.network().set_max_packet_bytes(1200);
+    let ([a, _b], mut messages) = two(&cluster).await;
     let to_one = refused(a.send("b", vec![0; 1300]).await);
     let to_all = refused(a.broadcast(vec![0; 1300]).await);
     a.send("b", vec![0; to_one]).await.unwrap();
@@ -45,9 +40,9 @@ async fn messages_up_to_the_limit_of_the_transport_arrive() {
 
 #[tokio::test(start_paused = true)]
 async fn messages_up_to_a_lowered_limit_arrive() {
-    let network = MemoryNetwork::new(1);
-    let ([a, _b], mut messages) = two(&network).await;
-    network.set_max_packet_bytes(1200);
+    let cluster = Cluster::in_memory(1);
+    let ([a, _b], mut messages) = two(&cluster).await;
+    cluster.network().set_max_packet_bytes(1200);
     let limit = refused(a.send("b", vec![0; 1300]).await);
     a.send("b", vec![0; limit]).await.unwrap();
     assert_eq!(within("a message", messages.next()).await.unwrap().payload.len(), limit);
@@ -55,9 +50,10 @@ async fn messages_up_to_a_lowered_limit_arrive() {
 
 #[tokio::test(start_paused = true)]
 async fn a_transport_with_too_small_packets_is_rejected() {
-    let network = MemoryNetwork::new(1);
-    network.set_max_packet_bytes(1000);
-    let refused = Memberlist::start(bind(&network), quick("a")).await.unwrap_err();
+    let cluster = Cluster::in_memory(1);
+    cluster.network().set_max_packet_bytes(1000);
+    let refused =
+        cluster.try_start(Builder::new(quick("a")), cluster.transport()).await.unwrap_err();
     let right = matches!(refused, StartError::TransportPackets { limit: 1000, least: 1024 });
     assert!(right, "{refused}");
 }

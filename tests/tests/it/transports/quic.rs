@@ -4,17 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use memberlist::quic::{ClusterCa, QuicConfig, QuicTransport, TlsConfig};
-use memberlist::{Builder, Config, Encryption, Event, Memberlist};
+use memberlist::{Builder, Config, Encryption, Event};
 use memberlist_tests::keys::keyring;
 use memberlist_tests::lossy::LossyNetwork;
-use memberlist_tests::{MAX_WAIT, until};
+use memberlist_tests::transport::Inner;
+use memberlist_tests::{Cluster, MAX_WAIT, Setup, TestNode, until};
 
 /// Without a CA, the node proves a key.
-async fn node(
-    network: &mut LossyNetwork,
-    ca: Option<&ClusterCa>,
-    mut config: Config,
-) -> Memberlist<QuicTransport> {
+async fn node(network: &mut LossyNetwork, ca: Option<&ClusterCa>, mut config: Config) -> TestNode {
     let addr = "127.0.0.1:0".parse().unwrap();
     let mut quic = match ca {
         Some(ca) => QuicConfig::new(addr, ca.tls(&config.name).unwrap().bind_names(true).unwrap()),
@@ -27,7 +24,7 @@ async fn node(
     quic.advertise_addr = Some(relay.addr);
     let transport = QuicTransport::bind(quic).unwrap();
     network.connect(relay, transport.local_addr());
-    Builder::new(config).start(transport).await.unwrap()
+    Cluster::new(Setup::Quic).start_over(Inner::Quic(transport), Builder::new(config)).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -79,7 +76,8 @@ async fn watch_lossy_cluster(ca: Option<&ClusterCa>, zone_of: fn(usize) -> Strin
     for node in &nodes {
         let stats = node.stats().await.unwrap();
         assert!(stats.probes_acked_direct > 30, "{stats:?}");
-        let lost: u64 = node.transport().connections().iter().map(|c| c.lost_packets).sum();
+        let Inner::Quic(transport) = node.transport().inner() else { panic!("another transport") };
+        let lost: u64 = transport.connections().iter().map(|c| c.lost_packets).sum();
         assert!(lost > 0, "the network loses nothing");
     }
 }

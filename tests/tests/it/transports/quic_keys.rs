@@ -1,19 +1,27 @@
 //! The start and the errors of nodes over QUIC without certificates. `cluster.rs` has the scenarios of their clusters.
 
+use std::sync::Arc;
+
 use memberlist::protocol::DropReason;
 use memberlist::{
-    AnyTransport, Builder, Config, Finding, Memberlist, StartError, TransportConfig, TransportKind,
+    AnyTransport, Builder, Config, Finding, StartError, TransportConfig, TransportKind,
 };
 use memberlist_tests::keys::{encrypted, keys};
+use memberlist_tests::transport::Inner;
 use memberlist_tests::wait::until_async;
-use memberlist_tests::{Cluster, Setup, quick};
+use memberlist_tests::{Cluster, Setup, TestNode, TestTransport, quick};
 
-async fn start(
-    kind: TransportKind,
-    config: Config,
-) -> Result<Memberlist<AnyTransport>, StartError> {
+/// Starts a node over the transport that the default settings of this kind give.
+async fn start(kind: TransportKind, config: Config) -> Result<TestNode, StartError> {
     let settings = TransportConfig::new(kind, "127.0.0.1:0".parse().unwrap());
-    Memberlist::start(AnyTransport::bind(&settings).unwrap(), config).await
+    let (setup, inner) = match AnyTransport::bind(&settings).unwrap() {
+        AnyTransport::Net(transport) => (Setup::Net, Inner::Net(transport)),
+        AnyTransport::Tcp(transport) => (Setup::Tcp, Inner::Tcp(transport)),
+        AnyTransport::Quic(transport) => (Setup::Quic, Inner::Quic(transport)),
+        other => panic!("unknown transport: {other:?}"),
+    };
+    let transport = TestTransport::new(inner, Arc::new(()));
+    Cluster::new(setup).try_start(Builder::new(config), transport).await
 }
 
 #[tokio::test]

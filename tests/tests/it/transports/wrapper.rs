@@ -1,12 +1,10 @@
 //! The wrapper around the transports of the tests, and its rules.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use memberlist::Transport;
-use memberlist::memory::{MemoryNetwork, MemoryTransport};
+use memberlist::memory::MemoryTransport;
 use memberlist::transport::{Destination, OpenError};
-use memberlist_tests::transport::Inner;
 use memberlist_tests::{Cluster, Rules, Setup, TestTransport, Traffic};
 
 #[tokio::test]
@@ -33,10 +31,10 @@ async fn nodes_of_a_cluster_have_the_features_of_their_transport() {
 }
 
 fn two() -> (TestTransport, MemoryTransport, Rules) {
-    let network = MemoryNetwork::new(1);
-    let rules = Rules::default();
-    let bind = || network.bind("10.0.0.1:0".parse().unwrap()).unwrap();
-    (TestTransport::new(Inner::Memory(bind()), Arc::new(rules.clone())), bind(), rules)
+    let cluster = Cluster::in_memory(1);
+    let wrapped = cluster.transport();
+    let plain = cluster.network().bind(cluster.any_port()).unwrap();
+    (wrapped, plain, cluster.rules().clone())
 }
 
 #[tokio::test(start_paused = true)]

@@ -8,13 +8,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::FutureExt;
-use memberlist::memory::{MemoryNetwork, MemoryTransport};
-use memberlist::{Member, Memberlist, Placement};
+use memberlist::{Member, Placement};
+use memberlist_tests::cluster::{addr, builder};
+use memberlist_tests::{Cluster, TestNode};
 use tokio::time::{Instant, sleep, timeout};
-
-use crate::applications::basics::{addr, builder, cluster, start};
-
-type Node = Memberlist<MemoryTransport>;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -26,7 +23,7 @@ fn keys() -> impl Iterator<Item = String> {
     (0..300).map(|key| format!("key/{key}"))
 }
 
-async fn set_ready(nodes: &[Node]) {
+async fn set_ready(nodes: &[TestNode]) {
     for node in nodes {
         node.set_state("ready", "").await.unwrap();
     }
@@ -34,23 +31,23 @@ async fn set_ready(nodes: &[Node]) {
 }
 
 /// Cuts a member off for `down`, and then connects it for `up`.
-async fn flap(network: &MemoryNetwork, nodes: &[Node], sick: u8, down: Duration, up: Duration) {
-    let others: Vec<_> = nodes.iter().map(Node::addr).filter(|it| *it != addr(sick)).collect();
-    network.partition(&[addr(sick)], &others);
+async fn flap(cluster: &Cluster, nodes: &[TestNode], sick: usize, down: Duration, up: Duration) {
+    let others: Vec<_> = nodes.iter().map(TestNode::addr).filter(|it| *it != addr(sick)).collect();
+    cluster.network().partition(&[addr(sick)], &others);
     sleep(down).await;
-    network.heal();
+    cluster.network().heal();
     sleep(up).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_wait_for_shutdown_ends_when_the_port_is_free() {
-    let network = MemoryNetwork::new(1);
-    let node = start(&network, 0, builder(0)).await;
+    let cluster = Cluster::in_memory(1);
+    let node = cluster.start_and_join(0, builder(0)).await;
     node.leave(SECOND).await.unwrap();
     assert!(timeout(SECOND * 60, node.wait_for_shutdown()).await.is_err());
     let waiting = async {
         node.wait_for_shutdown().await;
-        assert!(network.bind(addr(0)).is_ok());
+        assert!(cluster.network().bind(addr(0)).is_ok());
         assert_eq!(node.watch_state("").next().now_or_never(), Some(Some(vec![])));
     };
     timeout(SECOND, async { tokio::join!(waiting, node.shutdown()) }).await.unwrap();
@@ -59,7 +56,7 @@ async fn the_wait_for_shutdown_ends_when_the_port_is_free() {
 
 #[tokio::test(start_paused = true)]
 async fn owners_are_distinct_equal_at_all_nodes_and_keep_their_order() {
-    let nodes = cluster(&MemoryNetwork::new(1), 6).await;
+    let nodes = Cluster::in_memory(1).numbered(6).await;
     assert_eq!(nodes[0].placement("ready").owners("key", 3), []);
     set_ready(&nodes[1..]).await;
     let before = nodes[0].placement("ready");
@@ -86,12 +83,12 @@ async fn owners_are_distinct_equal_at_all_nodes_and_keep_their_order() {
 
 #[tokio::test(start_paused = true)]
 async fn each_zone_is_taken_once_before_one_is_repeated() {
-    let network = MemoryNetwork::new(1);
+    let cluster = Cluster::in_memory(1);
     let mut nodes = Vec::new();
     for (number, zone) in (0..).zip(["a", "a", "a", "a", "b", "b", ""]) {
         let mut builder = builder(number);
         builder.config().protocol.zone = zone.to_owned();
-        nodes.push(start(&network, number, builder).await);
+        nodes.push(cluster.start_and_join(number, builder).await);
     }
     set_ready(&nodes).await;
     let placement = nodes[0].placement("ready");
@@ -107,11 +104,11 @@ async fn each_zone_is_taken_once_before_one_is_repeated() {
 
 #[tokio::test(start_paused = true)]
 async fn at_most_a_third_of_the_candidates_are_omitted() {
-    let network = MemoryNetwork::new(1);
-    let nodes = cluster(&network, 6).await;
+    let cluster = Cluster::in_memory(1);
+    let nodes = cluster.numbered(6).await;
     set_ready(&nodes).await;
     for sick in [4, 1, 3].repeat(3) {
-        flap(&network, &nodes, sick, SECOND * 15, SECOND * 15).await;
+        flap(&cluster, &nodes, sick, SECOND * 15, SECOND * 15).await;
     }
     for node in &nodes {
         let mut unsteady = node.members();
@@ -129,8 +126,8 @@ async fn at_most_a_third_of_the_candidates_are_omitted() {
 
 /// Returns how often the keys of a flapping member move in ten minutes, in the snapshots of another member.
 async fn moves_in_ten_minutes(down: u32, up: u32) -> usize {
-    let network = MemoryNetwork::new(1);
-    let nodes = cluster(&network, 5).await;
+    let cluster = Cluster::in_memory(1);
+    let nodes = cluster.numbered(5).await;
     set_ready(&nodes).await;
     let has_keys = || names(nodes[0].placement("ready").members()).contains(&"n1");
     let mut samples = Vec::new();
@@ -142,7 +139,7 @@ async fn moves_in_ten_minutes(down: u32, up: u32) -> usize {
     };
     let flapping = async {
         loop {
-            flap(&network, &nodes, 1, SECOND * down, SECOND * up).await;
+            flap(&cluster, &nodes, 1, SECOND * down, SECOND * up).await;
         }
     };
     tokio::select! {
@@ -166,8 +163,8 @@ async fn the_keys_of_a_flapping_member_move_at_most_six_times_in_ten_minutes() {
 
 #[tokio::test(start_paused = true)]
 async fn a_watch_combines_a_burst_and_ignores_other_changes() {
-    let network = MemoryNetwork::new(1);
-    let nodes = cluster(&network, 4).await;
+    let cluster = Cluster::in_memory(1);
+    let nodes = cluster.numbered(4).await;
     let mut watch = nodes[0].watch_placement("ready");
     assert_eq!(watch.next().now_or_never().unwrap().unwrap().members(), []);
 
@@ -193,7 +190,7 @@ async fn a_watch_combines_a_burst_and_ignores_other_changes() {
     assert!(timeout(SECOND * 60, watch.next()).await.is_err());
 
     nodes[3].shutdown().await;
-    let restarted = start(&network, 3, builder(3)).await;
+    let restarted = cluster.start_and_join(3, builder(3)).await;
     set_ready(std::slice::from_ref(&restarted)).await;
     let after = timeout(SECOND * 2, watch.next()).await.unwrap().unwrap();
     let run_id = |placement: &Placement| placement.members()[3].run_id();
@@ -205,7 +202,7 @@ async fn a_watch_combines_a_burst_and_ignores_other_changes() {
 
 #[tokio::test(start_paused = true)]
 async fn constant_churn_delays_a_snapshot_by_at_most_five_seconds() {
-    let nodes = cluster(&MemoryNetwork::new(1), 2).await;
+    let nodes = Cluster::in_memory(1).numbered(2).await;
     let mut watch = nodes[0].watch_placement("ready");
     watch.next().await.unwrap();
     nodes[0].set_state("ready", "").await.unwrap();

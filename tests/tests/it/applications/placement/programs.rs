@@ -5,13 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use memberlist::memory::{LinkConfig, MemoryNetwork, MemoryTransport};
+use memberlist::memory::LinkConfig;
+use memberlist_tests::cluster::builder;
+use memberlist_tests::{Cluster, TestTransport};
 use tokio::time::{Instant, sleep};
 
 use super::{SECOND, cache, keys};
-use crate::applications::basics::{builder, start};
 
-type Cache = Arc<cache::Cache<MemoryTransport>>;
+type Cache = Arc<cache::Cache<TestTransport>>;
 
 #[test]
 fn the_manual_shows_the_tested_cache() {
@@ -19,9 +20,9 @@ fn the_manual_shows_the_tested_cache() {
     assert!(include_str!("../../../../../memberlist/src/guide/replicas.md").contains(code));
 }
 
-async fn start_cache(network: &MemoryNetwork, number: u8) -> Cache {
+async fn start_cache(cluster: &Cluster, number: usize) -> Cache {
     let (builder, requests) = builder(number).requests();
-    let node = start(network, number, builder).await;
+    let node = cluster.start_and_join(number, builder).await;
     if number > 0 {
         node.wait_until_settled(SECOND * 60).await.unwrap();
     }
@@ -29,12 +30,16 @@ async fn start_cache(network: &MemoryNetwork, number: u8) -> Cache {
 }
 
 /// Starts five caches that hold version 1 of each key.
-async fn filled_caches(network: &MemoryNetwork) -> Vec<Cache> {
+async fn filled_caches(cluster: &Cluster) -> Vec<Cache> {
     let delay = SECOND / 500;
-    network.set_default_link(LinkConfig { delay, jitter: delay, ..LinkConfig::default() });
+    cluster.network().set_default_link(LinkConfig {
+        delay,
+        jitter: delay,
+        ..LinkConfig::default()
+    });
     let mut caches = Vec::new();
     for number in 0..5 {
-        caches.push(start_cache(network, number).await);
+        caches.push(start_cache(cluster, number).await);
     }
     sleep(SECOND * 10).await;
     for key in keys() {
@@ -53,8 +58,8 @@ fn assert_three_copies(caches: &[Cache]) {
 #[tokio::test(start_paused = true)]
 async fn the_cache_misses_no_read_while_four_members_join() {
     for (seed, gap) in [(1, Duration::ZERO), (2, SECOND * 7 / 10)] {
-        let network = MemoryNetwork::new(seed);
-        let mut caches = filled_caches(&network).await;
+        let cluster = Cluster::in_memory(seed);
+        let mut caches = filled_caches(&cluster).await;
         let end = Instant::now() + SECOND * 4 + gap * 3;
         let reads = Cell::new(0);
         // Each client reads old keys, and reads each of its writes at another member.
@@ -75,7 +80,7 @@ async fn the_cache_misses_no_read_while_four_members_join() {
         };
         let joiner = async |index: u8| {
             sleep(gap * index.into()).await;
-            start_cache(&network, 5 + index).await
+            start_cache(&cluster, 5 + usize::from(index)).await
         };
         let (_, joined) = tokio::join!(join_all((0..5).map(client)), join_all((0..4).map(joiner)));
         assert!(reads.get() > 1000, "only {} reads", reads.get());
@@ -90,14 +95,14 @@ async fn the_cache_misses_no_read_while_four_members_join() {
 
 #[tokio::test(start_paused = true)]
 async fn a_cache_without_holders_confirms_no_write() {
-    let cache = start_cache(&MemoryNetwork::new(1), 0).await;
+    let cache = start_cache(&Cluster::in_memory(1), 0).await;
     assert!(!cache.put("key", (1, "value".into())).await);
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_cache_restores_three_copies_after_a_crash() {
-    let network = MemoryNetwork::new(1);
-    let mut caches = filled_caches(&network).await;
+    let cluster = Cluster::in_memory(1);
+    let mut caches = filled_caches(&cluster).await;
     caches.pop().unwrap().node.shutdown().await;
     for key in keys() {
         assert_eq!(caches[0].get(&key).await, Some((1, key)));

@@ -14,17 +14,15 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, UNIX_EPOCH};
 use std::{fs, io};
 
-use memberlist::memory::{MemoryNetwork, MemoryTransport};
-use memberlist::{Config, Memberlist, SeedError};
+use memberlist::{Config, SeedError};
+use memberlist_tests::cluster::{addr, builder};
+use memberlist_tests::{Cluster, TestNode};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use self::expiring_keys::ExpiringKeys;
 use self::oldest_member::{announce_start, oldest};
 use self::stored_peers::{load_peers, store_peers};
-use crate::applications::basics::{addr, cluster};
-
-type Node = Memberlist<MemoryTransport>;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -43,19 +41,23 @@ fn the_manual_shows_the_tested_recipes() {
 }
 
 /// Starts a node without a call of `join`.
-async fn start(network: &MemoryNetwork, number: u8, change: impl FnOnce(&mut Config)) -> Node {
-    let mut config = Config::lan(format!("n{number}"));
-    change(&mut config);
-    Memberlist::start(network.bind(addr(number)).unwrap(), config).await.unwrap()
+async fn start_alone(
+    cluster: &Cluster,
+    number: usize,
+    change: impl FnOnce(&mut Config),
+) -> TestNode {
+    let mut builder = builder(number);
+    change(builder.config());
+    cluster.start_at(addr(number), builder).await
 }
 
-fn counts(nodes: &[Node]) -> Vec<usize> {
-    nodes.iter().map(Node::member_count).collect()
+fn counts(nodes: &[TestNode]) -> Vec<usize> {
+    nodes.iter().map(TestNode::member_count).collect()
 }
 
 #[derive(Clone)]
 enum Answer {
-    Instances(Vec<u8>),
+    Instances(Vec<usize>),
     Error,
     Silence,
 }
@@ -82,7 +84,7 @@ impl Api {
         }
     }
 
-    fn supply(&self, node: &Node) -> JoinHandle<Result<(), SeedError>> {
+    fn supply(&self, node: &TestNode) -> JoinHandle<Result<(), SeedError>> {
         let api = self.clone();
         tokio::spawn(api_seeds::follow_api(node.clone(), move || api.clone().list()))
     }
@@ -91,11 +93,11 @@ impl Api {
 #[tokio::test(start_paused = true)]
 async fn nodes_form_a_cluster_when_the_api_recovers() {
     for failure in [Answer::Error, Answer::Silence, Answer::Instances(Vec::new())] {
-        let network = MemoryNetwork::new(1);
+        let cluster = Cluster::in_memory(1);
         let api = Api::new(failure);
         let mut nodes = Vec::new();
         for number in 0..8 {
-            nodes.push(start(&network, number, |_| {}).await);
+            nodes.push(start_alone(&cluster, number, |_| {}).await);
         }
         let tasks: Vec<_> = nodes.iter().map(|node| api.supply(node)).collect();
         sleep(SECOND * 60).await;
@@ -116,15 +118,15 @@ async fn nodes_form_a_cluster_when_the_api_recovers() {
 #[tokio::test(start_paused = true)]
 async fn a_node_keeps_its_seeds_while_the_api_fails() {
     for failure in [Answer::Error, Answer::Silence, Answer::Instances(Vec::new())] {
-        let network = MemoryNetwork::new(1);
+        let cluster = Cluster::in_memory(1);
         let api = Api::new(Answer::Instances(vec![0, 1]));
-        let node = start(&network, 1, |_| {}).await;
+        let node = start_alone(&cluster, 1, |_| {}).await;
         api.supply(&node);
         sleep(SECOND).await;
         api.set(failure);
         sleep(SECOND * 60).await;
 
-        let _seed = start(&network, 0, |_| {}).await;
+        let _seed = start_alone(&cluster, 0, |_| {}).await;
         sleep(SECOND * 60).await;
         assert_eq!(node.member_count(), 2);
     }
@@ -132,18 +134,18 @@ async fn a_node_keeps_its_seeds_while_the_api_fails() {
 
 #[tokio::test(start_paused = true)]
 async fn only_a_changed_list_causes_a_join() {
-    let network = MemoryNetwork::new(1);
+    let cluster = Cluster::in_memory(1);
     let api = Api::new(Answer::Instances(vec![0]));
-    let _first = start(&network, 0, |_| {}).await;
+    let _first = start_alone(&cluster, 0, |_| {}).await;
     // Without seed checks, a node that has members joins only at a call of `set_seeds`.
-    let node = start(&network, 9, |config| config.seed_check_interval = Duration::ZERO).await;
+    let node = start_alone(&cluster, 9, |config| config.seed_check_interval = Duration::ZERO).await;
     api.supply(&node);
     sleep(SECOND).await;
     assert_eq!(node.member_count(), 2);
 
     api.set(Answer::Instances(vec![0, 1]));
     sleep(SECOND * 60).await;
-    let _late = start(&network, 1, |_| {}).await;
+    let _late = start_alone(&cluster, 1, |_| {}).await;
     sleep(SECOND * 60).await;
     assert_eq!(node.member_count(), 2);
 
@@ -153,35 +155,35 @@ async fn only_a_changed_list_causes_a_join() {
 }
 
 /// Starts `n3` with `n0` and the stored peers as its seeds. It has a new address, so that no reconnect finds it.
-async fn restart_with_file(network: &MemoryNetwork, path: &Path) -> Node {
+async fn restart_with_file(cluster: &Cluster, path: &Path) -> TestNode {
     let add_seeds = |config: &mut Config| {
         config.name = "n3".into();
         config.seeds = vec![addr(0).to_string()];
         config.seeds.extend(load_peers(path));
     };
-    start(network, 9, add_seeds).await
+    start_alone(cluster, 9, add_seeds).await
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_node_returns_through_stored_peers_when_its_seed_is_gone() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("peers");
-    let network = MemoryNetwork::new(1);
-    let nodes = cluster(&network, 4).await;
+    let cluster = Cluster::in_memory(1);
+    let nodes = cluster.numbered(4).await;
     sleep(SECOND * 5).await;
     store_peers(&nodes[3], &path).unwrap();
     assert_eq!(load_peers(&path), [0, 1, 2].map(|number| addr(number).to_string()));
 
-    network.vanish(addr(0));
-    network.crash(addr(3));
+    cluster.network().vanish(addr(0));
+    cluster.network().crash(addr(3));
     sleep(SECOND * 60).await;
-    let alone = restart_with_file(&network, &directory.path().join("missing")).await;
+    let alone = restart_with_file(&cluster, &directory.path().join("missing")).await;
     sleep(SECOND * 60).await;
     assert_eq!(alone.member_count(), 1);
     store_peers(&alone, &path).unwrap();
     alone.shutdown().await;
 
-    let restarted = restart_with_file(&network, &path).await;
+    let restarted = restart_with_file(&cluster, &path).await;
     sleep(SECOND * 15).await;
     assert_eq!(restarted.member_count(), 3);
     assert_eq!(counts(&nodes[1..3]), [3, 3]);
@@ -204,9 +206,9 @@ async fn a_damaged_file_gives_its_valid_lines_and_never_prevents_a_start() {
         fs::write(&path, content).unwrap();
         assert_eq!(load_peers(&path), peers);
 
-        let network = MemoryNetwork::new(1);
-        let _seed = start(&network, 0, |_| {}).await;
-        let node = restart_with_file(&network, &path).await;
+        let cluster = Cluster::in_memory(1);
+        let _seed = start_alone(&cluster, 0, |_| {}).await;
+        let node = restart_with_file(&cluster, &path).await;
         sleep(SECOND * 15).await;
         assert_eq!(node.member_count(), 2);
         store_peers(&node, &path).unwrap();
@@ -215,14 +217,14 @@ async fn a_damaged_file_gives_its_valid_lines_and_never_prevents_a_start() {
     }
 }
 
-fn has_key(reader: &Node, key: &str) -> bool {
+fn has_key(reader: &TestNode, key: &str) -> bool {
     reader.member_state("n0").contains_key(key)
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_key_expires_at_all_members_unless_it_is_renewed() {
-    let network = MemoryNetwork::new(1);
-    let nodes = cluster(&network, 3).await;
+    let cluster = Cluster::in_memory(1);
+    let nodes = cluster.numbered(3).await;
     let keys = ExpiringKeys::start(nodes[0].clone());
     nodes[0].set_state("permanent", "").await.unwrap();
     keys.set("once", "1", SECOND * 10).await.unwrap();
@@ -249,82 +251,82 @@ async fn a_key_expires_at_all_members_unless_it_is_renewed() {
 
 #[tokio::test(start_paused = true)]
 async fn a_key_outlives_its_deadline_until_its_unreachable_owner_is_declared_dead() {
-    let network = MemoryNetwork::new(1);
-    let nodes = cluster(&network, 3).await;
+    let cluster = Cluster::in_memory(1);
+    let nodes = cluster.numbered(3).await;
     let keys = ExpiringKeys::start(nodes[0].clone());
     sleep(SECOND * 5).await;
     keys.set("load", "7", SECOND).await.unwrap();
     sleep(SECOND / 2).await;
-    network.partition(&[addr(0)], &[addr(1), addr(2)]);
+    cluster.network().partition(&[addr(0)], &[addr(1), addr(2)]);
     sleep(SECOND * 2).await;
     assert!(!has_key(&nodes[0], "load") && has_key(&nodes[1], "load"));
     sleep(SECOND * 30).await;
     assert!(!has_key(&nodes[1], "load"));
 
-    network.heal();
+    cluster.network().heal();
     sleep(SECOND * 60).await;
     assert_eq!(counts(&nodes), [3; 3]);
     assert!(!has_key(&nodes[1], "load"));
 }
 
 /// Starts a node whose clock shows this second. Its seeds are `n0` and `n1`.
-async fn start_at(network: &MemoryNetwork, number: u8, clock_s: u32) -> Node {
+async fn start_with_clock(cluster: &Cluster, number: usize, clock_s: u32) -> TestNode {
     let configure = |config: &mut Config| {
         config.seeds = vec![addr(0).to_string(), addr(1).to_string()];
         announce_start(config, UNIX_EPOCH + SECOND * clock_s);
     };
-    let node = start(network, number, configure).await;
+    let node = start_alone(cluster, number, configure).await;
     sleep(SECOND * 5).await;
     node
 }
 
 /// Starts five nodes, of which `n2` is the oldest. `n3` and `n4` follow with equal start times.
-async fn aged_cluster(network: &MemoryNetwork) -> Vec<Node> {
+async fn aged_cluster(cluster: &Cluster) -> Vec<TestNode> {
     let mut nodes = Vec::new();
     for (number, clock_s) in (0..).zip([1020, 1010, 990, 1000, 1000]) {
-        nodes.push(start_at(network, number, clock_s).await);
+        nodes.push(start_with_clock(cluster, number, clock_s).await);
     }
     nodes
 }
 
-fn oldest_names(nodes: &[Node]) -> Vec<String> {
+fn oldest_names(nodes: &[TestNode]) -> Vec<String> {
     nodes.iter().map(|node| oldest(node).unwrap().name().to_owned()).collect()
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_new_member_becomes_the_oldest_only_if_its_clock_is_behind() {
-    let network = MemoryNetwork::new(1);
-    let mut nodes = aged_cluster(&network).await;
-    nodes.push(start_at(&network, 5, 1030).await);
-    nodes.push(start(&network, 6, |config| config.seeds = vec![addr(0).to_string()]).await);
+    let cluster = Cluster::in_memory(1);
+    let mut nodes = aged_cluster(&cluster).await;
+    nodes.push(start_with_clock(&cluster, 5, 1030).await);
+    nodes.push(start_alone(&cluster, 6, |config| config.seeds = vec![addr(0).to_string()]).await);
     sleep(SECOND * 5).await;
     assert_eq!(oldest_names(&nodes), ["n2"; 7]);
 
-    nodes.push(start_at(&network, 7, 900).await);
+    nodes.push(start_with_clock(&cluster, 7, 900).await);
     assert_eq!(oldest_names(&nodes), ["n7"; 8]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_oldest_member_loses_its_role_in_a_quick_restart() {
-    let network = MemoryNetwork::new(1);
-    let mut nodes = aged_cluster(&network).await;
+    let cluster = Cluster::in_memory(1);
+    let mut nodes = aged_cluster(&cluster).await;
     let mut watch = nodes[0].watch_members();
     watch.changed().await.unwrap();
-    network.crash(addr(2));
-    nodes[2] = start_at(&network, 2, 1030).await;
+    cluster.network().crash(addr(2));
+    nodes[2] = start_with_clock(&cluster, 2, 1030).await;
     assert_eq!(oldest_names(&nodes), ["n3"; 5]);
     assert!(tokio::time::timeout(SECOND, watch.changed()).await.is_ok());
 }
 
 #[tokio::test(start_paused = true)]
 async fn each_side_of_a_partition_has_an_oldest_member_until_the_heal() {
-    let network = MemoryNetwork::new(1);
-    let nodes = aged_cluster(&network).await;
-    network.partition(&[0, 1, 2].map(addr), &[3, 4].map(addr));
+    let cluster = Cluster::in_memory(1);
+    let nodes = aged_cluster(&cluster).await;
+    cluster.network().partition(&[0, 1, 2].map(addr), &[3, 4].map(addr));
     sleep(SECOND * 120).await;
     assert_eq!(oldest_names(&nodes), ["n2", "n2", "n2", "n3", "n3"]);
 
-    network.heal();
+    cluster.network().heal();
     sleep(SECOND * 60).await;
     assert_eq!(oldest_names(&nodes), ["n2"; 5]);
 }

@@ -1,5 +1,9 @@
 //! Clusters of test nodes.
 
+mod keyring_files;
+mod numbered;
+
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -7,9 +11,12 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use memberlist::memory::MemoryNetwork;
+use memberlist::net::{NetConfig, NetTransport};
 use memberlist::quic::TlsConfig;
 use memberlist::{Builder, Config, Memberlist, NodeState, StartError, Transport};
 
+use self::keyring_files::KeyringFiles;
+pub use self::numbered::{addr, addr_on_one_host, builder, host};
 use crate::rules::Rules;
 use crate::setup::Setup;
 use crate::transport::{Hooks, Inner, TestTransport};
@@ -21,10 +28,12 @@ pub type TestNode = Memberlist<TestTransport>;
 /// Starts the nodes of one test, on one network. A node ends when its last handle is dropped.
 pub struct Cluster {
     setup: Setup,
-    /// Only the setups without sockets use it.
     network: MemoryNetwork,
     rules: Rules,
     ip: IpAddr,
+    /// The running nodes of [`start_member`](Self::start_member), by number. The caller owns all other nodes.
+    pub members: BTreeMap<usize, TestNode>,
+    keyring_files: Option<KeyringFiles>,
 }
 
 impl Cluster {
@@ -35,7 +44,24 @@ impl Cluster {
 
     /// Creates a cluster at this IP address.
     pub fn at(setup: Setup, ip: IpAddr) -> Self {
-        Self { setup, network: MemoryNetwork::new(1), rules: Rules::default(), ip }
+        Self {
+            setup,
+            network: MemoryNetwork::new(1),
+            rules: Rules::default(),
+            ip,
+            members: BTreeMap::new(),
+            keyring_files: None,
+        }
+    }
+
+    /// Creates a cluster at `10.0.0.1` on an in-memory network. Under a paused clock, the seed decides the whole run.
+    pub fn in_memory(seed: u64) -> Self {
+        Self { network: MemoryNetwork::new(seed), ..Self::at(Setup::Memory, addr(0).ip()) }
+    }
+
+    /// Returns the in-memory network, which injects delays, partitions and crashes. Setups with sockets do not use it.
+    pub fn network(&self) -> &MemoryNetwork {
+        &self.network
     }
 
     /// Returns the rules that block traffic between the nodes.
@@ -90,7 +116,12 @@ impl Cluster {
 
     /// Starts a node at this address.
     pub async fn start_at(&self, at: SocketAddr, builder: Builder) -> TestNode {
-        self.try_start(builder, self.wrap(self.bind(at, None))).await.unwrap()
+        self.start_over(self.bind(at, None), builder).await
+    }
+
+    /// Starts a node over a transport that the test has bound with its own settings.
+    pub async fn start_over(&self, transport: Inner, builder: Builder) -> TestNode {
+        self.try_start(builder, self.wrap(transport)).await.unwrap()
     }
 
     /// Starts a node at a free port, with these hooks instead of the cluster's rules.
@@ -102,7 +133,7 @@ impl Cluster {
     /// Starts a node at a free port that advertises another address.
     pub async fn start_advertising(&self, advertised: SocketAddr, builder: Builder) -> TestNode {
         let bound = self.setup.bind(&self.network, self.any_port(), Some(advertised), None);
-        self.try_start(builder, self.wrap(bound.unwrap())).await.unwrap()
+        self.start_over(bound.unwrap(), builder).await
     }
 
     fn bind(&self, at: SocketAddr, tls: Option<TlsConfig>) -> Inner {
@@ -118,8 +149,10 @@ impl Cluster {
         self.try_start(builder, self.wrap(self.bind(self.any_port(), Some(tls)))).await
     }
 
+    /// Starts a node over this transport, or returns the error of the start.
+    ///
     /// The future is boxed, so that this crate compiles the node once for all test binaries.
-    fn try_start(
+    pub fn try_start(
         &self,
         mut builder: Builder,
         transport: TestTransport,
@@ -150,6 +183,17 @@ impl Cluster {
     pub async fn joined(&self, n: usize) -> Vec<TestNode> {
         self.joined_with(n, |_| {}).await
     }
+}
+
+/// Starts a single node over UDP and TCP with these transport settings.
+pub async fn start_net(net: NetConfig, builder: Builder) -> TestNode {
+    let transport = Inner::Net(NetTransport::bind(net).unwrap());
+    Cluster::at(Setup::Net, Ipv4Addr::LOCALHOST.into()).start_over(transport, builder).await
+}
+
+/// Returns the default settings of UDP and TCP at a free port of 127.0.0.1.
+pub fn localhost() -> NetConfig {
+    NetConfig::new((Ipv4Addr::LOCALHOST, 0).into())
 }
 
 /// Raises the soft limit of file descriptors, because the clusters of all tests share one process.
