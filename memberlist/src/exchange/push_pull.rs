@@ -69,16 +69,6 @@ pub(super) async fn answer(
     if let StreamQuestion::Sync(body) = &mut question {
         channel.hold_sync(body).await?;
     }
-    #[cfg(feature = "encryption")]
-    let newcomer = match (&shared.keys, &question) {
-        (Some(keys), StreamQuestion::PushPull(state)) => {
-            crate::keys::newcomer(keys, channel.opened_with(), state).await
-        }
-        _ => None,
-    };
-    // The waits above may have outlasted the key.
-    channel.check_key()?;
-
     let is_for_this_node = |to: &NodeId| *to == shared.context.own;
     let answer = match question {
         // A state for another node is rejected at once, so it needs no place in the queue.
@@ -90,19 +80,42 @@ pub(super) async fn answer(
     match answer {
         Some(StreamAnswer::Send(message)) => channel.send(message).await,
         Some(StreamAnswer::SendState { records, merge }) => {
-            let sent = send_state(channel, shared, records, &merge).await;
-            #[cfg(feature = "encryption")]
-            if let Some(newcomer) = newcomer {
-                shared.commands.tell(Command::SendPrimaryKey(newcomer)).await;
-            }
-            // The peer's state is merged only if the peer has received this node's.
-            let state = sent.is_ok().then_some(merge);
+            let sent = send_state_and_key(channel, shared, records, &merge).await;
+            // A peer without this node's state has not joined, and one whose key was removed meanwhile is locked out.
+            let state = (sent.is_ok() && channel.check_key().is_ok()).then_some(merge);
             let peer = peer.clone();
             shared.commands.queue(|machine, now| machine.finish_push_pull(peer, state, now)).await;
             sent
         }
         Some(StreamAnswer::Close) | None => Ok(()),
     }
+}
+
+/// Sends this node's state. A peer with an older key then gets the primary key.
+async fn send_state_and_key(
+    channel: &mut Channel<impl ReadWrite>,
+    shared: &Shared,
+    records: Vec<SnapshotRecord>,
+    state: &RemoteState,
+) -> Result<(), ChannelError> {
+    #[cfg(feature = "encryption")]
+    if let Some(keys) = &shared.keys {
+        let used = channel.opened_with();
+        let mut newcomer = crate::keys::newcomer(keys, used, state).await;
+        // The waits in the queue and for a pending removal may have outlasted the key.
+        channel.check_key()?;
+
+        let sent = send_state(channel, shared, records, state).await;
+        if newcomer.is_none() {
+            // This node may have activated another key meanwhile.
+            newcomer = crate::keys::newcomer(keys, used, state).await;
+        }
+        if let Some(newcomer) = newcomer {
+            shared.commands.tell(Command::SendPrimaryKey(newcomer)).await;
+        }
+        return sent;
+    }
+    send_state(channel, shared, records, state).await
 }
 
 /// Answers a push/pull with this node's state from before the merge.

@@ -116,8 +116,10 @@ fn forget(keys: &LocalKeys, changes: &mut Changes, key: Fingerprint) {
 pub(crate) async fn note_given_up(keys: &LocalKeys, members: &[NodeId]) {
     {
         let mut changes = lock(&keys.changes);
-        changes.given_up.add(members, &fingerprints(&keys.keyring.keys()));
-        changes.has_unsaved_history = true;
+        let held = fingerprints(&keys.keyring.keys());
+        for member in members {
+            changes.has_unsaved_history |= changes.given_up.add(member, &held);
+        }
     }
     // `save` logs its error, and the status reports it.
     let _ = save(keys).await;
@@ -134,6 +136,11 @@ pub(super) fn merge_history(keys: &LocalKeys, theirs: &Summary, under: Fingerpri
         changes.has_unsaved_history |= is_new;
         concerns_own_keys |= is_new && keys.keyring.contains(key);
     }
+    if is_trusted {
+        let held: Vec<_> = keys.keyring.list().iter().map(|held| held.fingerprint).collect();
+        changes.has_unsaved_history |= changes.given_up.merge(&theirs.given_up, &held);
+    }
+
     let common: Vec<_> = theirs.usage.iter().map(|usage| usage.key).chain([under]).collect();
     changes.made += u64::from(drop_removed(keys, &mut changes, &common));
     theirs.usage.into_iter().for_each(|usage| changes.history.merge_usage(usage));
@@ -251,10 +258,11 @@ fn take_side_texts(keys: &LocalKeys) -> Option<[String; 2]> {
     let history = Summary {
         records: changes.history.newest(MAX_RECORDS),
         usage: Some(keys.measure(&mut changes)),
+        given_up: changes.given_up.clone(),
         saved_at: UNIX_EPOCH.elapsed().ok().map(|time| time.as_secs()),
         ..Summary::default()
     };
-    Some([history.to_string() + &changes.given_up.render(), changes.successors.render()])
+    Some([history.to_string(), changes.successors.render()])
 }
 
 fn write_keyring(

@@ -2,32 +2,50 @@
 //!
 //! Such a key admits its member until the key is removed. So no rotation ends with it, and reports name it.
 //!
-//! The file of the history keeps these facts across restarts. A line has the word `given-up`, the member's name as
+//! These facts are part of a [summary](super::summary), so they outlast restarts, and reach members that have missed the
+//! command. A line has the word `given-up`, the member's name as
 //! hexadecimal bytes, and the fingerprints of the keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use memberlist_protocol::NodeId;
-use memberlist_security::Fingerprint;
+use memberlist_security::{Fingerprint, MAX_KEYS};
 
 use super::side_file::{name_from_hex, name_to_hex};
-use super::summary::MAX_NAMES;
 
 const FIRST_WORD: &str = "given-up";
+const MAX_NAMES: usize = 256;
 
-/// For each given-up member, the keys that this node had at the time of the command, and still has.
-#[derive(Default)]
+/// For each given-up member, the keys that existed at the time of the command, and that this node has.
+#[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub(crate) struct GivenUp(BTreeMap<NodeId, BTreeSet<Fingerprint>>);
 
 impl GivenUp {
-    pub(super) fn add(&mut self, members: &[NodeId], held: &[Fingerprint]) {
-        for member in members {
-            // The new entry has all keys of the one that gives way, so only a name is lost.
-            if self.0.len() >= MAX_NAMES {
-                self.0.pop_first();
-            }
-            self.0.insert(member.clone(), held.iter().copied().collect());
+    /// Records that a member may have these keys. Returns whether one of them is new.
+    pub(super) fn add(&mut self, member: &NodeId, keys: &[Fingerprint]) -> bool {
+        if keys.is_empty() {
+            return false;
         }
+        let mut all = self.0.remove(member).unwrap_or_default();
+        let has_changed = keys.iter().any(|key| !all.contains(key));
+        all.extend(keys);
+
+        // The keys of a dropped name stay recorded, so that no rotation ends with one of them.
+        if self.0.len() >= MAX_NAMES {
+            all.extend(self.0.pop_first().into_iter().flat_map(|(_, keys)| keys));
+        }
+        self.0.insert(member.clone(), all);
+        has_changed
+    }
+
+    /// Adds a peer's records about the `held` keys. Returns whether one of them is new.
+    pub(super) fn merge(&mut self, theirs: &Self, held: &[Fingerprint]) -> bool {
+        let mut has_changed = false;
+        for (member, keys) in &theirs.0 {
+            let common: Vec<_> = held.iter().copied().filter(|key| keys.contains(key)).collect();
+            has_changed |= self.add(member, &common);
+        }
+        has_changed
     }
 
     pub(super) fn remove(&mut self, key: &Fingerprint) {
@@ -43,12 +61,12 @@ impl GivenUp {
         holders.map(|(member, _)| member.clone()).collect()
     }
 
-    /// Reads its lines from the text of the history, and skips all others.
+    /// Reads its lines from the text of a summary, and skips all others.
     pub(super) fn parse(text: &str) -> Self {
         let entry = |line: &str| {
             let mut words = line.strip_prefix(FIRST_WORD)?.split_whitespace();
             let member = name_from_hex(words.next()?)?;
-            let keys = words.map(|word| word.parse().ok()).collect::<Option<_>>()?;
+            let keys = words.take(MAX_KEYS).map(|word| word.parse().ok()).collect::<Option<_>>()?;
             Some((member, keys))
         };
         Self(text.lines().filter_map(entry).take(MAX_NAMES).collect())

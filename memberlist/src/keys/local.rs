@@ -147,6 +147,19 @@ impl LocalKeys {
         }
     }
 
+    /// Returns advice for a node that is alone, if it may be the one that has missed a rotation.
+    pub(crate) fn describe_own_lockout(&self) -> Option<String> {
+        let peer = self.mismatches.recent().into_iter().next()?;
+        let keyring = match &self.file {
+            Some(file) => format!("keyring file {}", file.display()),
+            None => "keyring".to_owned(),
+        };
+        Some(format!(
+            "this node is alone, and {peer} has other keys. If the cluster has rotated without this node, its {keyring} \
+             is stale; copy that of a current member"
+        ))
+    }
+
     /// Describes the latest key mismatch with the peer at this address, or with any peer.
     pub(crate) fn describe_mismatch(&self, with: Option<SocketAddr>) -> Option<String> {
         let mut recent = self.mismatches.recent().into_iter();
@@ -216,8 +229,7 @@ impl Changes {
         };
         let modified = file.and_then(|file| file.metadata().ok()?.modified().ok());
         let file_age = modified.map(whole_minutes_since).unwrap_or_default();
-        let history = read(&side_file::HISTORY);
-        let stored = Summary::parse(&history);
+        let stored = Summary::parse(&read(&side_file::HISTORY));
         Self {
             made: 0,
             saved: 0,
@@ -228,7 +240,7 @@ impl Changes {
             is_stale: false,
             successors: Successors::parse(&read(&side_file::ROTATION)),
             history: History::restore(&stored, encryption.keyring.primary(), file_age),
-            given_up: GivenUp::parse(&history),
+            given_up: stored.given_up,
             has_unsaved_history: false,
             overdue: None,
         }

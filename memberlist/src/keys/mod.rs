@@ -8,7 +8,7 @@
 
 pub(crate) mod change;
 pub(crate) mod expected;
-pub(crate) mod given_up;
+mod given_up;
 mod history;
 pub(crate) mod local;
 pub(crate) mod mismatches;

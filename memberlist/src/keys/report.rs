@@ -140,12 +140,13 @@ pub struct KeyReport {
     pub stale: Vec<NodeId>,
     /// Why an automatic rotation or removal is overdue. The text names the members that block it.
     pub overdue: Option<String>,
-    /// Whether a rotation has finished an earlier one, with a key that this node had already. Repeat the rotation to get a
-    /// new key.
+    /// Whether a rotation has finished an earlier one, and so has made no new key. Repeat the rotation to get one.
     pub resumed: bool,
     /// The keys that [given-up](crate::Keys::give_up) members may have, each with these members. Such a key admits them
     /// until it is removed.
     pub still_admit: BTreeMap<Fingerprint, Vec<NodeId>>,
+    /// Advice for the case that this node is locked out, and not the failed members.
+    pub(crate) own_lockout: Option<String>,
 }
 
 impl KeyReport {
@@ -260,9 +261,10 @@ pub enum KeysError {
     /// They get the primary key when they return. Then repeat the step. If they are gone for good,
     /// [give them up](crate::Keys::give_up). If the key is stolen, use [`forced`](crate::Keys::forced).
     #[error(
-        "kept key {key}, because its removal would lock out {}; they get the new key when they return. Then finish \
+        "{}kept key {key}, because its removal would lock out {}; they get the new key when they return. Then finish \
          with `keys rotate`. The live members already use the new key. For a member that is gone for good, run \
          `keys give-up NAME` (`Keys::give_up`). To lock all of them out, as for a stolen key, repeat this step with `--force` (`Keys::forced`){}{}",
+        own_lockout(report),
         locked_out(seeds, report),
         unsaved(report),
         still_admitted(report)
@@ -308,6 +310,10 @@ fn unsaved(report: &KeyReport) -> String {
         [] => String::new(),
         members => format!(". These members cannot store their keys: {}", names(members)),
     }
+}
+
+fn own_lockout(report: &KeyReport) -> String {
+    report.own_lockout.as_ref().map(|advice| format!("{advice}. Otherwise: ")).unwrap_or_default()
 }
 
 fn still_admitted(report: &KeyReport) -> String {

@@ -145,6 +145,7 @@ pub(crate) fn summary(keys: &LocalKeys) -> Summary {
     Summary {
         records: changes.history.newest(MAX_KEYS),
         usage: Some(usage),
+        given_up: changes.given_up.clone(),
         is_due,
         is_stale: changes.is_stale,
         overdue: changes.overdue.clone(),

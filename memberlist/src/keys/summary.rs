@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use memberlist_protocol::NodeId;
 use memberlist_security::Fingerprint;
 
+use super::given_up::GivenUp;
 use super::history::MAX_RECORDS;
 use super::side_file::{name_from_hex, name_to_hex};
 
@@ -61,6 +62,7 @@ pub(crate) struct Summary {
     pub(crate) unknown: Vec<NodeId>,
     /// Members that have left, or that the operator has given up.
     pub(crate) gone: Vec<NodeId>,
+    pub(crate) given_up: GivenUp,
     /// Whether the sender is about to rotate or remove a key.
     pub(crate) is_due: bool,
     /// Whether the sender's keyring file has a removed key.
@@ -72,7 +74,7 @@ pub(crate) struct Summary {
 impl Summary {
     /// Reads a text, and skips invalid and unknown lines.
     pub(crate) fn parse(text: &str) -> Self {
-        let mut summary = Self::default();
+        let mut summary = Self { given_up: GivenUp::parse(text), ..Self::default() };
         for line in text.lines().take(MAX_LINES) {
             summary.read_line(line);
         }
@@ -146,7 +148,11 @@ impl fmt::Display for Summary {
                 writeln!(f, "{word}")?;
             }
         }
-        self.overdue.iter().try_for_each(|reason| writeln!(f, "overdue {}", printable(reason)))
+        if let Some(reason) = &self.overdue {
+            writeln!(f, "overdue {}", printable(reason))?;
+        }
+        // These lines come last, so that they displace no others at a release that does not read them.
+        f.write_str(&self.given_up.render())
     }
 }
 

@@ -39,9 +39,16 @@ impl<T: Transport> Keys<'_, T> {
     /// The same as for [`rotate_to`](Self::rotate_to). Call this method again to continue with the same key. If
     /// failed members have blocked the rotation, a call on any member continues it.
     pub async fn rotate(&self) -> Result<(Fingerprint, KeyReport), KeysError> {
+        // Only a node with several keys can resume a rotation, and it may have missed that a member was given up.
+        if self.local().len() > 1 {
+            self.exchange_histories(self.live().keys(), &[]).await;
+        }
+
         let key = self.rotating()?;
         let name = key.fingerprint();
-        let report = self.rotate_to(key).await?;
+        let is_resumed = self.local.keyring.contains(&name);
+        let mut report = self.rotate_to(key).await?;
+        report.resumed = is_resumed;
         self.finish_rotating(name);
         Ok((name, report))
     }
@@ -133,7 +140,6 @@ impl<T: Transport> Keys<'_, T> {
             return Err(KeysError::StaleKeyring { key: primary, file: self.local.file.clone() });
         }
 
-        let is_resumed = self.local.keyring.contains(&name);
         let ended = self.take_steps(key, None, |_| self.grace.is_zero()).await;
         if ended == Err(KeysError::Unsettled) {
             // If both callers repeat their rotations at once, these must not block each other again. So each caller
@@ -144,7 +150,7 @@ impl<T: Transport> Keys<'_, T> {
         }
 
         let mut report = ended?;
-        report.resumed = is_resumed;
+        report.resumed = name == primary;
         if !self.grace.is_zero() {
             self.begin_grace(&report, name, self.grace).await;
         }

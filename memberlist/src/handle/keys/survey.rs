@@ -48,6 +48,9 @@ impl<T: Transport> Keys<'_, T> {
         let grace = |key| Some((key, lock(&self.local.changes).history.grace_left(&key)?));
         report.expiring = report.keys().into_keys().filter_map(grace).collect();
         report.still_admit = self.keys_of_given_up(report);
+        if report.answers.len() == 1 {
+            report.own_lockout = self.local.describe_own_lockout();
+        }
         statuses
     }
 

@@ -94,6 +94,33 @@ async fn a_rotation_names_the_keys_that_still_admit_a_given_up_member() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_member_that_has_missed_the_give_up_makes_a_new_key_too() {
+    let (cluster, blocked) = with_blocked_rotation().await;
+    cluster.network().partition(&[addr(0)], &[addr(1)]);
+    sleep(SECOND * 60).await;
+    cluster.keys(0).give_up(&["n002"]).await.unwrap();
+    cluster.network().heal();
+    cluster.until_whole().await;
+
+    let (new, report) = cluster.keys(1).with_grace(DAY).rotate().await.unwrap();
+    assert_ne!(new, blocked);
+    assert_eq!(report.still_admit[&blocked], [NodeId::new("n002").unwrap()]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_that_has_missed_a_rotation_names_its_stale_file() {
+    let mut cluster = Cluster::in_memory(1).with_keyring_files(|_| {}).with_members(3).await;
+    sleep(SECOND * 2).await;
+    cluster.stop(2).await;
+    cluster.keys(0).rotate().await.unwrap();
+    cluster.start_member(2).await;
+    sleep(SECOND * 5).await;
+
+    let error = cluster.keys(2).rotate().await.unwrap_err().to_string();
+    assert!(error.contains(&format!("{} is stale", cluster.keyring_file(2).display())), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_member_with_a_stale_keyring_file_can_rotate() {
     // The watcher retries the file with a backoff, so the rotation meets it at different steps.
     for stale_for in 1..8 {
