@@ -80,7 +80,7 @@ async fn greet(
     let mut hello = [0; HELLO_BYTES];
     link.read_exact(&mut hello).await?;
     let hello = Hello::decode(&hello).ok_or_else(|| {
-        let text = "the peer is no node of memberlist with this transport, or does not use TLS";
+        let text = "the peer uses another transport, or only one of the two nodes has certificates";
         io::Error::new(io::ErrorKind::InvalidData, text)
     })?;
     let peer = PeerFacts { addr: hello.addr, remote, name, dialled: false, generation, rtt: None };

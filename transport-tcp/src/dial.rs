@@ -49,6 +49,12 @@ impl Shared {
                 Err(error) if error.is_cut_off() && backoff.peek() <= LAST_RETRY => {
                     sleep(backoff.next_delay()).await
                 }
+                // A peer without certificates takes the handshake for the data of another transport, and closes it.
+                Err(error) if error.is_cut_off() && self.certificates().tls.is_some() => {
+                    return Err(error.into_rejection(
+                        "the peer ended the TLS handshake; it may use another transport, have no certificates, or be overloaded",
+                    ));
+                }
                 Err(error) => {
                     if let DialError::Rejected { text, .. } = &error {
                         self.reloader.note_failure(to.ip(), text);

@@ -101,6 +101,12 @@ impl DialError {
         matches!(self, Self::Refused { kind: BrokenPipe | ConnectionReset | UnexpectedEof, .. })
     }
 
+    /// Converts this error into a rejection, and adds an explanation to its text.
+    pub(crate) fn into_rejection(self, explanation: &str) -> Self {
+        let error = self.into_io();
+        Self::Rejected { kind: error.kind(), text: format!("{error}: {explanation}") }
+    }
+
     pub(crate) fn into_io(self) -> io::Error {
         match self {
             Self::Timeout(limit) => {

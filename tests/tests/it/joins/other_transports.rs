@@ -20,7 +20,12 @@ fn labelled(mut config: Config) -> Config {
 async fn check_pairing(joiner: Setup, seed: Setup, config: fn(&str) -> Config) {
     let seed_node = Cluster::new(seed).start(Builder::new(config("seed"))).await;
     let node = Cluster::new(joiner).start(Builder::new(config("joiner"))).await;
-    let error = node.join(seed_node.addr()).await.unwrap_err().to_string();
+    let error = node.join(seed_node.addr()).await.unwrap_err();
+    if !is_quic(joiner) && !is_quic(seed) {
+        assert!(error.rejection().is_some(), "{joiner:?} at {seed:?}: {error}");
+    }
+
+    let error = error.to_string();
     assert!(error.contains("another transport"), "{joiner:?} at {seed:?}: {error}");
     for wrong_advice in ["expects another label", "same label", "keyring", "accept_v0"] {
         assert!(!error.contains(wrong_advice), "{joiner:?} at {seed:?}: {error}");
