@@ -163,7 +163,9 @@ fn check_join(seed: &str, default_port: u16) -> Result<(), String> {
         JoinAddress::parse(seed, default_port).map_err(|error| format!("--join: {error}"))?;
     match is_word(address.host()) {
         true => Ok(()),
-        false => Err(format!("--join {seed:?}: a host has no spaces or control characters")),
+        false => Err(format!(
+            "--join {seed:?}: a host has no spaces or control characters; separate several seeds by commas"
+        )),
     }
 }
 

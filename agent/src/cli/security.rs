@@ -5,7 +5,7 @@
 use std::convert::Infallible;
 use std::fmt;
 use std::io::Write;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::str::FromStr;
 use std::time::Duration;
@@ -13,6 +13,8 @@ use std::time::Duration;
 use clap::{Parser, ValueEnum};
 use memberlist::security::{KeySize, Keyring, KeyringFileError, Label, RandomnessError, SecretKey};
 use memberlist::{Config, Encryption, InboundLabel};
+
+use crate::output::sanitize::is_likely_key;
 
 #[derive(clap::Args, Debug)]
 #[command(next_help_heading = "Keys, labels, compression")]
@@ -90,6 +92,16 @@ impl Security {
     pub(crate) fn check(&self, has_file: bool) -> Result<(), String> {
         let label = self.label.as_deref().unwrap_or_default();
         Label::new(label).map_err(|error| format!("--label: {error}"))?;
+        // The agent would create a file whose name is the secret.
+        let keyring = self.keyring.as_deref().filter(|path| !path.exists());
+        if keyring
+            .and_then(Path::to_str)
+            .is_some_and(|path| path.ends_with('=') && is_likely_key(path))
+        {
+            return Err(
+                "--keyring needs the path of a file; give a key itself with --key".to_owned()
+            );
+        }
         let keyless = self.is_keyless() && !has_file;
         let labelless = label.is_empty() && !has_file;
         let (is_scheduled, has_grace) = (self.rotate_every.is_some(), self.grace_period.is_some());

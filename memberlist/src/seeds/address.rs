@@ -39,7 +39,7 @@ pub enum AddressError {
         address: String,
     },
     /// The host is missing.
-    #[error("\"{address}\" has no host; write \"host:port\" or \"host\"")]
+    #[error("\"{address}\" has no host; write \"host:port\" or \"host\", with no \"/\" at the end")]
     EmptyHost {
         /// The whole text.
         address: String,
@@ -145,6 +145,10 @@ pub fn split_lists(seeds: &[String]) -> Vec<String> {
 }
 
 fn is_list(seed: &str) -> bool {
+    // A string without entries stays whole, so that its mistake is reported.
+    if seed.split(',').all(|entry| entry.trim().is_empty()) {
+        return false;
+    }
     // A node's name may have a comma, as in `eu,1/10.0.0.1`. A colon before the slash is the port of an earlier entry.
     match seed.split_once('/') {
         Some((name, place)) if !name.contains(':') => place.contains(','),
@@ -260,6 +264,7 @@ mod tests {
             ("a:1,y/b:2", &["a:1", "y/b:2"]),
             ("eu,1/a:1", &["eu,1/a:1"]),
             ("", &[""]),
+            (",", &[","]),
         ] {
             assert_eq!(split_lists(&[seed.to_owned()]), expected, "{seed}");
         }

@@ -13,7 +13,8 @@ const MAX_LABEL_BYTES: usize = 63;
 /// Returns the reason if a host has characters that no settings file may have.
 pub(crate) fn host_error(host: &str) -> Option<&'static str> {
     let is_word = !host.chars().any(|c| c.is_whitespace() || c.is_control());
-    (!is_word).then_some("a host has no spaces or control characters")
+    (!is_word)
+        .then_some("a host has no spaces or control characters; separate several seeds by commas")
 }
 
 /// Returns the mistake in a seed, with the way to correct it.

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use memberlist_protocol::config_serde::DurationString;
-use memberlist_security::{Keyring, SecretKey};
+use memberlist_security::{KeyError, Keyring, SecretKey};
 use serde::de::value::{self, StrDeserializer};
 use serde::de::{IgnoredAny, SeqAccess};
 
@@ -120,7 +120,10 @@ impl Entry {
             _ => return Err("must be a list of keys in base64"),
         };
         let key = |entry| match entry {
-            Self::Text(text) => text.parse::<SecretKey>().map_err(|_| "must be keys in base64"),
+            Self::Text(text) => text.parse::<SecretKey>().map_err(|error| match error {
+                KeyError::LooksLikeHex => "must be keys in base64, but one looks like hexadecimal",
+                _ => "must be keys in base64",
+            }),
             _ => Err("must be keys in base64, each as a string"),
         };
         entries.into_iter().map(key).collect()
