@@ -20,7 +20,7 @@ pub struct Process {
     /// Its standard input, until the test closes it.
     pub input: Option<ChildStdin>,
     lines: Receiver<String>,
-    /// The lines of its standard error, if the command pipes it.
+    /// The lines of its standard error, until the test takes them. A failed test also shows them.
     pub log: Option<Receiver<String>>,
     /// The lines that the test has not taken yet.
     pub pending: Vec<Value>,
@@ -29,7 +29,7 @@ pub struct Process {
 }
 
 impl Process {
-    /// Starts the program, and waits for its event `ready`. Its standard error is shown, unless the command pipes it.
+    /// Starts the program, and waits for its event `ready`.
     pub fn spawn(name: &'static str, command: Command) -> Self {
         Self::spawn_with(name, command).0
     }
@@ -45,12 +45,14 @@ impl Process {
 
     /// Starts a program that has no event `ready` and no address.
     pub fn spawn_client(name: &'static str, mut command: Command) -> Self {
-        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-        let (input, output) = (child.stdin.take(), child.stdout.take().unwrap());
-        let lines = lines_of(output);
-        let log = child.stderr.take().map(lines_of);
-        let (pending, addr) = (Vec::new(), String::new());
-        Self { name, child, input, lines, log, pending, addr }
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut child = command.spawn().unwrap();
+        let input = child.stdin.take();
+        let lines = lines_of(child.stdout.take().unwrap(), |_| {});
+        // The test harness captures this output, unlike that of the child itself.
+        #[allow(clippy::print_stderr, reason = "only a failed test shows it")]
+        let log = lines_of(child.stderr.take().unwrap(), move |line| eprintln!("{name}: {line}"));
+        Self { name, child, input, lines, log: Some(log), pending: Vec::new(), addr: String::new() }
     }
 
     /// Writes a line to the standard input.
@@ -67,8 +69,7 @@ impl Process {
     pub fn wait(&mut self, what: &str, fits: impl Fn(&Value) -> bool) -> Value {
         self.wait_until(Instant::now() + BOUND, fits).unwrap_or_else(|error| {
             let (name, pending) = (self.name, &self.pending);
-            let log: Vec<String> = self.log.iter().flat_map(Receiver::try_iter).collect();
-            panic!("{name} has not reported {what} ({error}), but {pending:#?}\n{log:#?}")
+            panic!("{name} has not reported {what} ({error}), but {pending:#?}")
         })
     }
 
@@ -145,13 +146,18 @@ impl Process {
     }
 }
 
-/// Reads lines on a thread. The channel closes at the end of the output.
-fn lines_of(output: impl Read + Send + 'static) -> Receiver<String> {
+/// Reads lines on a thread, and passes each one to `show`. The channel closes at the end of the output.
+fn lines_of(
+    output: impl Read + Send + 'static,
+    show: impl Fn(&str) + Send + 'static,
+) -> Receiver<String> {
     let (sender, lines) = channel();
     thread::spawn(move || {
         // Logs may have names in them that are not UTF-8.
         for line in BufReader::new(output).split(b'\n') {
-            if sender.send(String::from_utf8_lossy(&line.unwrap()).into_owned()).is_err() {
+            let line = String::from_utf8_lossy(&line.unwrap()).into_owned();
+            show(&line);
+            if sender.send(line).is_err() {
                 return;
             }
         }

@@ -10,7 +10,6 @@ mod results;
 mod settings;
 
 use std::fs;
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
@@ -116,9 +115,9 @@ fn file_error(path: &Path, error: std::io::Error) -> String {
     format!("{}: {error}", path.display())
 }
 
+#[allow(clippy::print_stderr, reason = "the test harness captures only the output of this macro")]
 fn log(line: &str) {
-    // If standard error is closed, the progress cannot be shown.
-    let _ = writeln!(std::io::stderr(), "{line}");
+    eprintln!("{line}");
 }
 
 #[cfg(test)]

@@ -316,7 +316,7 @@ fn the_longest_path_of_a_socket_works_and_a_longer_one_is_reported() {
     assert!(String::from_utf8_lossy(&failed.stderr).contains("too long"), "{failed:?}");
 
     let mut command = Command::new(program());
-    command.args(["--name", "c", "--bind", "127.0.0.1:0", "--json"]).stderr(Stdio::piped());
+    command.args(["--name", "c", "--bind", "127.0.0.1:0", "--json"]);
     command.env("XDG_RUNTIME_DIR", &runtime).env_remove("RUST_LOG");
     let without_socket = Agent::spawn("c", command);
     let warning = without_socket.log.as_ref().unwrap().recv_timeout(BOUND).unwrap();

@@ -1,7 +1,7 @@
 //! An agent among Serf nodes, and as a member of a Serf pool.
 
 use std::fs;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use memberlist::{Builder, Bytes, Config, Delegate, WireFormat};
@@ -28,7 +28,7 @@ impl Delegate for Serf {
 async fn messages_of_serf_go_to_the_log_without_their_content() {
     let mut command = Command::new(program());
     command.args(["--name", "a", "--bind", "127.0.0.1:0", "--json", "--wire", "hashicorp"]);
-    command.env("RUST_LOG", "agent=debug").stderr(Stdio::piped());
+    command.env("RUST_LOG", "agent=debug");
     let mut a = Agent::spawn("a", command);
 
     let mut config = Config::local("serf");

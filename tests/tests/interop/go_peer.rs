@@ -53,7 +53,7 @@ fn build() -> Result<PathBuf, String> {
 /// Starts a Go node on loopback. The log of its library is stored.
 pub(crate) fn start(name: &'static str, flags: &[String]) -> Process {
     let mut command = Command::new(program());
-    command.args(["--name", name, "--bind", &any_port()]).args(flags).stderr(Stdio::piped());
+    command.args(["--name", name, "--bind", &any_port()]).args(flags);
     Process::spawn(name, command)
 }
 

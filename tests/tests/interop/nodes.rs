@@ -145,9 +145,8 @@ impl Kind {
         };
         let mut command = Command::new(program);
         command.args(["--name", name, "--bind", bind]).args(flags).args(more);
-        match self {
-            Self::Go => drop(command.stderr(std::process::Stdio::piped())),
-            Self::Agent => drop(command.arg("--json").env_remove("RUST_LOG")),
+        if matches!(self, Self::Agent) {
+            command.arg("--json").env_remove("RUST_LOG");
         }
         Process::spawn(name, command)
     }
