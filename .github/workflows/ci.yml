@@ -58,5 +58,3 @@ jobs:
       - run: git config --global core.autocrlf false
       - uses: actions/checkout@v4
       - run: cargo test --workspace --exclude memberlist-bench --exclude memberlist-simulator --exclude memberlist-search --no-fail-fast
-        env:
-          RUST_TEST_THREADS: 12

@@ -37,6 +37,8 @@ pub enum Setup {
     QuicShowingCrashes,
     /// QUIC without certificates, with a key on each node.
     QuicWithKeys,
+    /// The same with the TCP port for crash detection.
+    QuicWithKeysShowingCrashes,
     /// The in-memory network.
     Memory,
     /// The in-memory network, with the format of Go `memberlist`.
@@ -46,6 +48,11 @@ pub enum Setup {
 }
 
 impl Setup {
+    /// Returns whether a node gets key 1, unless its settings have keys.
+    pub fn has_keys(self) -> bool {
+        matches!(self, Self::NetWithKeys | Self::QuicWithKeys | Self::QuicWithKeysShowingCrashes)
+    }
+
     /// Returns the wire format of the nodes.
     pub fn wire_format(self) -> WireFormat {
         match self {
@@ -60,7 +67,7 @@ impl Setup {
         if self.wire_format() != WireFormat::Native {
             config.protocol.wire_format = self.wire_format();
         }
-        if matches!(self, Self::NetWithKeys | Self::QuicWithKeys) {
+        if self.has_keys() {
             config.encryption.get_or_insert_with(|| Encryption::new(keyring(&[1])));
         }
     }
@@ -91,12 +98,17 @@ impl Setup {
                 Inner::Tcp(TcpTransport::bind(config)?)
             }
             Self::Streams => Inner::Streams(OwnStreams::bind(at, advertise_addr)?),
-            Self::Quic | Self::QuicShowingCrashes | Self::QuicWithKeys => {
-                let mut config = match self {
-                    Self::QuicWithKeys => QuicConfig::without_certificates(at)?,
-                    _ => QuicConfig::new(at, tls()),
+            Self::Quic
+            | Self::QuicShowingCrashes
+            | Self::QuicWithKeys
+            | Self::QuicWithKeysShowingCrashes => {
+                let mut config = if self.has_keys() {
+                    QuicConfig::without_certificates(at)?
+                } else {
+                    QuicConfig::new(at, tls())
                 };
-                config.shows_crashes = self == Self::QuicShowingCrashes;
+                config.shows_crashes =
+                    matches!(self, Self::QuicShowingCrashes | Self::QuicWithKeysShowingCrashes);
                 config.advertise_addr = advertise_addr;
                 config.read_timeout = TRANSPORT_TIMEOUT;
                 config.write_timeout = TRANSPORT_TIMEOUT;

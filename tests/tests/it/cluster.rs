@@ -1,8 +1,12 @@
 //! The one list of scenarios, and the setups that run it.
 //!
 //! A setup runs every scenario, unless its entry at the end of this file gives a reason for omitting a section.
+//!
+//! A setup that `repeats` a similar one runs only the sections on connections, crashes, keys and certificates by
+//! default. `.ci/full transports` runs the others.
 
-/// Makes a test of each scenario. Makes none if the brackets hold a reason.
+/// Makes a test of each scenario. Makes none if the first brackets hold a reason. If the second ones name a similar
+/// setup, the tests are ignored by default.
 ///
 /// | runtime | threads | clock |
 /// |---|---|---|
@@ -11,13 +15,16 @@
 /// | `virtual` | 1 | Virtual time, which jumps to the next timer when all tasks wait. Only for the in-memory network. |
 /// | `paced` | 1 | Virtual time for sockets. It follows real time, but omits stalls of the thread. |
 macro_rules! section {
-    ($name:ident, $setup:ident, $runtime:ident, [$reason:literal], $scenarios:tt) => {};
-    ($name:ident, $setup:ident, $runtime:ident, [], { $($file:ident: [$($scenario:ident),* $(,)?],)* }) => {
+    ($name:ident, $setup:ident, $runtime:ident, [$reason:literal], $similar:tt, $scenarios:tt) => {};
+    ($name:ident, $setup:ident, $runtime:ident, [], $similar:tt, { $($file:ident: [$($scenario:ident),* $(,)?],)* }) => {
         mod $name {
-            $($(section!(@$runtime async fn $scenario() {
-                crate::scenarios::$file::$scenario(memberlist_tests::Setup::$setup).await;
-            });)*)*
+            $($(section!(@test $setup, $runtime, $similar, $file, $scenario);)*)*
         }
+    };
+    (@test $setup:ident, $runtime:ident, [$($similar:literal)?], $file:ident, $scenario:ident) => {
+        section!(@$runtime $(#[ignore = $similar])? async fn $scenario() {
+            crate::scenarios::$file::$scenario(memberlist_tests::Setup::$setup).await;
+        });
     };
     (@real $test:item) => {
         #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -27,8 +34,9 @@ macro_rules! section {
         #[tokio::test]
         $test
     };
-    (@paced async fn $scenario:ident() $body:block) => {
+    (@paced $(#[$attribute:meta])? async fn $scenario:ident() $body:block) => {
         #[tokio::test(start_paused = true)]
+        $(#[$attribute])?
         async fn $scenario() {
             memberlist::transport::conformance::pace_paused_clock();
             $body
@@ -43,20 +51,42 @@ macro_rules! section {
 macro_rules! every_scenario {
     (
         $setup:ident, $runtime:ident
+        $(, repeats: $similar:literal)?
         $(, no_native_format: $no_native_format:literal)?
         $(, no_real_time: $no_real_time:literal)?
         $(, no_crashes: $no_crashes:literal)?
         $(, no_keys: $no_keys:literal)?
+        $(, no_missing_keys: $no_missing_keys:literal)?
         $(, no_certificates: $no_certificates:literal)?
     ) => {
-        section!(general, $setup, $runtime, [], {
+        section!(connections, $setup, $runtime, [], [], {
+            join: [
+                a_node_can_list_itself_as_a_seed,
+                a_join_burst_converges,
+                two_clusters_merge,
+            ],
+            restart: [
+                a_dead_node_can_return,
+                a_node_can_restart_before_its_failure_is_detected,
+                members_find_a_restarted_node,
+                another_node_at_the_address_of_a_dead_member_stays_apart,
+            ],
+            partition: [
+                a_short_partition_causes_no_deaths,
+                a_long_partition_heals,
+            ],
+            streams: [reliable_messages_arrive_unchanged],
+            shutdown: [
+                shutdown_frees_the_port,
+                dropping_the_last_handle_ends_the_node,
+            ],
+            large: [a_large_cluster_follows_updates_failures_and_returns],
+        });
+        section!(general, $setup, $runtime, [], [$($similar)?], {
             join: [
                 each_seed_has_its_own_result,
                 a_dropped_join_closes_its_streams,
                 failed_joins_return_typed_errors,
-                a_node_can_list_itself_as_a_seed,
-                a_join_burst_converges,
-                two_clusters_merge,
             ],
             leave: [
                 the_leave_message_reaches_all_members,
@@ -70,18 +100,12 @@ macro_rules! every_scenario {
             ],
             restart: [
                 a_killed_node_is_declared_dead,
-                a_dead_node_can_return,
                 a_reaped_node_can_return,
-                a_node_can_restart_before_its_failure_is_detected,
                 a_restart_at_the_same_incarnation_updates_the_meta,
-                members_find_a_restarted_node,
                 a_dead_node_can_return_at_another_address,
                 a_node_that_left_can_return_at_another_address,
-                another_node_at_the_address_of_a_dead_member_stays_apart,
             ],
             partition: [
-                a_short_partition_causes_no_deaths,
-                a_long_partition_heals,
                 a_partition_heals_after_the_members_are_reaped,
                 indirect_probes_keep_a_member_alive,
                 stream_probes_keep_a_member_alive,
@@ -93,7 +117,6 @@ macro_rules! every_scenario {
                 packets_for_a_slow_application_are_dropped,
             ],
             streams: [
-                reliable_messages_arrive_unchanged,
                 invalid_messages_open_no_stream,
                 messages_without_a_reader_are_rejected,
                 a_reliable_message_reaches_a_restarted_member,
@@ -124,19 +147,14 @@ macro_rules! every_scenario {
             shutdown: [
                 calls_return_closed_after_shutdown,
                 shutdown_ends_waiting_calls,
-                shutdown_frees_the_port,
-                dropping_the_last_handle_ends_the_node,
                 an_exchange_does_not_keep_a_node_running,
             ],
-            large: [
-                a_large_cluster_follows_updates_failures_and_returns,
-            ],
         });
-        section!(exact_health, $setup, paced, [], {
+        section!(exact_health, $setup, paced, [], [$($similar)?], {
             members: [members_without_a_fault_have_no_findings],
             partition: [a_node_that_receives_nothing_is_declared_dead],
         });
-        section!(native_format, $setup, $runtime, [$($no_native_format)?], {
+        section!(native_format, $setup, $runtime, [$($no_native_format)?], [$($similar)?], {
             messages: [broadcasts_are_delivered_once, a_fast_sender_is_slowed_down],
             member_state: [
                 maps_reach_joiners_and_agree_after_a_partition,
@@ -162,36 +180,32 @@ macro_rules! every_scenario {
                 many_senders_share_few_connections,
             ],
         });
-        section!(large_messages, $setup, paced, [$($no_native_format)?], {
+        section!(large_messages, $setup, paced, [$($no_native_format)?], [$($similar)?], {
             streams: [large_messages_wait_for_memory],
         });
-        every_scenario!(@blocking blocked_threads, $setup, real, [$($no_real_time)?]);
-        every_scenario!(@blocking blocked_only_thread, $setup, single, [$($no_real_time)?]);
-        section!(slow_decisions, $setup, real, [$($no_real_time)?], {
+        every_scenario!(@blocking blocked_threads, $setup, real, [$($no_real_time)?], [$($similar)?]);
+        every_scenario!(@blocking blocked_only_thread, $setup, single, [$($no_real_time)?], [$($similar)?]);
+        section!(slow_decisions, $setup, real, [$($no_real_time)?], [$($similar)?], {
             decisions: [a_slow_admission_does_not_make_the_seed_busy],
         });
         // Windows does not show crashes.
         #[cfg(not(windows))]
-        section!(crashes, $setup, $runtime, [$($no_crashes)?], {
+        section!(crashes, $setup, $runtime, [$($no_crashes)?], [], {
             crashes: [
                 a_crash_is_detected_before_a_suspicion_expires,
                 a_partition_does_not_look_like_a_crash,
                 the_wan_preset_detects_crashes,
             ],
         });
-        section!(keys, $setup, $runtime, [$($no_keys)?], {
+        section!(keys, $setup, $runtime, [$($no_keys)?], [], {
             encryption: [
-                nodes_with_another_key_or_none_cannot_join_and_report_the_reason,
-                rejected_packets_are_counted_by_reason,
                 clusters_with_different_labels_do_not_mix,
                 a_running_cluster_gets_a_label,
                 a_label_that_is_too_long_is_an_error,
-                a_running_cluster_changes_to_encryption,
                 key_changes_that_would_cut_off_members_are_rejected,
                 a_key_rotation_loses_no_messages,
                 a_stream_uses_one_key_until_its_end,
                 a_repeated_rotation_continues_with_the_same_key,
-                plaintext_requests_about_keys_are_rejected,
                 labels_and_key_rotations_work_together,
             ],
             lockouts: [
@@ -210,10 +224,18 @@ macro_rules! every_scenario {
             rejections: [a_rejection_differs_from_an_unreachable_seed],
             replay: [recorded_traffic_has_no_effect, a_packet_reaches_a_non_member_once],
         });
-        section!(large_state_with_keys, $setup, paced, [$($no_keys)?], {
+        section!(missing_keys, $setup, $runtime, [$($no_keys)? $($no_missing_keys)?], [], {
+            encryption: [
+                nodes_with_another_key_or_none_cannot_join_and_report_the_reason,
+                rejected_packets_are_counted_by_reason,
+                a_running_cluster_changes_to_encryption,
+                plaintext_requests_about_keys_are_rejected,
+            ],
+        });
+        section!(large_state_with_keys, $setup, paced, [$($no_keys)? $($no_missing_keys)?], [], {
             encryption: [a_node_with_a_large_state_and_another_key_receives_the_reason],
         });
-        section!(certificates, $setup, $runtime, [$($no_certificates)?], {
+        section!(certificates, $setup, $runtime, [$($no_certificates)?], [], {
             certificates: [
                 only_valid_certificates_of_the_ca_give_access,
                 a_certificate_for_another_name_is_an_error_at_the_start,
@@ -232,12 +254,12 @@ macro_rules! every_scenario {
                 metrics_show_expiries_and_a_failed_reload,
             ],
         });
-        section!(certificate_health, $setup, paced, [$($no_certificates)?], {
+        section!(certificate_health, $setup, paced, [$($no_certificates)?], [], {
             certificate_files: [an_expiry_shows_in_the_status_and_the_health],
         });
     };
-    (@blocking $name:ident, $setup:ident, $runtime:ident, $reason:tt) => {
-        section!($name, $setup, $runtime, $reason, {
+    (@blocking $name:ident, $setup:ident, $runtime:ident, $reason:tt, $similar:tt) => {
+        section!($name, $setup, $runtime, $reason, $similar, {
             callbacks: [
                 notifications_can_wait_for_their_node,
                 a_blocked_notification_does_not_stall_the_node,
@@ -248,10 +270,6 @@ macro_rules! every_scenario {
     };
 }
 
-mod net {
-    every_scenario!(Net, real, no_certificates: "the transport has no TLS");
-}
-
 mod net_with_keys {
     every_scenario!(
         NetWithKeys, real,
@@ -260,62 +278,44 @@ mod net_with_keys {
     );
 }
 
-mod tcp {
-    every_scenario!(Tcp, real, no_certificates: "TLS is disabled");
+mod net {
+    every_scenario!(
+        Net, real,
+        repeats: "repeats `net_with_keys`",
+        no_certificates: "the transport has no TLS"
+    );
+}
+
+mod quic_with_keys {
+    every_scenario!(
+        QuicWithKeys, real,
+        no_missing_keys: "the handshake needs a common key, so `quic` runs these scenarios",
+        no_certificates: "the key replaces them"
+    );
+}
+
+mod quic {
+    every_scenario!(Quic, real, repeats: "repeats `quic_with_keys`");
 }
 
 mod tcp_with_tls {
     every_scenario!(TcpWithTls, real);
 }
 
+mod tcp {
+    every_scenario!(
+        Tcp, real,
+        repeats: "repeats `tcp_with_tls`",
+        no_certificates: "TLS is disabled"
+    );
+}
+
 mod own_streams {
-    every_scenario!(Streams, real, no_certificates: "the transport has no TLS");
-}
-
-mod quic {
-    every_scenario!(Quic, real);
-}
-
-/// Only the handshake differs from `quic`. So these are the scenarios in which connections or keys change.
-mod quic_with_keys {
-    section!(connections, QuicWithKeys, real, [], {
-        join: [a_node_can_list_itself_as_a_seed, a_join_burst_converges, two_clusters_merge],
-        restart: [
-            a_dead_node_can_return,
-            a_node_can_restart_before_its_failure_is_detected,
-            members_find_a_restarted_node,
-            another_node_at_the_address_of_a_dead_member_stays_apart,
-        ],
-        partition: [a_short_partition_causes_no_deaths, a_long_partition_heals],
-        streams: [reliable_messages_arrive_unchanged],
-        shutdown: [shutdown_frees_the_port, dropping_the_last_handle_ends_the_node],
-        large: [a_large_cluster_follows_updates_failures_and_returns],
-    });
-    section!(keys, QuicWithKeys, real, [], {
-        encryption: [
-            clusters_with_different_labels_do_not_mix,
-            key_changes_that_would_cut_off_members_are_rejected,
-            a_key_rotation_loses_no_messages,
-            a_stream_uses_one_key_until_its_end,
-            a_repeated_rotation_continues_with_the_same_key,
-            labels_and_key_rotations_work_together,
-        ],
-        lockouts: [
-            a_region_returns_after_a_rotation_during_its_cut,
-            a_member_whose_older_key_no_peer_has_takes_the_newer_one,
-            a_forced_rotation_locks_out_and_health_names_the_key,
-            a_restart_during_a_rotation_forgets_no_failed_member,
-            edits_of_a_secret_rotate_the_key,
-            a_keyring_file_that_is_broken_or_early_cuts_off_nobody,
-        ],
-        streams: [a_removed_key_ends_the_reuse_of_a_stream],
-        removed_keys: [
-            a_removed_key_begins_no_exchange_on_an_earlier_stream,
-            a_call_that_a_rotation_overtakes_is_repeated_with_the_new_key,
-        ],
-        rejections: [a_rejection_differs_from_an_unreachable_seed],
-        replay: [recorded_traffic_has_no_effect, a_packet_reaches_a_non_member_once],
-    });
+    every_scenario!(
+        Streams, real,
+        repeats: "repeats `tcp_with_tls`",
+        no_certificates: "the transport has no TLS"
+    );
 }
 
 mod memory {
@@ -323,7 +323,7 @@ mod memory {
         Memory, virtual,
         no_real_time: "virtual time does not advance while a thread is blocked",
         no_crashes: "the in-memory network does not show crashes",
-        no_keys: "a sender that never waits stops virtual time; `key_rotations.rs` has rotations in memory",
+        no_keys: "a sender that never waits stops virtual time; `keys/rotations.rs` has rotations in memory",
         no_certificates: "the transport has no TLS"
     );
 }

@@ -10,6 +10,7 @@ use memberlist_tests::{Cluster, Setup, TestNode, agree, until};
 async fn watching(setup: Setup, change: impl Fn(&mut Config)) -> (Cluster, Vec<TestNode>) {
     let cluster = Cluster::new(match setup {
         Setup::Quic => Setup::QuicShowingCrashes,
+        Setup::QuicWithKeys => Setup::QuicWithKeysShowingCrashes,
         other => other,
     });
     let nodes = cluster.joined_with(4, change).await;

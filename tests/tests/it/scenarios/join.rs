@@ -36,8 +36,8 @@ pub(crate) async fn each_seed_has_its_own_result(setup: Setup) {
     let cluster = Cluster::new(setup);
     let (a, b) = (cluster.node("a").await, cluster.node("b").await);
     let joiner = node_without_timeout(&cluster, "joiner").await;
-    let silent = FakePeer::silent(cluster.transport());
-    let garbage = FakePeer::answering(cluster.transport(), b"HTTP/1.1 400 Bad Request\r\n\r\n");
+    let silent = FakePeer::silent(cluster.dialler());
+    let garbage = FakePeer::answering(cluster.dialler(), b"HTTP/1.1 400 Bad Request\r\n\r\n");
     let dead = cluster.unused_addr().await;
 
     let seeds = [
@@ -66,11 +66,11 @@ pub(crate) async fn each_seed_has_its_own_result(setup: Setup) {
     assert_eq!(given, seeds.iter().collect::<Vec<_>>());
     let joined: Vec<_> = results.iter().map(SeedResult::is_joined).collect();
     assert_eq!(joined, [false, true, false, false, true, false, false, true, true]);
-    match (setup, error(&results[2])) {
-        (Setup::NetWithKeys, error) => {
-            assert!(matches!(error, ExchangeError::Layer { .. }), "{error}")
-        }
-        (_, error) => assert!(matches!(error, ExchangeError::BadAnswer { .. }), "{error}"),
+    let garbled = error(&results[2]);
+    if setup.has_keys() {
+        assert!(matches!(garbled, ExchangeError::Layer { .. }), "{garbled}");
+    } else {
+        assert!(matches!(garbled, ExchangeError::BadAnswer { .. }), "{garbled}");
     }
     assert!(has_no_listener(error(&results[3])), "{results:?}");
     let malformed = SeedError::Address(AddressError::Malformed {
@@ -94,7 +94,7 @@ fn has_no_listener(error: &ExchangeError) -> bool {
 pub(crate) async fn a_dropped_join_closes_its_streams(setup: Setup) {
     let cluster = Cluster::new(setup);
     let joiner = node_without_timeout(&cluster, "joiner").await;
-    let fake = cluster.transport();
+    let fake = cluster.dialler();
     let seed = fake.advertise_addr().to_string();
     let joining = {
         let joiner = joiner.clone();
@@ -143,7 +143,7 @@ pub(crate) async fn failed_joins_return_typed_errors(setup: Setup) {
     let mut config = quick("short-timeout");
     config.protocol.stream_timeout = Duration::from_millis(200);
     let short_timeout = cluster.start(Builder::new(config)).await;
-    let silent = FakePeer::silent(cluster.transport());
+    let silent = FakePeer::silent(cluster.dialler());
     let late = within("the timeout", short_timeout.join([silent.addr().to_string()])).await;
     assert!(matches!(error(&seeds_of(&late)[0]), ExchangeError::Timeout { .. }), "{late:?}");
 

@@ -57,7 +57,7 @@ pub(crate) async fn shutdown_ends_waiting_calls(setup: Setup) {
     a.join([b.addr().to_string()]).await.unwrap();
     a.send_reliable("b", "fills the queue").await.unwrap();
 
-    let silent = FakePeer::silent(cluster.transport());
+    let silent = FakePeer::silent(cluster.dialler());
     let seed = silent.addr().to_string();
     let node = a.clone();
     let join = tokio::spawn(async move { node.join([seed]).await });
