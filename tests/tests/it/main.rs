@@ -2,12 +2,10 @@
 
 mod applications;
 mod cluster;
-mod documents;
 mod failures;
 mod joins;
 mod keys;
 mod node;
 mod scenarios;
-mod tidy;
 mod transports;
 mod vectors;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::tidy::all_files;
+use crate::{all_files, root};
 
 /// The lines of a Markdown page, without its code blocks.
 fn prose(text: &str) -> impl Iterator<Item = &str> {
@@ -87,7 +87,7 @@ fn link_errors(page: &Path, text: &str) -> Vec<String> {
 }
 
 fn manual() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join("memberlist/src/guide")
+    root().join("memberlist/src/guide")
 }
 
 /// Returns the name and the text of each page of the manual.
@@ -108,7 +108,7 @@ fn links_between_documents_are_valid() {
 
 #[test]
 fn broken_links_are_found() {
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../README.md");
+    let page = root().join("README.md");
     let is_broken = |text| !link_errors(&page, text).is_empty();
     assert!(is_broken("[a](docs/MISSING.md)"));
     assert!(is_broken("[a](docs/WIRE.md#no-such-heading)"));

@@ -1,32 +1,12 @@
-//! Rules for the code.
+//! Rules for the layout of the code. They are lints, so only `.ci/run lint` checks them.
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+
+use crate::{all_files, root};
 
 const MAX_FILE_LINES: usize = 700;
-
-fn files_in(dir: &Path, extension: &str, found: &mut Vec<PathBuf>) {
-    for entry in fs::read_dir(dir).unwrap() {
-        let path = entry.unwrap().path();
-        let name = path.file_name().unwrap().to_string_lossy().into_owned();
-        if path.is_dir() {
-            if name != "target" && !name.starts_with('.') {
-                files_in(&path, extension, found);
-            }
-        } else if path.extension().is_some_and(|it| it == extension) {
-            found.push(path);
-        }
-    }
-}
-
-pub(crate) fn all_files(extension: &str) -> Vec<PathBuf> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
-    let mut found = Vec::new();
-    files_in(root, extension, &mut found);
-    assert!(found.len() > 10, "only {} files *.{extension} were found", found.len());
-    found
-}
 
 /// Returns the text of a file up to its module of tests.
 fn without_tests(path: &Path) -> String {
@@ -35,6 +15,7 @@ fn without_tests(path: &Path) -> String {
 }
 
 #[test]
+#[ignore = "a lint"]
 fn no_file_is_too_long_to_read() {
     for path in all_files("rs") {
         let lines = without_tests(&path).lines().count();
@@ -56,8 +37,9 @@ fn rows_of_entries(root: &Path) -> BTreeMap<String, usize> {
 }
 
 #[test]
+#[ignore = "a lint"]
 fn modules_of_the_node_import_only_lower_ones() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
+    let root = root();
     let rows = rows_of_entries(root);
     for path in all_files("rs") {
         let Ok(inside) = path.strip_prefix(root.join("memberlist/src")) else { continue };
