@@ -48,7 +48,8 @@ fn delayed_cluster() -> Cluster {
 #[tokio::test(start_paused = true)]
 async fn all_nodes_of_a_join_burst_join() {
     const JOINING: usize = 300;
-    let (cluster, counts) = (delayed_cluster(), Arc::new(Counts::default()));
+    let cluster = delayed_cluster();
+    let counts = Arc::new(Counts::default());
     let config = |name: &str| {
         let mut config = quick(name);
         // Many nodes share one process, so each sends less.
@@ -145,7 +146,8 @@ async fn a_push_pull_in_gos_format_waits_before_it_is_rejected() {
     config.protocol.wire_format = WireFormat::Hashicorp;
     config.protocol.stream_timeout = Duration::from_secs(10);
     let node = cluster.start(Builder::new(config)).await;
-    let (idle, to) = (cluster.transport(), seed.addr().to_string());
+    let idle = cluster.transport();
+    let to = seed.addr().to_string();
     let held = occupy(&idle, &seed, Dialect::Hashicorp).await;
 
     let began = Instant::now();

@@ -46,7 +46,8 @@ async fn a_node_whose_alive_message_does_not_fit_a_packet_is_not_started() {
 async fn the_longest_alive_message_reaches_all_members() {
     let cluster = Cluster::in_memory(1);
     let start = |name: &str| cluster.start(Builder::new(with_layers(name, 255, 886)));
-    let (a, b) = (start("a").await, start(&"c".repeat(100)).await);
+    let a = start("a").await;
+    let b = start(&"c".repeat(100)).await;
     b.join([a.addr().to_string()]).await.unwrap();
     b.update_meta(vec![7; 886]).await.unwrap();
     let seen = |state, meta| {
