@@ -20,6 +20,13 @@ pub(super) struct Successors {
     names: Vec<NodeId>,
 }
 
+/// The receivers of a round of broadcasts, as positions in the member table.
+pub(crate) struct Receivers {
+    pub(crate) now: Vec<usize>,
+    /// The members that get the late copy. They may also be among the others.
+    pub(crate) late: Vec<usize>,
+}
+
 impl Selector<'_> {
     /// Chooses up to `count` members for gossip that `wanted` accepts. Successive calls reach different members.
     pub(crate) fn gossip(&mut self, count: usize, wanted: impl Fn(&Record) -> bool) -> Vec<usize> {
@@ -41,7 +48,9 @@ impl Selector<'_> {
     }
 
     /// Chooses the receivers of a round of broadcasts that members forward.
-    pub(crate) fn broadcast(&mut self) -> Vec<usize> {
+    ///
+    /// The first `successors_at_once` successors get the round at once, and the last one gets its late copy.
+    pub(crate) fn broadcast(&mut self, successors_at_once: usize) -> Receivers {
         let Self { id, zone, config, .. } = *self;
         let reads =
             |record: &Record| config.wire_format == WireFormat::Native || record.reads_native();
@@ -49,10 +58,15 @@ impl Selector<'_> {
             true => self.successors(),
             false => self.next_partners(SUCCESSORS),
         };
-        let mut chosen = self.positions(&successors);
-        chosen.retain(|at| reads(self.members.at(*at)));
+        let mut successors = self.positions(&successors);
+        successors.retain(|at| reads(self.members.at(*at)));
+        let mut late = Vec::from_iter(successors.last().copied());
+        let mut chosen = successors;
+        chosen.truncate(successors_at_once);
+
+        let names: Vec<NodeId> = chosen.iter().map(|at| self.members.at(*at).id.clone()).collect();
         let is_other = |record: &Record| {
-            let is_new = record.id != *id && !successors.contains(&record.id);
+            let is_new = record.id != *id && !names.contains(&record.id);
             record.state().is_live() && is_new && reads(record) && is_in(zone, record)
         };
         // Until a join burst has settled, the partners form no ring. Then each open connection gets the broadcast.
@@ -61,12 +75,16 @@ impl Selector<'_> {
             true => self.gossip_partners(fanout, is_other),
             false => self.members.random(config.gossip_nodes, self.rng, is_other),
         });
+
+        // The links between zones get both copies, since a cut often separates a whole zone.
         for position in self.successors_in_any_zone(SUCCESSORS) {
-            if reads(self.members.at(position)) && !chosen.contains(&position) {
-                chosen.push(position);
+            for receivers in [&mut chosen, &mut late] {
+                if reads(self.members.at(position)) && !receivers.contains(&position) {
+                    receivers.push(position);
+                }
             }
         }
-        chosen
+        Receivers { now: chosen, late }
     }
 
     /// Returns the next two live members in the order of names, or on the first ring of a mesh. The partners lag behind

@@ -266,9 +266,9 @@ fn broadcasts_go_to_a_new_member_before_it_becomes_a_partner() {
     for i in 0..N {
         let mut machine = member_of(i, N, now);
         partners_of(&mut machine, now);
-        machine.select(now + secs(60)).broadcast();
+        machine.select(now + secs(60)).broadcast(2);
         machine.alive(&Alive::of(&joiner, 1), &[], joined_at);
-        let chosen = machine.select(joined_at).broadcast();
+        let chosen = machine.select(joined_at).broadcast(2).now;
         let is_chosen = chosen.iter().any(|at| machine.members.at(*at).id == id(N));
         if machine.select(joined_at + secs(3)).next_partners(2).contains(&id(N)) {
             assert!(is_chosen, "n{i} omits its new successor");
@@ -301,7 +301,7 @@ fn in_a_join_burst_a_broadcast_uses_all_open_connections() {
     let mut machine = member_of(0, 100, now);
     (1..=8).for_each(|i| machine.topology.note_contact(&id(i), now));
     let mut receivers = |now| -> BTreeSet<NodeId> {
-        let chosen = machine.select(now).broadcast();
+        let chosen = machine.select(now).broadcast(2).now;
         chosen.into_iter().map(|at| machine.members.at(at).id.clone()).collect()
     };
     let in_burst = receivers(now);
