@@ -13,7 +13,7 @@ pub(super) struct Silence {
     pub(super) is_trusted: bool,
     /// The health score, or 0 if contact checks have shown that this node is not the cause.
     pub(super) health_score: u32,
-    /// Whether the contact check of this probe was answered.
+    /// Whether the contact check of this probe was answered. Where only streams pass, an exchange replaces it.
     pub(super) has_contact: bool,
     /// Whether this node is not [steady](crate::Member::is_steady), and a packet has answered it during the probe.
     pub(super) has_bad_link: bool,

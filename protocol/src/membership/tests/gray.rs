@@ -133,6 +133,23 @@ fn members_and_maps_arrive_without_packets() {
     }
 }
 
+/// No confirmation arrives, so the suspicion takes 24 s among up to ten members, and 31 s among 20.
+#[test]
+fn without_packets_a_lost_host_is_dead_soon_after_one_suspicion() {
+    let cases = [(3, 1, 30), (6, 1, 30), (6, 2, 30), (6, 3, 30), (10, 1, 30), (20, 1, 37)];
+    for (members, seed, limit) in cases {
+        let mut net = running(members, seed);
+        net.lose(|_, _, kind| kind != Kind::Stream);
+        net.run(secs(40));
+        net.crash(0);
+        let is_removed =
+            |net: &Net| (1..members).all(|i| net.state(i, 0).is_none_or(NodeState::is_gone));
+        let took = net.until(secs(300), is_removed).unwrap();
+        assert!(took <= secs(limit), "{members} members, seed {seed}: {took:?}");
+        assert_eq!(deaths(&net), members - 1);
+    }
+}
+
 #[test]
 fn a_reported_death_spares_a_member_that_only_streams_reach() {
     let mut net = running(6, 1);

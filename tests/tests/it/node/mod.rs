@@ -4,3 +4,4 @@ mod explain;
 pub(crate) mod metrics;
 mod repeat;
 mod settings;
+mod views;
