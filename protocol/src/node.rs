@@ -327,7 +327,7 @@ impl fmt::Display for NodeState {
 ///
 /// For received data, `name` is the name that the transport has verified with a certificate. For data to send, it is
 /// the member that the data is for, so that the transport can choose a server name.
-#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Peer {
     /// The peer's address.
     pub addr: SocketAddr,

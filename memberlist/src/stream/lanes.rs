@@ -6,7 +6,7 @@
 //! After its receipt, a stream waits for the next message. Each stream carries one message at a time, on a connection of its
 //! own. So a large message delays neither other messages nor probes.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
@@ -59,7 +59,8 @@ struct PeerLanes<S> {
 }
 
 struct State<S> {
-    peers: HashMap<Peer, PeerLanes<S>>,
+    /// The order decides when the streams close, so it must be the same in each run of a test.
+    peers: BTreeMap<Peer, PeerLanes<S>>,
     kept: usize,
     /// The task that runs while there are peers.
     sweeper: JoinSet<()>,
@@ -70,7 +71,7 @@ pub(crate) struct Lanes<S>(Arc<Mutex<State<S>>>);
 
 impl<S: ReadWrite + 'static> Lanes<S> {
     pub(crate) fn new() -> Self {
-        let state = State { peers: HashMap::new(), kept: 0, sweeper: JoinSet::new() };
+        let state = State { peers: BTreeMap::new(), kept: 0, sweeper: JoinSet::new() };
         Self(Arc::new(Mutex::new(state)))
     }
 
@@ -142,7 +143,7 @@ impl<S: ReadWrite + 'static> Lanes<S> {
 
     /// Closes all unused streams.
     pub(crate) fn clear(&self) {
-        *lock(&self.0) = State { peers: HashMap::new(), kept: 0, sweeper: JoinSet::new() };
+        *lock(&self.0) = State { peers: BTreeMap::new(), kept: 0, sweeper: JoinSet::new() };
     }
 }
 

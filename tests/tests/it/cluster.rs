@@ -229,6 +229,7 @@ macro_rules! every_scenario {
                 nodes_with_another_key_or_none_cannot_join_and_report_the_reason,
                 rejected_packets_are_counted_by_reason,
                 a_running_cluster_changes_to_encryption,
+                requests_share_a_stream_while_keys_are_introduced,
                 plaintext_requests_about_keys_are_rejected,
             ],
         });

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use memberlist::protocol::DropReason;
@@ -13,6 +13,7 @@ use memberlist::{
 };
 use memberlist_tests::cluster::{join_all, until_state};
 use memberlist_tests::keys::{encrypted, fingerprint, held, key, keyring, keys};
+use memberlist_tests::transport::Hooks;
 use memberlist_tests::wait::{MAX_WAIT, until_async};
 use memberlist_tests::{Cluster, EventLog, Setup, TestNode, agree, quick, until};
 
@@ -249,6 +250,50 @@ pub(crate) async fn a_running_cluster_changes_to_encryption(setup: Setup) {
     for log in &logs {
         assert_eq!(log.gone(), [] as [&str; 0]);
     }
+}
+
+/// Counts the streams that a node accepts.
+#[derive(Default)]
+struct AcceptedStreams(AtomicUsize);
+
+impl Hooks for AcceptedStreams {
+    fn stream_guard(&self) -> Option<Box<dyn Send>> {
+        self.0.fetch_add(1, Ordering::Relaxed);
+        None
+    }
+}
+
+/// The sender has keys and does not use them yet. The receiver already encrypts its answers.
+pub(crate) async fn requests_share_a_stream_while_keys_are_introduced(setup: Setup) {
+    const REQUESTS: usize = 100;
+    let introducing = |name: &str, encrypts: bool| {
+        let mut config = encrypted(name, &[1]);
+        let encryption = config.encryption.as_mut().unwrap();
+        encryption.encrypt_outgoing = encrypts;
+        encryption.verify_incoming = false;
+        // The pings of late probes would open further streams.
+        config.protocol.probe_interval = Duration::ZERO;
+        Builder::new(config)
+    };
+    let cluster = Cluster::new(setup);
+    let accepted = Arc::new(AcceptedStreams::default());
+    let (builder, mut requests) = introducing("receiver", true).requests();
+    let receiver = cluster.start_with_hooks(builder, accepted.clone()).await;
+    let sender = cluster.start(introducing("sender", false)).await;
+    sender.join(receiver.addr()).await.unwrap();
+    tokio::spawn(async move {
+        while let Some(request) = requests.next().await {
+            request.respond("done");
+        }
+    });
+
+    for _ in 0..REQUESTS {
+        sender.request("receiver", "hello", MAX_WAIT).await.unwrap();
+    }
+
+    // The join, crash detection and state exchanges also have streams.
+    let streams = accepted.0.load(Ordering::Relaxed);
+    assert!(streams < REQUESTS / 10, "{streams} streams");
 }
 
 pub(crate) async fn key_changes_that_would_cut_off_members_are_rejected(setup: Setup) {

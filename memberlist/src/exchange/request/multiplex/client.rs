@@ -235,8 +235,8 @@ impl ClientStream {
         context: &StreamContext,
         spare: Option<Spare>,
     ) -> Result<(), ChannelError> {
+        lock(&self.state).phase = Phase::Open(channel.sealed_with());
         let (reader, writer) = channel.split();
-        lock(&self.state).phase = Phase::Open(reader.opened_with());
         tokio::select! {
             biased;
             error = write_batches(writer, context.timeout, &self.has_output, || self.next_batch()) => Err(error),
