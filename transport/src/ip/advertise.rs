@@ -19,8 +19,9 @@ use super::interfaces::{Interface, interfaces};
 /// 2. Private addresses (RFC 1918 and fc00::/7) come first, then public ones. Addresses of bridges for containers and
 ///    virtual machines, and of interfaces without a carrier, come next, then loopback. Link-local ones are never
 ///    used.
-/// 3. The address that the default route uses is preferred.
-/// 4. The first address in the system's order is used.
+/// 3. On Linux, a stable IPv6 address is preferred to a temporary one.
+/// 4. The address that the default route uses is preferred.
+/// 5. The first address in the system's order is used.
 ///
 /// [`AdvertisedAddr`](super::AdvertisedAddr) chooses again when the machine's addresses change.
 ///
@@ -53,6 +54,7 @@ pub(super) struct Choice {
     pub(super) reach: Reach,
     /// Whether the default route uses this address.
     pub(super) is_default_route: bool,
+    is_temporary: bool,
 }
 
 /// Writes the reason, for the log.
@@ -92,11 +94,17 @@ pub(super) fn choose_now(bound: Local, past: Past) -> io::Result<Choice> {
 /// Returns the best of `interfaces` for a wildcard. `routes` are the source addresses of the default routes, if
 /// known.
 fn choose(bound: Local, interfaces: &[Interface], routes: &[Option<IpAddr>], past: Past) -> Choice {
+    let sources = || interfaces.iter().filter(|interface| routes.contains(&Some(interface.ip)));
     let candidate = |interface: &Interface| {
-        let is_default_route = routes.contains(&Some(interface.ip));
+        // A route prefers a temporary address. That address then stands for the stable ones of its interface.
+        let is_default_route = sources().any(|source| match source.is_temporary {
+            true => source.name == interface.name && interface.ip.is_ipv6(),
+            false => source.ip == interface.ip,
+        });
         let reach = reach(interface, is_default_route)?;
         let name = Some(interface.name.clone());
-        Some(Choice { ip: interface.ip, interface: name, reach, is_default_route })
+        let is_temporary = interface.is_temporary;
+        Some(Choice { ip: interface.ip, interface: name, reach, is_default_route, is_temporary })
     };
     let rank = |choice: &Choice| {
         let is_current = past.current == Some(choice.ip);
@@ -110,7 +118,8 @@ fn choose(bound: Local, interfaces: &[Interface], routes: &[Option<IpAddr>], pas
             _ => 2,
         };
         let returns = is_former && past.is_reached.is_none();
-        (proof, choice.reach, !returns, !is_current, choice.ip.is_ipv6(), !choice.is_default_route)
+        let kind = (choice.reach, choice.is_temporary);
+        (proof, kind, !returns, !is_current, choice.ip.is_ipv6(), !choice.is_default_route)
     };
     interfaces
         .iter()
@@ -123,6 +132,7 @@ fn choose(bound: Local, interfaces: &[Interface], routes: &[Option<IpAddr>], pas
             interface: None,
             reach: Reach::Loopback,
             is_default_route: false,
+            is_temporary: false,
         })
 }
 
@@ -193,14 +203,15 @@ mod tests {
         Local { dual_stack: true, ..bound("[::]:7946") }
     }
 
-    /// Parses an address of an ordinary interface. The prefixes `docker0|` and `down|` set another kind.
+    /// Parses an address of an ordinary interface. The prefixes `docker0|`, `down|` and `temporary|` set another kind.
     fn interface(written: &str) -> Interface {
         let (kind, ip) = written.split_once('|').unwrap_or(("eth0", written));
         Interface {
-            name: kind.to_owned(),
+            name: kind.replace("temporary", "eth0"),
             ip: ip.parse().unwrap(),
             is_running: kind != "down",
             is_virtual: kind == "docker0",
+            is_temporary: kind == "temporary",
         }
     }
 
@@ -243,6 +254,13 @@ mod tests {
         assert_eq!(chosen(v4, &all[..3], &[]), "198.51.100.7");
         assert_eq!(chosen(v4, &all[..2], &[]), "127.0.0.1");
         assert_eq!(chosen(v4, &[], &[]), "127.0.0.1");
+    }
+
+    #[test]
+    fn a_stable_address_precedes_the_temporary_one_that_the_route_uses() {
+        let all = ["eth1|2001:db8:9::1", "temporary|2001:db8::aa", "2001:db8::1"];
+        assert_eq!(chosen(dual(), &all, &["2001:db8::aa"]), "2001:db8::1");
+        assert_eq!(chosen(dual(), &all[1..2], &["2001:db8::aa"]), "2001:db8::aa");
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! The addresses of this machine, and the kind of their interfaces.
 
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 
 use if_addrs::{IfOperStatus, get_if_addrs};
 
@@ -37,6 +37,8 @@ pub(super) struct Interface {
     pub(super) is_running: bool,
     /// Whether the interface belongs to containers or virtual machines on this machine.
     pub(super) is_virtual: bool,
+    /// Whether this is a temporary IPv6 address (RFC 8981), which the system replaces after some time.
+    pub(super) is_temporary: bool,
 }
 
 /// Lists the addresses of all interfaces, in the order of the system.
@@ -44,13 +46,30 @@ pub(super) struct Interface {
 /// # Errors
 /// Fails if the system does not list its interfaces.
 pub(super) fn interfaces() -> io::Result<Vec<Interface>> {
+    // Only Linux has this file. Without it, all addresses count as stable.
+    let ipv6_table = std::fs::read_to_string("/proc/thread-self/net/if_inet6").unwrap_or_default();
+    let temporary = temporary_addresses(&ipv6_table);
+
     let interfaces = get_if_addrs()?.into_iter().map(|interface| {
         let ip = interface.ip();
         let is_running = interface.oper_status == IfOperStatus::Up;
         let is_virtual = is_virtual_name(&interface.name) || is_virtual_bridge(&interface.name);
-        Interface { name: interface.name, ip, is_running, is_virtual }
+        let is_temporary = temporary.contains(&ip);
+        Interface { name: interface.name, ip, is_running, is_virtual, is_temporary }
     });
     Ok(interfaces.collect())
+}
+
+/// Returns the temporary addresses in Linux's table, whose first column has the address and whose fifth has the flags.
+fn temporary_addresses(table: &str) -> Vec<IpAddr> {
+    const IFA_F_TEMPORARY: u32 = 1;
+    let temporary = |line: &str| {
+        let mut columns = line.split_whitespace();
+        let address = u128::from_str_radix(columns.next()?, 16).ok()?;
+        let flags = u32::from_str_radix(columns.nth(3)?, 16).ok()?;
+        (flags & IFA_F_TEMPORARY != 0).then_some(Ipv6Addr::from_bits(address).into())
+    };
+    table.lines().filter_map(temporary).collect()
 }
 
 fn is_virtual_name(name: &str) -> bool {
@@ -97,6 +116,16 @@ mod tests {
         {
             assert!(!is_virtual_name(name), "{name}");
         }
+    }
+
+    #[test]
+    fn linux_marks_temporary_addresses_also_when_they_are_deprecated() {
+        let table = "20010db8000700000000000000000001 02 40 00 82     eth0\n\
+                     20010db80007000000000000000000aa 02 40 00 01     eth0\n\
+                     20010db80007000000000000000000bb 02 40 00 21     eth0\n\
+                     no address\n";
+        let expected = ["2001:db8:7::aa", "2001:db8:7::bb"].map(|ip| ip.parse::<IpAddr>().unwrap());
+        assert_eq!(temporary_addresses(table), expected);
     }
 
     #[test]
