@@ -4,7 +4,7 @@
 
 use std::net::SocketAddr;
 
-use crate::hello;
+use crate::hello::{self, Hello, MAX_LINKS};
 use crate::key_proof::{Binding, Secret};
 
 const BINDING: Binding = Binding([7; 32]);
@@ -16,10 +16,14 @@ const OTHER_SECRET: Secret = [3; 32];
 pub fn check_greeting(bytes: &[u8]) -> bool {
     let addr = hello::decode(bytes);
     assert!(addr.is_none_or(|addr| bytes.starts_with(&hello::encode(addr))));
+    if let Some(hello) = Hello::decode(bytes) {
+        assert!(hello.links.len() <= MAX_LINKS);
+        assert_eq!(Hello::decode(&hello.encode()), Some(hello));
+    }
     let offer = BINDING.check_offer(bytes, &SECRETS);
-    if let Some((offered, secret)) = offer {
-        let tag = &BINDING.offer(offered, &[secret])[hello::BYTES + 1..];
-        assert_eq!(Some(offered), addr);
+    if let Some((offered, secret)) = &offer {
+        let tag = &BINDING.offer(offered.addr, &[*secret])[hello::BYTES + 1..];
+        assert_eq!(Some(offered.addr), addr);
         assert!(bytes.windows(tag.len()).any(|window| window == tag));
     }
     // No sample has a tag for another connection.
@@ -73,7 +77,9 @@ mod tests {
     fn an_offer_has_room_for_a_full_keyring() {
         let secrets: Vec<Secret> = (0..64).map(|number| [number; 32]).collect();
         let offer = BINDING.offer(ADDR, &secrets);
-        assert!(offer.len() < MAX_PROOF_BYTES as usize);
-        assert_eq!(BINDING.check_offer(&offer, &secrets[63..]), Some((ADDR, secrets[63])));
+        // The links of a hello need less than 256 bytes.
+        assert!(offer.len() + 256 < MAX_PROOF_BYTES as usize);
+        let hello = Hello { addr: ADDR, links: Vec::new() };
+        assert_eq!(BINDING.check_offer(&offer, &secrets[63..]), Some((hello, secrets[63])));
     }
 }

@@ -1,14 +1,92 @@
 //! Peers that send from another address than they advertise, and extreme timeouts.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use memberlist_transport::Transport;
+use memberlist_transport_quic::{QuicConfig, QuicTransport, TlsConfig};
 use tokio::io::AsyncWriteExt;
 
 use crate::common::relay::Relay;
 use crate::common::{
-    TIMEOUT, bind, bind_hidden, bind_with, ca, exchange, exchange_at, to, until, within,
+    Keys, TIMEOUT, bind, bind_hidden, bind_with, ca, exchange, exchange_at, to, until, within,
 };
+
+/// Binds a transport that advertises another address than its own. Without `tls`, it proves a key.
+fn bind_advertising(advertised: std::net::SocketAddr, tls: Option<TlsConfig>) -> QuicTransport {
+    let any_port = "127.0.0.1:0".parse().unwrap();
+    let mut config = match tls {
+        Some(tls) => QuicConfig::new(any_port, tls),
+        None => QuicConfig::without_certificates(any_port).unwrap(),
+    };
+    config.advertise_addr = Some(advertised);
+    // On a busy machine, a shorter time would let a claim take the address of a slow peer.
+    config.unanswered_timeout = TIMEOUT * 2;
+
+    let transport = QuicTransport::bind(config).unwrap();
+    transport.set_cluster_keys(Arc::new(Keys { numbers: vec![1].into(), ..Keys::default() }));
+    transport
+}
+
+/// Exchanges packets until both peers report each other's advertised address as the source, and share one connection.
+async fn until_linked(a: &QuicTransport, b: &QuicTransport) {
+    let exchanging = async {
+        loop {
+            let from_a = exchange(a, b, b"ping").await.addr;
+            let from_b = exchange(b, a, b"ack").await.addr;
+            let has_one_connection = [a, b].iter().all(|it| it.connections().len() == 1);
+            if has_one_connection && [from_a, from_b] == [a.advertise_addr(), b.advertise_addr()] {
+                return;
+            }
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    within("the advertised addresses are the sources", exchanging).await;
+}
+
+#[tokio::test]
+async fn two_mapped_peers_receive_from_each_others_advertised_address() {
+    for tls in [None, Some(ca().tls("node").unwrap())] {
+        let (a, _to_a) = Relay::mapping(|addr| bind_advertising(addr, tls.clone())).await;
+        let (b, _to_b) = Relay::mapping(|addr| bind_advertising(addr, tls.clone())).await;
+
+        exchange(&a, &b, b"first ping").await;
+        assert_eq!(exchange(&b, &a, b"first ack").await.addr, b.advertise_addr());
+        until_linked(&a, &b).await;
+    }
+}
+
+#[tokio::test]
+async fn two_mapped_peers_may_dial_each_other_at_the_same_time() {
+    for tls in [None, Some(ca().tls("node").unwrap())] {
+        let (a, _to_a) = Relay::mapping(|addr| bind_advertising(addr, tls.clone())).await;
+        let (b, _to_b) = Relay::mapping(|addr| bind_advertising(addr, tls.clone())).await;
+
+        tokio::join!(exchange(&a, &b, b"hello"), exchange(&b, &a, b"hello"));
+        until_linked(&a, &b).await;
+    }
+}
+
+/// All three share one key or one certificate.
+#[tokio::test]
+async fn no_peer_takes_the_address_of_a_mapped_peer_that_answers() {
+    for tls in [None, Some(ca().tls("node").unwrap())] {
+        let node = bind_advertising("127.0.0.1:0".parse().unwrap(), tls.clone());
+        let (owner, _to_owner) = Relay::mapping(|addr| bind_advertising(addr, tls.clone())).await;
+        let claimant = bind_advertising(owner.advertise_addr(), tls.clone());
+        exchange(&node, &owner, b"hello").await;
+
+        // The dial after the reload names the claimant's first connection.
+        for reloaded in [None, tls.clone()] {
+            if let Some(tls) = reloaded {
+                claimant.reload(tls).unwrap();
+                claimant.open_stream(&to(&node), TIMEOUT).await.unwrap();
+            }
+            assert_eq!(exchange(&claimant, &node, b"claim").await.addr, claimant.local_addr());
+            exchange(&node, &owner, b"for the owner").await;
+        }
+    }
+}
 
 #[tokio::test]
 async fn a_silent_advertised_address_is_replaced_by_the_peers_connection() {

@@ -7,4 +7,5 @@ mod packet_limits;
 mod proxies;
 mod quic;
 mod quic_keys;
+mod quic_links;
 mod wrapper;

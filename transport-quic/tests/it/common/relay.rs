@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use memberlist_transport_quic::QuicTransport;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::net::UdpSocket;
@@ -54,7 +55,21 @@ fn pass(path: &Path, socket: &Arc<UdpSocket>, datagram: Vec<u8>, to: SocketAddr)
 
 impl Relay {
     pub(crate) async fn to(server: SocketAddr) -> Self {
-        let (front, first) = (socket().await, socket().await);
+        Self::between(socket().await, server).await
+    }
+
+    /// Binds a transport that advertises the address of a relay, as behind a port mapping. Its own dials bypass the relay.
+    pub(crate) async fn mapping(
+        bind: impl FnOnce(SocketAddr) -> QuicTransport,
+    ) -> (QuicTransport, Self) {
+        let front = socket().await;
+        let transport = bind(front.local_addr().unwrap());
+        let relay = Self::between(front, transport.local_addr()).await;
+        (transport, relay)
+    }
+
+    async fn between(front: Arc<UdpSocket>, server: SocketAddr) -> Self {
+        let first = socket().await;
         let addr = front.local_addr().unwrap();
         let path = Arc::new(Path::default());
         let (client, known) = watch::channel(None::<SocketAddr>);

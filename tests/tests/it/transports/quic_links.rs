@@ -1,0 +1,148 @@
+//! QUIC on links with outages and long round trips, in virtual time.
+
+use std::time::Duration;
+
+use memberlist::memory::LinkConfig;
+use memberlist::quic::{QuicConfig, QuicTransport};
+use memberlist::transport::{Destination, OpenError};
+use memberlist::{Builder, Config, Event, Transport};
+use memberlist_tests::cluster::addr;
+use memberlist_tests::transport::Inner;
+use memberlist_tests::{Cluster, Setup, TestNode};
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+fn cluster() -> Cluster {
+    let cluster = Cluster::at(Setup::QuicWithKeys, addr(0).ip());
+    set_round_trip(&cluster, Duration::from_millis(20));
+    cluster
+}
+
+fn set_round_trip(cluster: &Cluster, round_trip: Duration) {
+    let link = LinkConfig { delay: round_trip / 2, ..LinkConfig::default() };
+    cluster.network().set_default_link(link);
+}
+
+/// Starts a node with WAN settings that accepts all messages and answers all requests.
+async fn start(cluster: &Cluster, number: usize) -> TestNode {
+    let host = cluster.network().bind(addr(number)).unwrap();
+    let process = host.memory_process().unwrap();
+    let transport = QuicTransport::bind(QuicConfig::in_memory(host, process).unwrap()).unwrap();
+
+    let (builder, mut requests) = Builder::new(Config::wan(format!("n{number}"))).requests();
+    let (builder, mut messages) = builder.messages();
+    tokio::spawn(async move {
+        while let Some(request) = requests.next().await {
+            request.respond("done");
+        }
+    });
+    tokio::spawn(async move { while messages.next().await.is_some() {} });
+    cluster.start_over(Inner::Quic(transport), builder).await
+}
+
+async fn start_joined(cluster: &Cluster, members: usize) -> Vec<TestNode> {
+    let mut nodes = Vec::new();
+    for number in 0..members {
+        let node = start(cluster, number).await;
+        if number > 0 {
+            node.join(addr(0)).await.unwrap();
+        }
+        nodes.push(node);
+    }
+    sleep(5 * SECOND).await;
+    nodes
+}
+
+/// Cuts the link between the first two nodes after `begins_in`.
+fn cut_later(cluster: &Cluster, begins_in: Duration, lasts: Duration) {
+    let network = cluster.network().clone();
+    tokio::spawn(async move {
+        sleep(begins_in).await;
+        network.partition(&[addr(0)], &[addr(1)]);
+        sleep(lasts).await;
+        network.heal();
+    });
+}
+
+#[tokio::test(start_paused = true)]
+async fn requests_in_both_directions_survive_a_short_outage() {
+    let mut rng = StdRng::seed_from_u64(1);
+    for seconds in [5, 8, 10] {
+        let cluster = cluster();
+        let nodes = start_joined(&cluster, 2).await;
+        cut_later(&cluster, 2 * SECOND, seconds * SECOND);
+
+        let mut calls = JoinSet::new();
+        for _ in 0..(seconds + 6) * 20 {
+            for (node, to) in [(nodes[0].clone(), "n1"), (nodes[1].clone(), "n0")] {
+                // Random bytes cannot be compressed, so they fill the congestion window.
+                let mut payload = vec![0; 1000];
+                rng.fill_bytes(&mut payload);
+                calls.spawn(async move { node.request(to, payload, 30 * SECOND).await });
+            }
+            sleep(SECOND / 20).await;
+        }
+
+        let errors: Vec<_> = calls.join_all().await.into_iter().filter_map(Result::err).collect();
+        assert!(errors.is_empty(), "{seconds} s: {} errors, such as {}", errors.len(), errors[0]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn messages_wait_for_the_end_of_an_outage() {
+    let cluster = cluster();
+    let nodes = start_joined(&cluster, 2).await;
+    cut_later(&cluster, Duration::ZERO, 12 * SECOND);
+
+    let mut calls = JoinSet::new();
+    for _ in 0..10 {
+        sleep(SECOND / 2).await;
+        let node = nodes[0].clone();
+        calls.spawn(async move { node.send_reliable("n1", "hello").await });
+    }
+
+    for result in calls.join_all().await {
+        result.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_first_stream_waits_for_a_member_but_not_for_a_seed() {
+    let cluster = cluster();
+    let node = start(&cluster, 0).await;
+    let _peer = start(&cluster, 1).await;
+    cut_later(&cluster, Duration::ZERO, 12 * SECOND);
+    sleep(SECOND).await;
+
+    let seed = Destination::from(addr(1));
+    let opened = node.transport().open_stream(&seed, 30 * SECOND).await;
+    assert!(matches!(opened, Err(OpenError::Timeout { timeout, .. }) if timeout == 5 * SECOND));
+
+    let member = Destination { name: Some("n1".into()), ..seed };
+    node.transport().open_stream(&member, 30 * SECOND).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn members_stay_and_join_with_round_trips_of_up_to_three_seconds() {
+    for millis in [2000, 3000] {
+        let cluster = cluster();
+        let nodes = start_joined(&cluster, 3).await;
+        let mut events = nodes[0].subscribe();
+
+        set_round_trip(&cluster, Duration::from_millis(millis));
+        sleep(70 * SECOND).await;
+        let joiner = start(&cluster, 3).await;
+        joiner.join(addr(0)).await.unwrap();
+        sleep(60 * SECOND).await;
+
+        joiner.request("n2", "hello", 30 * SECOND).await.unwrap();
+        assert!(nodes.iter().all(|node| node.member_count() == 4), "{millis} ms");
+        while let Ok(Some(event)) = timeout(Duration::ZERO, events.next()).await {
+            assert!(!matches!(event, Event::Left(_)), "{millis} ms: {event:?}");
+        }
+    }
+}
