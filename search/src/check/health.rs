@@ -10,6 +10,8 @@ use crate::scenario::Slots;
 
 /// How long a fault can affect the health of a node. The mark of a node that is not steady lasts five minutes.
 pub(crate) const FAULT_EFFECT_TIME: Duration = Duration::from_secs(330);
+/// How long a refutation counts towards that mark.
+const REFUTATIONS_COUNT_FOR: Duration = Duration::from_secs(600);
 /// The number of probe intervals for which the failures of other members may degrade a node.
 const DEGRADED_INTERVALS: u32 = 40;
 
@@ -50,8 +52,12 @@ pub(super) fn check(sample: &Sample<'_>) {
 /// Returns whether no recent fault has affected the node, and most of its members have none either.
 fn is_faultless(sample: &Sample<'_>, view: &View) -> bool {
     let period = sample.period(sample.now, FAULT_EFFECT_TIME);
-    let steps = sample.world.scenario.during(&period);
-    let victims: Slots = steps.flat_map(|step| step.action.victims().iter()).collect();
+    let scenario = &sample.world.scenario;
+    // After earlier faults of a node, a single refutation can mark it. Any recent fault can cause that refutation.
+    let victims = match scenario.has_faults(&period) {
+        true => scenario.victims(&sample.period(*period.start(), REFUTATIONS_COUNT_FOR)),
+        false => Slots::NONE,
+    };
     let is_good = |it: &&View| view.lists(it) && !it.has_twin && !victims.contains(it.process.slot);
     let good_members = sample.views.iter().filter(is_good).count();
     // Each restart can cause a refutation, and so can a second process with the name.

@@ -6,6 +6,7 @@
 //!
 //! A new promise needs a variant of [`Promise`], a check, and a [plant](crate::run::Plant) that breaks it.
 
+mod broadcasts;
 pub(crate) mod calls;
 pub(crate) mod cost;
 pub(crate) mod health;
@@ -52,6 +53,7 @@ pub(crate) enum Promise {
     CallEndsInTime,
     CallEndsAtDeath,
     CallSucceeds,
+    BroadcastArrives,
     NoLockout,
     RemovedKeyStaysAway,
     KeyCommandEnds,
@@ -82,6 +84,7 @@ pub(crate) struct Checks {
     pub(crate) members: members::Removals,
     state: state::Lags,
     pub(crate) calls: calls::Ledger,
+    pub(crate) broadcasts: broadcasts::Ledger,
     pub(crate) keys: keys::Commands,
 }
 
@@ -94,6 +97,7 @@ impl Checks {
             members: members::Removals::default(),
             state: state::Lags::default(),
             calls: calls::Ledger::default(),
+            broadcasts: broadcasts::Ledger::default(),
             keys: keys::Commands::default(),
         }
     }
@@ -144,6 +148,7 @@ pub(crate) async fn watch(world: Rc<World>) {
         members::check(&sample);
         state::check(&sample);
         calls::check(&sample);
+        broadcasts::check(&sample);
         keys::check(&sample);
         health::check(&sample);
         sample.finish();

@@ -10,7 +10,7 @@ use tokio::task::spawn_local;
 use tokio::time::sleep;
 
 use super::process::{Node, Process};
-use super::{Plant, World, calls};
+use super::{Plant, World, broadcasts, calls};
 use crate::check::state;
 
 const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
@@ -89,7 +89,9 @@ async fn wait_while_stalled(world: &World, process: &Process) {
 
 async fn read_messages(world: Rc<World>, process: Rc<Process>, mut messages: Messages) {
     while let Some(message) = messages.next().await {
-        calls::receive(&world, &process, &message.payload);
+        if !broadcasts::receive(&world, &process, &message.payload) {
+            calls::receive(&world, &process, &message.payload);
+        }
         wait_while_stalled(&world, &process).await;
     }
 }

@@ -75,12 +75,7 @@ async fn call(world: &World, from: &Rc<Process>, to: &Rc<Process>, kind: CallKin
 pub(super) fn receive(world: &World, process: &Process, payload: &Bytes) -> usize {
     let head = payload.first_chunk().expect("each payload begins with a number");
     let number = u64::from_le_bytes(*head) as usize;
-    let times = match world.plant {
-        Some(Plant::LostDelivery) => 0,
-        Some(Plant::DoubleDelivery) => 2,
-        _ => 1,
-    };
-    for _ in 0..times {
+    for _ in 0..world.recorded_deliveries() {
         world.checks.calls.deliver(world, number, process);
     }
     number

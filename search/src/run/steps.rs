@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 
-use super::{World, application, calls, keys};
+use super::{World, application, broadcasts, calls, keys};
 use crate::scenario::{Action, Effect, Ending, LinkFault, Restart, Settings, Step};
 
 pub(super) async fn perform(world: Rc<World>, step: Step) {
@@ -38,6 +38,14 @@ pub(super) async fn perform(world: Rc<World>, step: Step) {
                     world.sleep_until(time).await;
                 }
                 calls::start_round(&world, calls);
+            }
+        }
+        Action::Broadcast { slots, bytes, times } => {
+            for time in evenly(&step, times) {
+                world.sleep_until(time).await;
+                for process in slots.iter().filter_map(|slot| world.in_slot(slot)) {
+                    process.spawn(broadcasts::send(Rc::clone(&world), Rc::clone(&process), bytes));
+                }
             }
         }
         Action::Keys { slot, command, key, is_forced } => {

@@ -20,6 +20,7 @@ const LATEST_START: Duration = Duration::from_secs(180);
 const MAX_WRITES: usize = 75_000;
 const MAX_WRITTEN_BYTES: usize = 50 << 20;
 const MAX_CALLS: usize = 1_200;
+const MAX_BROADCAST_DELIVERIES: usize = 5_000;
 const MAX_CALL_BYTES: usize = 16 << 20;
 /// Five calls of this size exceed the memory limit of a node's streams.
 const HUGE_BYTES: usize = 16 << 20;
@@ -41,6 +42,9 @@ enum Class {
     Write,
     Messages,
     Requests,
+    Broadcasts,
+    /// Calls or broadcasts, and a cut in their middle that they must survive.
+    BusyCut,
     Keys,
 }
 
@@ -53,9 +57,9 @@ const CHURN: [Class; 6] = {
     use Class::*;
     [Stop, Restart, Restart, Restart, Join, Twin]
 };
-const WORK: [Class; 8] = {
+const WORK: [Class; 11] = {
     use Class::*;
-    [Write, Write, Messages, Requests, Requests, Stall, Keys, Keys]
+    [Write, Write, Messages, Requests, Requests, Broadcasts, BusyCut, BusyCut, Stall, Keys, Keys]
 };
 
 pub(super) fn pick<T: Clone, const N: usize>(rng: &mut StdRng, choices: [T; N]) -> T {
@@ -145,6 +149,8 @@ impl Draw<'_> {
             }
             Class::Write => self.write(&mut lasts),
             Class::Messages | Class::Requests => Action::Calls(self.calls(class, &mut lasts)),
+            Class::Broadcasts => self.broadcasts(&mut lasts),
+            Class::BusyCut => return self.add_busy_cut(at),
             Class::Keys => self.keys(),
         };
         let is_instant = matches!(
@@ -153,6 +159,46 @@ impl Draw<'_> {
         );
         let lasts = if is_instant { Duration::ZERO } else { lasts };
         self.steps.push(Step { number: 0, at, lasts, action });
+    }
+
+    fn add_busy_cut(&mut self, at: Duration) {
+        let protocol = self.settings.protocol();
+        let slot = self.slot();
+        let one = Slots::one(slot);
+        let (action, longest_cut) = match self.rng.random_bool(0.3) {
+            true => (self.broadcasts(&mut Duration::default()), protocol.gossip_interval * 5),
+            false => (Action::Calls(self.busy_calls(slot)), protocol.stream_timeout / 3),
+        };
+        let longest_millis = longest_cut.as_millis() as u64;
+        let cut = self.millis(longest_millis / 4..=longest_millis);
+        let margin = self.millis(0..=longest_millis / 2);
+        self.steps.push(Step { number: 0, at, lasts: cut + margin * 2, action });
+
+        let both_ways = self.rng.random_bool(0.65);
+        let fault = LinkFault { effect: Effect::Cut, from: one, to: one.others(), both_ways };
+        self.focus.push(slot);
+        self.steps.push(Step {
+            number: 0,
+            at: at + margin,
+            lasts: cut,
+            action: Action::Link(fault),
+        });
+    }
+
+    /// Returns calls between this slot and another one that have enough time for a short cut.
+    fn busy_calls(&mut self, slot: usize) -> Calls {
+        let (one, other) = (Slots::one(slot), self.other_than(slot));
+        let pair: Slots = [slot, other].into_iter().collect();
+        let (from, to) = self.pick([(pair, pair), (pair, pair), (one, pair), (pair, one)]);
+        let kind = match self.settings.reads_native() && self.rng.random_bool(0.6) {
+            true => {
+                let timeout = self.settings.protocol().stream_timeout * 3;
+                CallKind::Request { timeout, handler: Handler::Works(Duration::ZERO) }
+            }
+            false => CallKind::Message,
+        };
+        let (times, bytes) = self.pick([(10, 16), (100, 16), (100, 2_000), (10, 100_000)]);
+        Calls { kind, from, to, times, bytes, dropped_after: None }
     }
 
     fn pick<T: Clone, const N: usize>(&mut self, choices: [T; N]) -> T {
@@ -194,6 +240,10 @@ impl Draw<'_> {
             true => self.focus[self.steps.len()],
             false => self.rng.random_range(0..self.settings.members),
         }
+    }
+
+    fn other_than(&mut self, slot: usize) -> usize {
+        (slot + self.rng.random_range(1..self.settings.members)) % self.settings.members
     }
 
     fn empty_slot(&mut self) -> usize {
@@ -287,8 +337,7 @@ impl Draw<'_> {
     fn calls(&mut self, class: Class, lasts: &mut Duration) -> Calls {
         let slot = self.slot();
         let (one, rest) = (Slots::one(slot), self.all_but(slot));
-        let other =
-            (slot + self.rng.random_range(1..self.settings.members)) % self.settings.members;
+        let other = self.other_than(slot);
         let pair: Slots = [slot, other].into_iter().collect();
         let (from, to) =
             self.pick([(one, rest), (rest, one), (pair, pair), (one, Slots::one(other))]);
@@ -310,6 +359,18 @@ impl Draw<'_> {
         };
         let dropped_after = self.rng.random_bool(0.2).then(|| self.millis(0..=300));
         Calls { kind, from, to, times, bytes, dropped_after }
+    }
+
+    fn broadcasts(&mut self, lasts: &mut Duration) -> Action {
+        let members = self.settings.members;
+        let senders = self.pick([1, 1, 3, members]);
+        let slots = self.few(senders);
+        let most = MAX_BROADCAST_DELIVERIES / members / slots.len();
+        let times = self.pick([1, 10, 50, 600]).min(most).max(1) as u32;
+        if self.rng.random_bool(0.4) {
+            *lasts = Duration::ZERO;
+        }
+        Action::Broadcast { slots, bytes: self.pick([16, 16, 100, 900]), times }
     }
 
     fn keys(&mut self) -> Action {

@@ -14,7 +14,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 pub(crate) use self::links::{Effect, LinkFault, Reach, Slots};
-pub(crate) use self::settings::{Preset, Settings};
+pub(crate) use self::settings::{Preset, Settings, TransportKind};
 
 /// A period of a run, in times since its start.
 pub(crate) type Period = RangeInclusive<Duration>;
@@ -80,6 +80,12 @@ pub(crate) enum Action {
         times: u32,
     },
     Calls(Calls),
+    /// Each sender broadcasts `times` times, evenly over the step.
+    Broadcast {
+        slots: Slots,
+        bytes: usize,
+        times: u32,
+    },
     Keys {
         slot: usize,
         command: KeyCommand,
@@ -160,7 +166,17 @@ impl Scenario {
 
     /// Returns whether any link or host has a fault in the period.
     pub(crate) fn has_faults(&self, period: &Period) -> bool {
-        self.during(period).any(|step| !step.action.victims().is_empty())
+        !self.victims(period).is_empty()
+    }
+
+    /// Returns the slots whose link or host has a fault in the period.
+    pub(crate) fn victims(&self, period: &Period) -> Slots {
+        let victims = |step: &Step| match step.action {
+            Action::Link(fault) => fault.victims(self.settings.members),
+            Action::Throttle { slot, .. } | Action::Pause { slot } => Slots::one(slot),
+            _ => Slots::NONE,
+        };
+        self.during(period).flat_map(|step| victims(step).iter()).collect()
     }
 
     pub(crate) fn is_paused(&self, slot: usize, period: &Period) -> bool {
@@ -186,16 +202,5 @@ impl Step {
     /// Returns whether the step has begun and not yet ended.
     pub(crate) fn is_active(&self, now: Duration) -> bool {
         (self.at..self.end()).contains(&now)
-    }
-}
-
-impl Action {
-    /// Returns the slots whose link or host has a fault. If all faulty links share one member, only that member counts.
-    pub(crate) fn victims(&self) -> Slots {
-        match *self {
-            Self::Link(fault) => fault.victims(),
-            Self::Throttle { slot, .. } | Self::Pause { slot } => Slots::one(slot),
-            _ => Slots::NONE,
-        }
     }
 }

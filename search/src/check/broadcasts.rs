@@ -1,0 +1,91 @@
+//! The promises about broadcasts in the native format.
+
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::rc::Rc;
+use std::time::Duration;
+
+use super::limits::MINUTE;
+use super::sample::Sample;
+use super::{Promise, report};
+use crate::run::{Process, World};
+use crate::scenario::Slots;
+
+/// The time in which a broadcast must arrive. It covers a late copy, and the queues after the largest step.
+const DELIVERY_TIME: Duration = Duration::from_secs(15);
+/// The longest cut that a broadcast must survive, in gossip intervals.
+const SURVIVED_INTERVALS: u32 = 5;
+
+struct Broadcast {
+    from: Rc<Process>,
+    /// The ids of the processes that have received it.
+    receivers: Vec<usize>,
+}
+
+/// All broadcasts of a run, by their numbers.
+#[derive(Default)]
+pub(crate) struct Ledger {
+    broadcasts: RefCell<Vec<Broadcast>>,
+    /// The accepted broadcasts whose [`DELIVERY_TIME`] has not ended, and when they were accepted.
+    unchecked: RefCell<VecDeque<(usize, Duration)>>,
+}
+
+impl Ledger {
+    /// Returns the number of the broadcast.
+    pub(crate) fn begin(&self, from: &Rc<Process>) -> usize {
+        let mut broadcasts = self.broadcasts.borrow_mut();
+        broadcasts.push(Broadcast { from: Rc::clone(from), receivers: Vec::new() });
+        broadcasts.len() - 1
+    }
+
+    pub(crate) fn accept(&self, number: usize, at: Duration) {
+        self.unchecked.borrow_mut().push_back((number, at));
+    }
+
+    pub(crate) fn deliver(&self, world: &World, number: usize, receiver: &Process) {
+        let Broadcast { from, receivers } = &mut self.broadcasts.borrow_mut()[number];
+        if !receivers.contains(&receiver.id) {
+            receivers.push(receiver.id);
+        } else if world.scenario.settings.is_native() {
+            let detail = format!("broadcast {number} of {from} has reached {receiver} twice");
+            report(world, Promise::AtMostOnce, world.now(), &detail);
+        }
+    }
+}
+
+pub(super) fn check(sample: &Sample<'_>) {
+    let ledger = &sample.world.checks.broadcasts;
+    let mut unchecked = ledger.unchecked.borrow_mut();
+    let due = unchecked.partition_point(|(_, at)| *at + DELIVERY_TIME <= sample.now);
+    for (number, accepted_at) in unchecked.drain(..due) {
+        let Broadcast { from, receivers } = &ledger.broadcasts.borrow()[number];
+        let period = sample.period(accepted_at, DELIVERY_TIME);
+        let is_missed = |process: &&Rc<Process>| {
+            process.id != from.id
+                && !receivers.contains(&process.id)
+                && !sample.world.scenario.is_stalled(process.slot, &period)
+        };
+        let missed = sample.views.iter().map(|view| &view.process).find(is_missed);
+        if let Some(missed) = missed.filter(|_| must_reach_all(sample, accepted_at)) {
+            let detail = format!("broadcast {number} of {from} has not reached {missed}");
+            report(sample.world, Promise::BroadcastArrives, accepted_at, &detail);
+        }
+    }
+}
+
+/// Returns whether the members have stayed the same around a broadcast, and their only faults were short cuts.
+fn must_reach_all(sample: &Sample<'_>, accepted_at: Duration) -> bool {
+    let scenario = &sample.world.scenario;
+    let period = sample.period(accepted_at, MINUTE / 2);
+    let slots: Slots = sample.views.iter().map(|view| view.process.slot).collect();
+    let longest_cut = sample.limits.protocol.gossip_interval * SURVIVED_INTERVALS;
+    let lists_only_running = sample.views.iter().all(|it| it.members.len() == sample.views.len());
+
+    scenario.settings.is_native()
+        && scenario.cut_time(slots, &period).is_some_and(|time| time <= longest_cut)
+        && lists_only_running
+        && sample.world.changes(&period) == 0
+        && sample
+            .all_pairs()
+            .all(|(a, b)| sample.are_members(&a.process, &b.process, *period.start()))
+}
