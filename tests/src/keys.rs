@@ -40,7 +40,7 @@ pub fn held(node: &TestNode) -> Vec<Fingerprint> {
 }
 
 /// Key 1, for a transport without a node.
-pub(crate) struct FirstKey;
+pub struct FirstKey;
 
 impl memberlist::transport::ClusterKeys for FirstKey {
     fn secrets(&self) -> Vec<[u8; 32]> {

@@ -1,16 +1,19 @@
 //! QUIC on links with outages and long round trips, in virtual time.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use memberlist::memory::LinkConfig;
-use memberlist::quic::{QuicConfig, QuicTransport};
+use memberlist::quic::{QuicConfig, QuicStream, QuicTransport};
 use memberlist::transport::{Destination, OpenError};
 use memberlist::{Builder, Config, Event, Transport};
 use memberlist_tests::cluster::addr;
+use memberlist_tests::keys::FirstKey;
 use memberlist_tests::transport::Inner;
 use memberlist_tests::{Cluster, Setup, TestNode};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
@@ -27,12 +30,14 @@ fn set_round_trip(cluster: &Cluster, round_trip: Duration) {
     cluster.network().set_default_link(link);
 }
 
-/// Starts a node with WAN settings that accepts all messages and answers all requests.
-async fn start(cluster: &Cluster, number: usize) -> TestNode {
+fn bind(cluster: &Cluster, number: usize) -> QuicTransport {
     let host = cluster.network().bind(addr(number)).unwrap();
     let process = host.memory_process().unwrap();
-    let transport = QuicTransport::bind(QuicConfig::in_memory(host, process).unwrap()).unwrap();
+    QuicTransport::bind(QuicConfig::in_memory(host, process).unwrap()).unwrap()
+}
 
+/// Starts a node with WAN settings that accepts all messages and answers all requests.
+async fn start(cluster: &Cluster, number: usize) -> TestNode {
     let (builder, mut requests) = Builder::new(Config::wan(format!("n{number}"))).requests();
     let (builder, mut messages) = builder.messages();
     tokio::spawn(async move {
@@ -41,7 +46,7 @@ async fn start(cluster: &Cluster, number: usize) -> TestNode {
         }
     });
     tokio::spawn(async move { while messages.next().await.is_some() {} });
-    cluster.start_over(Inner::Quic(transport), builder).await
+    cluster.start_over(Inner::Quic(bind(cluster, number)), builder).await
 }
 
 async fn start_joined(cluster: &Cluster, members: usize) -> Vec<TestNode> {
@@ -89,6 +94,42 @@ async fn requests_in_both_directions_survive_a_short_outage() {
 
         let errors: Vec<_> = calls.join_all().await.into_iter().filter_map(Result::err).collect();
         assert!(errors.is_empty(), "{seconds} s: {} errors, such as {}", errors.len(), errors[0]);
+    }
+}
+
+/// Writes more than a congestion window, and reads as much.
+async fn exchange_bytes(stream: &mut QuicStream) {
+    let mut bytes = vec![7; 200_000];
+    stream.write_all(&bytes).await.unwrap();
+    stream.read_exact(&mut bytes).await.unwrap();
+}
+
+/// No packets are sent, so no dial replaces the connection. Both ends also repeat their data at the same moments.
+#[tokio::test(start_paused = true)]
+async fn a_connection_that_is_busy_in_both_directions_resumes_after_an_outage() {
+    for seconds in 4..=10 {
+        let cluster = cluster();
+        let [a, b] = [0, 1].map(|number| bind(&cluster, number));
+        a.set_cluster_keys(Arc::new(FirstKey));
+        b.set_cluster_keys(Arc::new(FirstKey));
+        let mut near = a.open_stream(&addr(1).into(), SECOND).await.unwrap();
+        near.write_u8(0).await.unwrap();
+        let (mut far, _) = b.accept_stream().await.unwrap();
+        far.read_u8().await.unwrap();
+        // Both ends measure the same round trip.
+        for _ in 0..100 {
+            a.send_packet(&addr(1).into(), b"ping").await.unwrap();
+            b.send_packet(&addr(0).into(), b"ping").await.unwrap();
+            sleep(SECOND / 10).await;
+        }
+
+        cut_later(&cluster, Duration::ZERO, seconds * SECOND);
+        sleep(SECOND / 100).await;
+        let both = async { tokio::join!(exchange_bytes(&mut near), exchange_bytes(&mut far)) };
+
+        // The delay of loss probes doubles, so the first one after the outage leaves within twice its length.
+        let resumed = timeout((2 * seconds + 2) * SECOND, both).await;
+        assert!(resumed.is_ok(), "outage of {seconds} s");
     }
 }
 
