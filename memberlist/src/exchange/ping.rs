@@ -33,6 +33,9 @@ pub(super) async fn ask<T: Transport>(
         channel.ask(MessageFrames::ping(dialect, &ping)).await.map_err(failed)?;
         match channel.receive().await.map_err(failed)? {
             StreamItem::Ack { sequence: acked, .. } if acked == sequence => {
+                if channel.announces_native() {
+                    return Ok(StreamResponse::NativeAck { sequence });
+                }
                 Ok(StreamResponse::Ack { sequence })
             }
             other => Err(unexpected(peer, &other)),

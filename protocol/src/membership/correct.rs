@@ -16,10 +16,10 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use super::Membership;
 use super::io::outgoing::Outgoing;
 use super::io::received::Received;
 use super::probe::pings::Purpose;
+use super::{Membership, Record};
 use crate::message::{Alive, Dead, PingSource, Suspect};
 use crate::node::{Node, NodeId, NodeState, Peer, canonical};
 use crate::stats::DropReason;
@@ -228,11 +228,16 @@ impl Membership {
     pub(crate) fn request_extensions(&mut self, member: &str) {
         let Some(position) = self.members.position(member) else { return };
         let record = self.members.at_mut(position);
-        let is_incomplete = record.node.extensions.is_empty() && record.state() == NodeState::Alive;
-        if is_incomplete && record.extension_requests < MAX_EXTENSION_REQUESTS {
+        if may_request_extensions(record) {
             record.extension_requests += 1;
             let doubt = Doubt::Announcement(record.incarnation(), Arc::clone(&record.node));
             self.show_record(self.peer_at(position), doubt, self.clock);
         }
     }
+}
+
+/// Returns whether a member's record lacks its extensions, and this node has requests for them left.
+pub(super) fn may_request_extensions(record: &Record) -> bool {
+    let is_incomplete = record.node.extensions.is_empty() && record.state() == NodeState::Alive;
+    is_incomplete && record.extension_requests < MAX_EXTENSION_REQUESTS
 }

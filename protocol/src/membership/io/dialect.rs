@@ -10,8 +10,10 @@
 use std::sync::Arc;
 
 use super::Io;
+use super::exchange::Purpose;
+use crate::membership::correct::may_request_extensions;
 use crate::membership::gossip::encoded::Encoded;
-use crate::membership::{Membership, Record};
+use crate::membership::{Membership, Record, StreamRequestKind};
 use crate::message::Message;
 use crate::node::{Node, Peer, canonical};
 use crate::wire::{Dialect, WireFormat};
@@ -83,6 +85,20 @@ impl Membership {
             if record.reads_native() {
                 self.request_extensions(name);
             }
+        }
+    }
+
+    /// Stores that a member reads the native format, as its ack on a stream has shown.
+    ///
+    /// The packet that requests the member's extensions may not arrive, so a push/pull fetches them too.
+    pub(super) fn learn_native_over_stream(&mut self, peer: &Peer) {
+        let Some(name) = &peer.name else { return };
+        let lacks_extensions = self.members.get(name.as_str()).is_some_and(may_request_extensions);
+        self.learn_dialect(name.as_str(), peer, true);
+
+        if lacks_extensions && self.dialect_for(peer) == Dialect::Native {
+            let kind = StreamRequestKind::PushPull { join: false };
+            self.start_exchange(peer.clone(), kind, Purpose::Periodic);
         }
     }
 

@@ -102,6 +102,11 @@ pub enum StreamResponse {
     Failed(ExchangeError),
     /// The body of the response to a [`StreamRequestKind::MemberState`].
     MemberState(Bytes),
+    /// The ack of a ping in Go's format, from a peer that also reads the native format.
+    NativeAck {
+        /// The sequence number of the ack.
+        sequence: u32,
+    },
 }
 
 /// A stream that was requested and has no result yet.
@@ -285,6 +290,7 @@ impl Membership {
             }
             StreamResponse::Failed(error) => self.attempt_failed(peer, join, retry, error, now),
             StreamResponse::Ack { .. }
+            | StreamResponse::NativeAck { .. }
             | StreamResponse::Sync(_)
             | StreamResponse::MemberState(_)
             | StreamResponse::Connected
@@ -318,6 +324,10 @@ impl Membership {
     ) {
         let acked = match response {
             StreamResponse::Ack { sequence } => Some(*sequence),
+            StreamResponse::NativeAck { sequence } => {
+                self.learn_native_over_stream(&peer);
+                Some(*sequence)
+            }
             _ => None,
         };
         match (purpose, acked) {

@@ -75,6 +75,8 @@ pub(crate) struct MessageReader {
     permission: Permission,
     next: Next,
     failed: Option<StreamError>,
+    /// Whether the message is an ack with the extra field of a node that also reads the native format.
+    pub(crate) announces_native: bool,
     /// How often an object was read, and the total number of bytes in these attempts. Tests check that reading takes
     /// linear time.
     #[cfg(test)]
@@ -135,6 +137,7 @@ impl MessageReader {
             permission: Permission::Granted,
             next: Next::Kind,
             failed: None,
+            announces_native: false,
             #[cfg(test)]
             tried: (0, 0),
         }
@@ -280,9 +283,7 @@ impl MessageReader {
                 let body = body::Ping::read(from)?;
                 Ok(convert::read_ping(&body).map_err(bad("ping")).and_then(|p| ping_item(&p)))
             })?,
-            kind::ACK => self.object("ack", limit, |from| {
-                Ok(Ok(ack_item(&convert::read_ack(&body::Ack::read(from)?))))
-            })?,
+            kind::ACK => return self.step_ack(),
             kind::ERROR => self.object("error", limit, |from| {
                 Ok(Ok(StreamItem::Error(shown(&body::ErrorAnswer::read(from)?.error))))
             })?,
@@ -307,6 +308,17 @@ impl MessageReader {
             Some(item) => Step::Done(item?),
             None => Step::Wait(Next::Body(kind)),
         })
+    }
+
+    fn step_ack(&mut self) -> Result<Step, StreamError> {
+        let read = self.object("ack", MAX_OBJECT_BYTES, |from| {
+            let body = body::Ack::read(from)?;
+            let ack = convert::read_ack(&body);
+            Ok((ack_item(&ack), ack.native))
+        })?;
+        let Some((item, native)) = read else { return Ok(Step::Wait(Next::Body(kind::ACK))) };
+        self.announces_native = native;
+        Ok(Step::Done(item))
     }
 
     fn header<T>(

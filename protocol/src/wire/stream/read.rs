@@ -72,6 +72,11 @@ impl MessageReader {
         matches!(&self.reader, Reader::Native(native) if native.1.answers_challenge)
     }
 
+    /// Returns whether the stream had an ack in Go's format from a node that also reads the native format.
+    pub fn announces_native(&self) -> bool {
+        matches!(&self.reader, Reader::Hashicorp(hashicorp) if hashicorp.announces_native)
+    }
+
     fn reader_of(&self, first: u8) -> Reader {
         match self.format.dialect_of(first) {
             // The stream is still encrypted, so this node has no key.

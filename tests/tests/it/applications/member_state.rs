@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use futures::FutureExt;
-use memberlist::{MemberChange, MemberChanges, StateBatch, StateError, StateWatch};
+use memberlist::memory::LinkConfig;
+use memberlist::{
+    Builder, Config, MemberChange, MemberChanges, StateBatch, StateError, StateWatch, WireFormat,
+};
 use memberlist_tests::Cluster;
 use memberlist_tests::cluster::{addr, builder};
 use tokio::time::sleep;
@@ -155,4 +158,26 @@ async fn a_partition_holds_changes_back_until_it_heals() {
     sleep(5 * SECOND).await;
     assert_eq!(have("n0", "small"), [false; 3]);
     assert_eq!(have("n1", "large"), [true; 3]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn state_arrives_in_the_mixed_format_without_packets() {
+    let cluster = Cluster::in_memory(1);
+    let mut link = LinkConfig::default();
+    link.packets_ok = false;
+    cluster.network().set_default_link(link);
+    let mut nodes = Vec::new();
+    for number in 0..4 {
+        let mut config = Config::lan(format!("n{number}"));
+        config.protocol.wire_format = WireFormat::Mixed;
+        let node = cluster.start_and_join(number, Builder::new(config)).await;
+        node.set_state("key", "value").await.unwrap();
+        nodes.push(node);
+    }
+
+    sleep(20 * SECOND).await;
+    for node in &nodes {
+        let snapshot = next_list(&mut node.watch_state("")).await;
+        assert_eq!(snapshot.map(|changes| changes.len()), Some(4));
+    }
 }
