@@ -66,7 +66,8 @@ pub(super) fn check(sample: &Sample<'_>) {
                 && !sample.world.scenario.is_stalled(process.slot, &period)
         };
         let missed = sample.views.iter().map(|view| &view.process).find(is_missed);
-        if let Some(missed) = missed.filter(|_| must_reach_all(sample, accepted_at)) {
+        let Some(missed) = missed else { continue };
+        if must_reach_all(sample, accepted_at) {
             let detail = format!("broadcast {number} of {from} has not reached {missed}");
             report(sample.world, Promise::BroadcastArrives, accepted_at, &detail);
         }

@@ -187,7 +187,8 @@ impl Draw<'_> {
 
     /// Returns calls between this slot and another one that have enough time for a short cut.
     fn busy_calls(&mut self, slot: usize) -> Calls {
-        let (one, other) = (Slots::one(slot), self.other_than(slot));
+        let one = Slots::one(slot);
+        let other = self.other_than(slot);
         let pair: Slots = [slot, other].into_iter().collect();
         let (from, to) = self.pick([(pair, pair), (pair, pair), (one, pair), (pair, one)]);
         let kind = match self.settings.reads_native() && self.rng.random_bool(0.6) {
