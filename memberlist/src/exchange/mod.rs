@@ -110,15 +110,23 @@ impl Server {
                 topics::LARGE_PACKET => large_packet::serve(channel, shared, peer, body).await?,
                 #[cfg(feature = "encryption")]
                 topics::KEYS => {
-                    crate::keys::serve(channel, shared.keys.as_ref(), peer, &body).await?
+                    crate::keys::exchange::requests::serve(
+                        channel,
+                        shared.keys.as_ref(),
+                        peer,
+                        &body,
+                    )
+                    .await?
                 }
                 #[cfg(feature = "encryption")]
                 topics::KEY_STATUS => {
-                    crate::keys::status::serve(channel, shared.keys.as_ref(), peer, &body).await?
+                    crate::keys::exchange::status::serve(channel, shared.keys.as_ref(), peer, &body)
+                        .await?
                 }
                 #[cfg(feature = "encryption")]
                 topics::KEY_HISTORY => {
-                    crate::keys::spread::serve(channel, shared.keys.as_ref(), &body).await?
+                    crate::keys::exchange::history::serve(channel, shared.keys.as_ref(), &body)
+                        .await?
                 }
                 _ => channel.send_error(&format!("{UNKNOWN_TOPIC}{topic}")).await?,
             },

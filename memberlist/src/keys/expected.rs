@@ -5,14 +5,12 @@
 //! hexadecimal bytes and, for an absent member, the Unix time at which its absence began.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use memberlist_protocol::{NodeId, NodeState};
 
-use super::local::LocalKeys;
 use super::roster::KnownMember;
-use super::side_file::{self, name_from_hex, name_to_hex};
+use super::state::names::{name_from_hex, name_to_hex};
 
 /// The members that are not live.
 pub(crate) struct Absent {
@@ -24,27 +22,6 @@ pub(crate) struct Absent {
     pub(crate) gone: BTreeSet<NodeId>,
 }
 
-/// Gives up these members unless they are live, and stores the expected members for the next run of this node.
-pub(crate) async fn absent_members(keys: &LocalKeys, give_up: &[NodeId]) -> Absent {
-    let mut expected = Arc::clone(&keys.expected).lock_owned().await;
-    let before = expected.members.clone();
-    let mut known = keys.roster.all().await;
-    known.retain(|member| member.name != keys.roster.own);
-    // After a shutdown, the roster is empty and has no settings.
-    if let Some(timeout) = keys.roster.reconnect_timeout().await {
-        expected.give_up(give_up, &known);
-        expected.update(&known, SystemTime::now(), timeout);
-    }
-    let absent = expected.absent(&known);
-    if let Some(path) = keys.file.clone().filter(|_| expected.members != before) {
-        let limits = Arc::clone(&keys.log_limits);
-        let write = move || side_file::MEMBERS.write(&path, &expected.render(), &limits.unsaved);
-        // The call fails only if the runtime shuts down.
-        let _ = crate::blocking::file_call(write).await;
-    }
-    absent
-}
-
 #[derive(Default)]
 pub(crate) struct ExpectedMembers {
     /// The members that have not left. An absent member has the Unix time at which its absence began.
@@ -54,7 +31,7 @@ pub(crate) struct ExpectedMembers {
 }
 
 impl ExpectedMembers {
-    fn give_up(&mut self, names: &[NodeId], known: &[KnownMember]) {
+    pub(super) fn give_up(&mut self, names: &[NodeId], known: &[KnownMember]) {
         let former = std::mem::take(&mut self.given_up);
         for member in known.iter().filter(|member| member.state == NodeState::Dead) {
             if names.contains(&member.name) || former.get(&member.name) == Some(&member.incarnation)
@@ -66,7 +43,7 @@ impl ExpectedMembers {
     }
 
     /// Applies the member table. A member that the table lacks counts as absent for `timeout`.
-    fn update(&mut self, known: &[KnownMember], now: SystemTime, timeout: Duration) {
+    pub(super) fn update(&mut self, known: &[KnownMember], now: SystemTime, timeout: Duration) {
         let now = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
         let mut unknown = std::mem::take(&mut self.members);
         for member in known {
@@ -85,7 +62,7 @@ impl ExpectedMembers {
         }
     }
 
-    fn absent(&self, known: &[KnownMember]) -> Absent {
+    pub(super) fn absent(&self, known: &[KnownMember]) -> Absent {
         let failed = self.members.iter().filter(|(_, since)| since.is_some());
         let failed: BTreeSet<_> = failed.map(|(name, _)| name.clone()).collect();
         let mut unknown = failed.clone();
@@ -107,7 +84,7 @@ impl ExpectedMembers {
         Self { members: text.lines().filter_map(entry).collect(), ..Self::default() }
     }
 
-    fn render(&self) -> String {
+    pub(super) fn render(&self) -> String {
         let line = |(name, absent_since): (&NodeId, &Option<u64>)| match absent_since {
             Some(since) => format!("{} {since}\n", name_to_hex(name)),
             None => name_to_hex(name) + "\n",
@@ -119,6 +96,7 @@ impl ExpectedMembers {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::keys::store::side_file;
 
     const TIMEOUT: Duration = Duration::from_secs(100);
 

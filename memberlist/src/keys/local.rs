@@ -1,59 +1,46 @@
-//! This node's keyring, with its file, its history and the state of rotations.
+//! This node's keys: their state, its files, and the queues of the tasks that maintain it.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use memberlist_protocol::Peer;
-use memberlist_security::{Fingerprint, Keyring, KeyringFile, NONCE_WARNING, SecretKey};
+use memberlist_protocol::{NodeId, Peer};
+use memberlist_security::{Fingerprint, Keyring};
 use memberlist_transport::{RateLimit, lock};
 use rand::rngs::StdRng;
 
-use super::expected::ExpectedMembers;
-use super::given_up::GivenUp;
-use super::history::History;
+use super::expected::{Absent, ExpectedMembers};
 use super::mismatches::{Mismatch, Mismatches};
+use super::plan::Plan;
 use super::roster::Roster;
-use super::spread::Plan;
-use super::successors::Successors;
-use super::summary::{Summary, Usage, whole_minutes_since};
+use super::state::summary::Summary;
+use super::state::{KeyState, Origin};
+use super::store::Store;
 use super::transfers::Transfers;
-use super::{change, side_file};
+use super::{HeldKey, KeyFailure, KeyRequest};
 use crate::config::Encryption;
-use crate::log::macros::warn;
 use crate::metrics::sample::KeyringStatus;
 
-/// The number of messages at which a schedule replaces a key: a quarter of the limit, and so well before the warning.
-pub(crate) const MESSAGES_PER_KEY: u64 = NONCE_WARNING / 2;
-/// The longest time after an activation at which a schedule finishes the rotation of another member.
-const ABANDONED_AFTER: Duration = Duration::from_secs(120);
+/// The maximum number of log lines of each kind about keys within one interval. A rotation causes a
+/// few such lines, but members could cause any number.
+pub(crate) const KEY_LINES: u64 = 30;
 
-/// The keys of this node. The layers share the keyring.
+/// The keys of this node.
 pub(crate) struct LocalKeys {
+    /// The layers share the keyring. Only the state changes it.
     pub(crate) keyring: Keyring,
     pub(crate) roster: Roster,
-    pub(crate) file: Option<PathBuf>,
-    pub(crate) schedule: Option<Schedule>,
+    pub(crate) store: Option<Store>,
     pub(crate) mismatches: Mismatches,
     pub(crate) plan: Plan,
     pub(super) transfers: Transfers,
-    /// This lock is held while the files of the keyring and the history are written.
-    pub(crate) saving: Arc<tokio::sync::Mutex<()>>,
+    /// Limits the lines about requests of members.
+    pub(super) request_log: RateLimit,
+    /// Limits the lines about the transfers of the primary key.
+    pub(super) transfer_log: RateLimit,
+    state: Arc<Mutex<KeyState>>,
     /// This lock is held while the file of these members is written.
-    pub(crate) expected: Arc<tokio::sync::Mutex<ExpectedMembers>>,
-    /// This lock is held while the keyring is changed.
-    pub(crate) changes: Arc<Mutex<Changes>>,
-    /// An unfinished rotation that this node started.
-    pub(crate) rotating: Mutex<Option<Rotating>>,
-    pub(crate) log_limits: Arc<KeyLogLimits>,
-}
-
-/// The settings of automatic rotations.
-#[derive(Clone, Copy)]
-pub(crate) struct Schedule {
-    pub(crate) interval: Duration,
-    pub(crate) grace: Duration,
+    expected: Arc<tokio::sync::Mutex<ExpectedMembers>>,
 }
 
 impl LocalKeys {
@@ -64,74 +51,120 @@ impl LocalKeys {
         stream_timeout: Duration,
         rng: StdRng,
     ) -> Self {
-        let file = encryption.keyring_file.as_deref();
-        if let Some(file) = file {
-            side_file::remove_leftovers(file);
-        }
-        for key in encryption.keyring.keys() {
-            warn_if_hex(&key);
-        }
-
-        let members = file.map(|file| side_file::MEMBERS.read(file)).unwrap_or_default();
-        let schedule = |interval| Schedule { interval, grace: encryption.grace_for(interval) };
-        let keys = Self {
+        let path = encryption.keyring_file.as_deref();
+        let store = path.map(|path| Store::open(path, RateLimit::of(KEY_LINES)));
+        let state = KeyState::new(encryption, store.as_ref().map(Store::load).unwrap_or_default());
+        let members = store.as_ref().map(Store::load_members).unwrap_or_default();
+        Self {
             keyring: encryption.keyring.clone(),
             roster,
-            file: file.map(|file| std::path::absolute(file).unwrap_or_else(|_| file.to_owned())),
-            schedule: encryption.rotate_every.map(schedule),
+            store,
             mismatches: Mismatches::default(),
             plan: Plan::new(rng),
             transfers: Transfers::new(stream_timeout),
-            saving: Arc::default(),
+            request_log: RateLimit::of(KEY_LINES),
+            transfer_log: RateLimit::of(KEY_LINES),
             expected: Arc::new(ExpectedMembers::parse(&members).into()),
-            changes: Arc::new(Mutex::new(Changes::at_start(encryption))),
-            rotating: Mutex::default(),
-            log_limits: Arc::default(),
-        };
-        // The file may be a restored one. It stays as it is, and the watcher reports it.
-        change::drop_removed(&keys, &mut lock(&keys.changes), &fingerprints(&keys.keyring.keys()));
-        keys
-    }
-
-    pub(crate) fn status(&self) -> KeyringStatus {
-        let next_step_in = Some(self.due_in()).filter(|time| *time != Duration::MAX);
-        let mut changes = lock(&self.changes);
-        let usage = self.measure(&mut changes);
-        KeyringStatus {
-            primary_age: usage.age,
-            primary_messages: usage.messages,
-            is_unsaved: changes.made != changes.saved,
-            reload_error: changes.reload_error.clone(),
-            next_step_in,
-            overdue: changes.overdue.clone(),
+            state: Arc::new(Mutex::new(state)),
         }
     }
 
-    pub(crate) fn usage(&self) -> Usage {
-        self.measure(&mut lock(&self.changes))
+    pub(crate) fn state(&self) -> MutexGuard<'_, KeyState> {
+        let mut state = lock(&self.state);
+        state.set_members(self.roster.hub.live_count());
+        state
     }
 
-    pub(super) fn measure(&self, changes: &mut Changes) -> Usage {
-        changes.history.measure(&self.keyring.list()[0], self.roster.hub.live_count().max(1))
+    pub(crate) fn status(&self) -> KeyringStatus {
+        let mut state = self.state();
+        let usage = state.usage();
+        KeyringStatus {
+            primary_age: usage.age,
+            primary_messages: usage.messages,
+            is_unsaved: state.file().unsaved().is_some(),
+            reload_error: state.file().reload_error().cloned(),
+            next_step_in: Some(state.due_in()).filter(|time| *time != Duration::MAX),
+            overdue: state.overdue(),
+        }
     }
 
-    /// Returns the time until a grace period ends, or the schedule needs a step.
-    pub(crate) fn due_in(&self) -> Duration {
-        let mut changes = lock(&self.changes);
-        let Usage { key: primary, age, messages } = self.measure(&mut changes);
-        let held: Vec<_> = self.keyring.list().iter().map(|held| held.fingerprint).collect();
-        let Changes { history, successors, .. } = &*changes;
-        let lacks_grace =
-            |key| successors.succeeds(&primary, key) && history.grace_left(key).is_none();
-        let scheduled = self.schedule.map(|Schedule { interval, .. }| match () {
-            () if messages >= MESSAGES_PER_KEY => Duration::ZERO,
-            () if held.iter().any(lacks_grace) => {
-                (interval / 4).min(ABANDONED_AFTER).saturating_sub(age)
-            }
-            () => interval.saturating_sub(age),
-        });
-        let graces = held.iter().filter_map(|key| history.grace_left(key));
-        graces.chain(scheduled).min().unwrap_or(Duration::MAX)
+    /// Carries out a request, and returns this node's keys after they were written to the file.
+    ///
+    /// An earlier change may not be in the file yet. Every request fails until it is. Otherwise, a
+    /// key that was reported as removed could return with the next start.
+    pub(crate) async fn apply(
+        &self,
+        request: &KeyRequest,
+        origin: Origin,
+    ) -> Result<Vec<HeldKey>, KeyFailure> {
+        // A forced removal names no revision, and takes place at once.
+        let is_checked_removal = matches!(request, KeyRequest::Remove(_, Some(_)));
+        let paused = if is_checked_removal { self.transfers.pause().await } else { None };
+        self.state().apply(request, origin)?;
+        drop(paused);
+
+        if let Some(store) = &self.store {
+            store.save(&self.state).await?;
+        }
+        Ok(self.listed())
+    }
+
+    /// Returns the keys that this node reports to members.
+    pub(super) fn listed(&self) -> Vec<HeldKey> {
+        self.keyring.list().into_iter().map(HeldKey::from).collect()
+    }
+
+    /// Writes the changes of the history to its file.
+    pub(crate) async fn save(&self) {
+        if let Some(store) = &self.store {
+            // The store logs its error, and the status reports it.
+            let _ = store.save(&self.state).await;
+        }
+    }
+
+    /// Merges a peer's summary that has arrived under this key.
+    ///
+    /// An answer may arrive after the key's removal, but then changes nothing.
+    pub(super) async fn merge(&self, theirs: &Summary, under: Fingerprint) {
+        if !self.keyring.contains(&under) {
+            return;
+        }
+        let concerns_own_keys = self.state().merge(theirs, under);
+        self.plan.note_exchange(concerns_own_keys);
+        self.save().await;
+
+        if !theirs.gone.is_empty() {
+            self.absent_members(&theirs.gone).await;
+        }
+    }
+
+    /// Records that the operator has given up these members.
+    pub(crate) async fn note_given_up(&self, members: &[NodeId]) {
+        self.state().give_up(members);
+        self.save().await;
+    }
+
+    /// Gives up these members unless they are live, and stores the expected members for the next
+    /// run of this node.
+    pub(crate) async fn absent_members(&self, give_up: &[NodeId]) -> Absent {
+        let mut expected = Arc::clone(&self.expected).lock_owned().await;
+        let mut known = self.roster.all().await;
+        known.retain(|member| member.name != self.roster.own);
+        // After a shutdown, the roster is empty and has no settings.
+        let Some(timeout) = self.roster.reconnect_timeout().await else {
+            return expected.absent(&known);
+        };
+
+        let before = expected.render();
+        expected.give_up(give_up, &known);
+        expected.update(&known, std::time::SystemTime::now(), timeout);
+        let absent = expected.absent(&known);
+        let text = expected.render();
+        match &self.store {
+            Some(store) if text != before => store.save_members(text, expected).await,
+            _ => {}
+        }
+        absent
     }
 
     /// Compares the keys with one of the seeds that are no live members, if this node has an older key for it.
@@ -150,8 +183,8 @@ impl LocalKeys {
     /// Returns advice for a node that is alone, if it may be the one that has missed a rotation.
     pub(crate) fn describe_own_lockout(&self) -> Option<String> {
         let peer = self.mismatches.recent().into_iter().next()?;
-        let keyring = match &self.file {
-            Some(file) => format!("keyring file {}", file.display()),
+        let keyring = match &self.store {
+            Some(store) => format!("keyring file {}", store.path.display()),
             None => "keyring".to_owned(),
         };
         Some(format!(
@@ -170,101 +203,6 @@ impl LocalKeys {
             self.keyring.primary()
         ))
     }
-}
-
-/// Warns of a key that its author has probably written in hexadecimal.
-pub(super) fn warn_if_hex(key: &SecretKey) {
-    if key.looks_like_hex() {
-        warn!(key = %key.fingerprint(), "this key has 32 hexadecimal digits, and is read as base64 for a key of 192 bits; \
-            a program that reads it as hexadecimal has another key");
-    }
-}
-
-/// The maximum number of log lines of each kind about keys within one interval. A rotation causes a few such lines, but
-/// members could cause any number.
-pub(crate) const KEY_LINES: u64 = 30;
-
-/// The rate limits of log lines about keys.
-pub(crate) struct KeyLogLimits {
-    /// A member changed the keys.
-    pub(crate) changed: RateLimit,
-    /// The primary key was sent to a member, or could not be sent.
-    pub(crate) given: RateLimit,
-    /// The file was not written.
-    pub(crate) unsaved: RateLimit,
-}
-
-impl Default for KeyLogLimits {
-    fn default() -> Self {
-        let [changed, given, unsaved] = [(); 3].map(|()| RateLimit::of(KEY_LINES));
-        Self { changed, given, unsaved }
-    }
-}
-
-/// The history of the keyring, and the state of its file.
-pub(crate) struct Changes {
-    /// The number of changes to the keyring.
-    pub(crate) made: u64,
-    /// The number of changes that are in the file.
-    pub(crate) saved: u64,
-    /// The content of the file when this node last wrote it or applied it. `None` if it has never been readable.
-    pub(crate) in_file: Option<Vec<Fingerprint>>,
-    pub(crate) reload_error: Option<String>,
-    /// Whether the file has a key that the cluster has removed.
-    pub(crate) is_stale: bool,
-    pub(crate) successors: Successors,
-    pub(crate) history: History,
-    pub(crate) given_up: GivenUp,
-    /// Whether the files of the successors and the history are outdated.
-    pub(crate) has_unsaved_history: bool,
-    /// Why this node's last automatic step has failed.
-    pub(crate) overdue: Option<String>,
-}
-
-impl Changes {
-    fn at_start(encryption: &Encryption) -> Self {
-        let file = encryption.keyring_file.as_deref();
-        let read = |side_file: &side_file::SideFile| {
-            file.map(|file| side_file.read(file)).unwrap_or_default()
-        };
-        let modified = file.and_then(|file| file.metadata().ok()?.modified().ok());
-        let file_age = modified.map(whole_minutes_since).unwrap_or_default();
-        let stored = Summary::parse(&read(&side_file::HISTORY));
-        Self {
-            made: 0,
-            saved: 0,
-            in_file: file
-                .and_then(|file| KeyringFile::load(file).ok())
-                .map(|file| fingerprints(&file.keys)),
-            reload_error: None,
-            is_stale: false,
-            successors: Successors::parse(&read(&side_file::ROTATION)),
-            history: History::restore(&stored, encryption.keyring.primary(), file_age),
-            given_up: stored.given_up,
-            has_unsaved_history: false,
-            overdue: None,
-        }
-    }
-
-    pub(super) fn is_saved(&self) -> bool {
-        self.made == self.saved && !self.has_unsaved_history
-    }
-}
-
-/// Returns the fingerprints of the primary key, and of the other keys in ascending order.
-pub(crate) fn fingerprints(keys: &[SecretKey]) -> Vec<Fingerprint> {
-    let mut all: Vec<_> = keys.iter().map(SecretKey::fingerprint).collect();
-    if let [_, others @ ..] = &mut all[..] {
-        others.sort_unstable();
-    }
-    all
-}
-
-/// The new key of a rotation, and the primary key when the rotation began.
-pub(crate) struct Rotating {
-    pub(crate) key: SecretKey,
-    pub(crate) primary: Fingerprint,
-    pub(crate) is_forced: bool,
 }
 
 #[cfg(test)]

@@ -6,33 +6,30 @@
 //! [`Rotation`](memberlist_protocol::keys::Rotation). Go memberlist changes the local keyring only. Its streams carry only pings, push/pulls and user
 //! messages, so a node cannot change the keys of a Go node.
 
-pub(crate) mod change;
+pub(crate) mod exchange;
 pub(crate) mod expected;
-mod given_up;
-mod history;
+mod handover;
 pub(crate) mod local;
 pub(crate) mod mismatches;
+mod plan;
 mod repair;
 pub(crate) mod report;
 pub(crate) mod roster;
-pub(crate) mod serve;
-pub(crate) mod side_file;
-pub(crate) mod spread;
-pub(crate) mod status;
-mod successors;
-pub(crate) mod summary;
+mod spread;
+pub(crate) mod state;
+pub(crate) mod store;
 #[cfg(test)]
 mod tests;
 mod transfers;
 mod watch;
 
-use memberlist_protocol::keys::{self, TOPIC};
+use memberlist_protocol::keys;
 use memberlist_security::SecretKey;
 use memberlist_transport::Transport;
 
+pub(crate) use self::handover::{newcomer, send_primary_key};
 use self::local::LocalKeys;
 pub use self::report::{HeldKey, KeyAnswer, KeyFailure, KeyReport, KeyUse, KeysError};
-pub(crate) use self::serve::{newcomer, send_primary_key, serve};
 use crate::stream::context::StreamContext;
 
 /// A request to a member.

@@ -19,11 +19,11 @@ use memberlist_security::KeyInfo;
 use memberlist_transport::Transport;
 use tokio::time::sleep;
 
-use super::change::apply;
+use super::exchange::status;
 use super::local::LocalKeys;
 use super::mismatches::Mismatch;
-use super::serve::{newer_primary, succeeds_primary};
-use super::{KeyFailure, KeyRequest, status};
+use super::state::Origin;
+use super::{KeyFailure, KeyRequest};
 use crate::command::{Command, Newcomer};
 use crate::log::macros::{debug, info};
 use crate::stream::context::StreamContext;
@@ -49,7 +49,7 @@ pub(super) async fn run<T: Transport>(transport: &T, context: &StreamContext, ke
             }
             // A request under a newer key would look like a mismatch to the seed.
             Mismatch::AbsentSeed(peer) => {
-                held.retain(|held| newer_primary(keys, held.fingerprint).is_some());
+                held.retain(|held| keys.state().newer_primary(held.fingerprint).is_some());
                 Some(peer).filter(|_| !held.is_empty())
             }
         };
@@ -104,10 +104,12 @@ async fn compare<T: Transport>(
 /// Activates a key that succeeds the primary key, unless the primary key may be sent under it. Returns whether it has.
 async fn activate_if_newer(keys: &LocalKeys, held: &KeyInfo) -> bool {
     let key = held.fingerprint;
-    if !succeeds_primary(keys, key) || newer_primary(keys, key).is_some() {
+    let is_newer = keys.state().succeeds_primary(key);
+    if !is_newer || keys.state().newer_primary(key).is_some() {
         return false;
     }
-    match apply(keys, &KeyRequest::Activate(key.to_bytes(), Some(held.revision))).await {
+    let request = KeyRequest::Activate(key.to_bytes(), Some(held.revision));
+    match keys.apply(&request, Origin::Network).await {
         Ok(_) => info!(%key, "activated a newer key, because a member lacks the primary key"),
         Err(failure) => debug!(%key, failure = %Shown(failure), "could not activate a newer key"),
     }

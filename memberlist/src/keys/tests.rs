@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::FutureExt;
-use memberlist_protocol::keys::Asking;
+use memberlist_protocol::keys::{Asking, TOPIC};
 use memberlist_protocol::wire::Dialect;
 use memberlist_protocol::wire::stream::{MessageFrames, StreamItem};
 use memberlist_protocol::{NodeId, Peer};
@@ -14,7 +14,8 @@ use memberlist_security::{
 use memberlist_transport::memory::MemoryNetwork;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 
-use super::change::{apply, apply_by_hand};
+use super::exchange::{history, requests, status};
+use super::state::Origin::Network;
 use super::*;
 use crate::config::Encryption;
 use crate::layers::{LayerError, Sealing};
@@ -57,7 +58,7 @@ fn holds(side: &Side, n: u8) -> bool {
 async fn answer(stream: DuplexStream, side: Side) {
     let mut channel = Channel::accepted(stream, side.context);
     while let Ok(StreamItem::Request { topic: TOPIC, body }) = channel.receive().await {
-        if serve(&mut channel, Some(&side.keys), &peer("asker"), &body).await.is_err() {
+        if requests::serve(&mut channel, Some(&side.keys), &peer("asker"), &body).await.is_err() {
             return;
         }
     }
@@ -90,7 +91,7 @@ async fn tapped(
     }
     let asking = async {
         let mut channel = Channel::dialled(near, asker.context.clone(), Dialect::Native, None);
-        let answer = serve::ask_over(&mut channel, &peer(as_whom), request).await;
+        let answer = requests::ask_over(&mut channel, &peer(as_whom), request).await;
         drop(channel);
         answer
     };
@@ -122,7 +123,7 @@ async fn captured_answers_cannot_be_replayed() {
     let (near, mut far) = duplex(1 << 16);
     far.write_all(&answered).await.unwrap();
     let mut channel = Channel::dialled(near, asker.context.clone(), Dialect::Native, None);
-    let answer = serve::ask_over(&mut channel, &peer("member"), &KeyRequest::List).await;
+    let answer = requests::ask_over(&mut channel, &peer("member"), &KeyRequest::List).await;
     assert!(answer.is_err(), "{answer:?}");
 }
 
@@ -148,7 +149,7 @@ async fn a_removed_key_cannot_change_keys() {
         panic!("expected a challenge");
     };
     let held = &member.keys;
-    apply(held, &KeyRequest::Remove(name(1).to_bytes(), None)).await.unwrap();
+    held.apply(&KeyRequest::Remove(name(1).to_bytes(), None), Network).await.unwrap();
     let (to, new) = (NodeId::new("member").unwrap(), key(6));
     let install = keys::KeyRequest::Install(new.expose_bytes());
     let asked = asking.request(status, &body, &to, &install).unwrap();
@@ -168,7 +169,7 @@ async fn removing_a_missing_key_succeeds() {
         KeyRequest::Remove(name.to_bytes(), Some(0)),
         KeyRequest::Retire(name.to_bytes()),
     ] {
-        assert_eq!(apply(keys, &request).await.unwrap().len(), 1, "{request:?}");
+        assert_eq!(keys.apply(&request, Network).await.unwrap().len(), 1, "{request:?}");
     }
 }
 
@@ -181,49 +182,18 @@ async fn listing_keys_waits_for_the_file() {
     let encryption = Encryption::from_file(&file, vec![key(2), key(1)]).unwrap();
     let keys = &LocalKeys::testing("member", &encryption);
     // Another task writes the file.
-    let turn = Arc::clone(&keys.saving).lock_owned().await;
+    let turn = Arc::clone(&keys.store.as_ref().unwrap().writing).lock_owned().await;
     let remove = KeyRequest::Remove(name(1).to_bytes(), None);
-    let mut removing = Box::pin(apply(keys, &remove));
+    let mut removing = Box::pin(keys.apply(&remove, Network));
     assert!((&mut removing).now_or_never().is_none());
     assert_eq!(keys.keyring.list().len(), 1);
-    let mut listing = Box::pin(apply(keys, &KeyRequest::List));
+    let mut listing = Box::pin(keys.apply(&KeyRequest::List, Network));
     assert!((&mut listing).now_or_never().is_none());
     drop(turn);
     let (removed, listed) = tokio::join!(removing, listing);
     assert_eq!((removed.unwrap().len(), listed.unwrap().len()), (1, 1));
     assert_eq!(KeyringFile::load(&file).unwrap().keys.len(), 1);
     std::fs::remove_dir_all(&dir).unwrap();
-}
-
-/// A member that missed a rotation, or has keys that were installed by hand, does not send its primary key.
-#[tokio::test]
-async fn only_a_newer_key_is_handed_over() {
-    let given = |member: &Side, to: u8| {
-        let primary = serve::newer_primary(&member.keys, name(to));
-        primary.map(|key| key.fingerprint())
-    };
-    let member = side("member", &[1]);
-    let keys = &member.keys;
-    apply(keys, &KeyRequest::Install(key(2))).await.unwrap();
-    assert_eq!(given(&member, 2), None, "2 is newer");
-    apply(keys, &KeyRequest::Activate(name(2).to_bytes(), None)).await.unwrap();
-    assert_eq!(given(&member, 2), None, "the peer has this key");
-    assert_eq!(given(&member, 1), Some(name(2)));
-    apply(keys, &KeyRequest::Retire(name(1).to_bytes())).await.unwrap();
-    assert_eq!(given(&member, 1), Some(name(2)));
-    apply(keys, &KeyRequest::Remove(name(1).to_bytes(), None)).await.unwrap();
-    assert_eq!(given(&member, 1), None, "no key is sent under a removed one");
-    assert_eq!(given(&side("member", &[2, 1]), 1), None, "from the configuration");
-}
-
-/// The operator may distribute a key by hand because the old key is exposed.
-#[tokio::test]
-async fn a_key_installed_on_one_node_is_not_sent_under_an_older_key() {
-    let member = side("member", &[1]);
-    let keys = &member.keys;
-    apply_by_hand(keys, &KeyRequest::Install(key(2))).await.unwrap();
-    apply(keys, &KeyRequest::Activate(name(2).to_bytes(), None)).await.unwrap();
-    assert!(serve::newer_primary(keys, name(1)).is_none());
 }
 
 #[tokio::test(start_paused = true)]
@@ -248,7 +218,7 @@ async fn only_an_unknown_topic_shows_an_earlier_release() {
         let asking = async {
             let to = peer("member");
             let status = status::ask(&near, &context, &to, name(1), false).await;
-            let history = spread::ask(&near, &context, &keys, &to, None, Default::default()).await;
+            let history = history::ask(&near, &context, &keys, &to, None, Default::default()).await;
             [status.map(|it| it.is_none()), history.map(|it| it.is_none())]
         };
         let ((), answers) = tokio::join!(rejecting, asking);

@@ -9,22 +9,23 @@
 //!
 //! Only members that answer can delay a step. An unreachable member gets its keys from the same source.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt};
 use memberlist_protocol::{Peer, Shown};
 use memberlist_security::{Fingerprint, KeyringFile, MAX_KEYS, SecretKey};
-use memberlist_transport::{Backoff, Transport, lock};
+use memberlist_transport::{Backoff, Transport};
 use tokio::time::{Instant, sleep};
 
-use super::change::{Origin, change_keyring};
-use super::expected::absent_members;
-use super::local::{LocalKeys, fingerprints};
+use super::exchange::requests::ask;
+use super::exchange::status;
+use super::local::LocalKeys;
 use super::roster::KnownMember;
-use super::serve::ask;
-use super::{HeldKey, KeyRequest, status};
+use super::state::Origin;
+use super::state::file_sync::fingerprints;
+use super::store::Store;
+use super::{HeldKey, KeyRequest};
 use crate::log::macros::{info, warn};
 use crate::stream::context::StreamContext;
 
@@ -52,7 +53,7 @@ struct Waiting {
 impl<T: Transport> Watcher<'_, T> {
     /// Follows the file, and stores the members beside it, until the future is dropped.
     pub(super) async fn run(&self) {
-        let Some(path) = &self.keys.file else { return };
+        let Some(store) = &self.keys.store else { return };
         let mut waiting: Option<Waiting> = None;
         let mut stored = None;
         loop {
@@ -60,9 +61,9 @@ impl<T: Transport> Watcher<'_, T> {
             // Each change of the members makes a new list.
             let members = Arc::downgrade(&self.keys.roster.hub.members());
             if !stored.replace(members.clone()).is_some_and(|stored| stored.ptr_eq(&members)) {
-                Box::pin(absent_members(self.keys, &[])).await;
+                Box::pin(self.keys.absent_members(&[])).await;
             }
-            let error = match self.read_change(path, waiting.as_ref()).await {
+            let error = match self.read_change(store, waiting.as_ref()).await {
                 Ok(None) => {
                     waiting = None;
                     None
@@ -81,50 +82,54 @@ impl<T: Transport> Watcher<'_, T> {
                 }
                 Err(error) => Some(error),
             };
-            let before =
-                std::mem::replace(&mut lock(&self.keys.changes).reload_error, error.clone());
-            if let Some(error) = error.filter(|error| Some(error) != before.as_ref()) {
-                warn!("the changed keyring file is not in effect: {}", Shown(&error));
+            self.report(error);
+        }
+    }
+
+    /// Stores why the file is not in effect, and logs a new reason.
+    fn report(&self, error: Option<String>) {
+        let mut state = self.keys.state();
+        if let Some(error) = &error {
+            if state.file().reload_error() != Some(error) {
+                warn!("the changed keyring file is not in effect: {}", Shown(error));
             }
         }
+        state.file().set_reload_error(error);
     }
 
     /// Returns the keys of the file if another process has changed it, and the number of saved changes at that time.
     async fn read_change(
         &self,
-        path: &Path,
+        store: &Store,
         waiting: Option<&Waiting>,
     ) -> Result<Option<(Vec<SecretKey>, u64)>, String> {
-        let _no_writer = self.keys.saving.lock().await;
-        let copy = path.to_owned();
+        let _no_writer = store.writing.lock().await;
+        let copy = store.path.clone();
         let loaded = crate::blocking::file_call(|| KeyringFile::load(copy)).await;
-        let mut changes = lock(&self.keys.changes);
+        let mut state = self.keys.state();
         let keys = match loaded.map_err(|error| error.to_string())? {
             Ok(file) if file.keys.len() > MAX_KEYS => {
-                return Err(format!("{} has more than {MAX_KEYS} keys", path.display()));
+                return Err(format!("{} has more than {MAX_KEYS} keys", store.path.display()));
             }
             Ok(file) => file.keys,
             // The node creates the file with its first change.
-            Err(_) if changes.in_file.is_none() => return Ok(None),
+            Err(_) if state.file().content().is_none() => return Ok(None),
             Err(error) => return Err(error.to_string()),
         };
-        let names = fingerprints(&keys);
-        let is_edited = changes.in_file.as_ref() != Some(&names);
-        // After a removal, the file is outdated until this node has saved it.
-        let is_behind = !is_edited && changes.made != changes.saved;
-        changes.is_stale = !is_behind && names.iter().any(|key| changes.history.is_removed(key));
+
+        let has_changed = state.note_file_read(&fingerprints(&keys));
+        let saved = state.file().saved();
         // A key request that rewrites the file replaces the content that waits.
-        let is_pending = waiting.is_some_and(|waiting| waiting.saved == changes.saved);
-        let has_changed = is_pending || is_edited || changes.is_stale;
-        Ok(has_changed.then_some((keys, changes.saved)))
+        let is_pending = waiting.is_some_and(|waiting| waiting.saved == saved);
+        Ok((has_changed || is_pending).then_some((keys, saved)))
     }
 
     async fn apply(&self, wanted: &[SecretKey], saved: u64) -> Result<(), String> {
         let ring = &self.keys.keyring;
         let names = fingerprints(wanted);
         let primary = names[0];
-        let old: Vec<_> =
-            fingerprints(&ring.keys()).into_iter().filter(|key| !names.contains(key)).collect();
+        let mut old = fingerprints(&self.keys.state().keys_for_file());
+        old.retain(|key| !names.contains(key));
         self.install(wanted, saved)?;
         if ring.primary() != primary {
             let lacks_it = |held: &[HeldKey]| held.iter().all(|key| key.fingerprint != primary);
@@ -151,44 +156,36 @@ impl<T: Transport> Watcher<'_, T> {
         Ok(())
     }
 
-    /// Installs the new keys of the file. Fails if the cluster has removed one of its keys.
+    /// Installs the new keys of the file. Fails if the file is stale.
     ///
     /// The other keys stay as they are, since another installation would undo the step of a running rotation.
     fn install(&self, wanted: &[SecretKey], saved: u64) -> Result<(), String> {
-        let mut removed = None;
         for key in wanted {
             let name = key.fingerprint();
-            if lock(&self.keys.changes).history.is_removed(&name) {
-                removed = Some(name);
-            } else if !self.keys.keyring.contains(&name) {
+            if !self.keys.keyring.contains(&name) && !self.keys.state().is_removed(&name) {
                 self.change(&KeyRequest::Install(key.clone()), saved)?;
             }
         }
-        removed.map_or(Ok(()), |key| Err(format!(
-            "it is stale: the cluster has removed its key {key}. Copy the file of a current member, or use the key again \
-             with `keys install`"
-        )))
+        match self.keys.state().why_stale(&fingerprints(wanted)) {
+            Some(reason) => Err(format!("it is stale: {reason}")),
+            None => Ok(()),
+        }
     }
 
     fn note_applied(&self, names: Vec<Fingerprint>, saved: u64) {
-        let ring = &self.keys.keyring;
-        let mut changes = lock(&self.keys.changes);
-        if changes.saved == saved {
-            if ring.primary() == names[0]
-                && ring.list().iter().all(|key| names.contains(&key.fingerprint))
-            {
-                changes.saved = changes.made;
-            }
-            changes.in_file = Some(names);
+        let mut state = self.keys.state();
+        if state.file().saved() == saved {
+            state.note_file_applied(names);
         }
     }
 
     /// Takes a step, unless a key request has rewritten the file in the meantime.
     fn change(&self, request: &KeyRequest, saved: u64) -> Result<(), String> {
-        if lock(&self.keys.changes).saved != saved {
+        let mut state = self.keys.state();
+        if state.file().saved() != saved {
             return Err("a key request has overwritten it".to_owned());
         }
-        change_keyring(self.keys, request, Origin::File).map_err(|error| error.to_string())
+        state.apply(request, Origin::File).map_err(|error| error.to_string())
     }
 
     /// Fails with the names of the members that a step would cut off.

@@ -49,7 +49,7 @@ pub(crate) fn check<T: Transport>(config: &Config, transport: &T) -> Result<Chec
 fn check_schedule(config: &Config) -> Result<(), StartError> {
     let scheduled = config.encryption.as_ref().filter(|it| it.rotate_every.is_some());
     let Some(path) = scheduled.and_then(|it| it.keyring_file.clone()) else { return Ok(()) };
-    crate::keys::side_file::HISTORY
+    crate::keys::store::side_file::HISTORY
         .check_writable(&path)
         .map_err(|error| StartError::ReadOnlyKeyring { path, error })
 }

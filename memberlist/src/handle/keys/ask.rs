@@ -12,11 +12,11 @@ use memberlist_transport::Transport;
 use tokio::time::{Instant, sleep};
 
 use super::Keys;
-use crate::keys::change::{apply, note_given_up};
-use crate::keys::expected::absent_members;
+use crate::keys::exchange::{history, requests};
 use crate::keys::mismatches::Mismatch;
-use crate::keys::summary::Summary;
-use crate::keys::{CONCURRENCY, KeyAnswer, KeyFailure, KeyReport, KeyRequest, serve, spread};
+use crate::keys::state::Origin;
+use crate::keys::state::summary::Summary;
+use crate::keys::{CONCURRENCY, KeyAnswer, KeyFailure, KeyReport, KeyRequest};
 use crate::stream::refused::Refused;
 
 /// The requests of one step, by member.
@@ -59,14 +59,14 @@ impl<T: Transport> Keys<'_, T> {
     pub(super) async fn ask(&self, requests: Requests) -> KeyReport {
         let (context, requests) = (&self.shared.context, &requests);
         let ask_one = |name: NodeId, peer: Peer| async move {
-            serve::ask(self.transport, context, &peer, None, &requests[&name]).await
+            requests::ask(self.transport, context, &peer, None, &requests[&name]).await
         };
         let answers = self.ask_others(requests.keys(), ask_one).await.into_iter();
         let mut answers: BTreeMap<_, _> = answers
             .map(|(name, (peer, result))| (name, KeyAnswer { addr: peer.addr, result }))
             .collect();
         if let Some(request) = requests.get(&context.own) {
-            let result = apply(self.local, request).await;
+            let result = self.local.apply(request, Origin::Network).await;
             answers.insert(
                 context.own.clone(),
                 KeyAnswer { addr: self.transport.advertise_addr(), result },
@@ -83,16 +83,16 @@ impl<T: Transport> Keys<'_, T> {
     ) -> BTreeMap<NodeId, Summary> {
         let context = &self.shared.context;
         let exchange = |_, peer: Peer| async move {
-            let own = Summary { gone: give_up.to_vec(), ..spread::summary(self.local) };
-            spread::ask(self.transport, context, self.local, &peer, None, own).await
+            let own = Summary { gone: give_up.to_vec(), ..self.local.state().summary() };
+            history::ask(self.transport, context, self.local, &peer, None, own).await
         };
         let answers = self.ask_others(members, exchange).await.into_iter();
         if !give_up.is_empty() {
-            absent_members(self.local, give_up).await;
-            note_given_up(self.local, give_up).await;
+            self.local.absent_members(give_up).await;
+            self.local.note_given_up(give_up).await;
         }
         let others = answers.filter_map(|(name, (_, answer))| Some((name, answer.ok()??)));
-        others.chain([(context.own.clone(), spread::summary(self.local))]).collect()
+        others.chain([(context.own.clone(), self.local.state().summary())]).collect()
     }
 
     /// Runs a request with each of these members but this node. Omits the members that are no longer live.

@@ -17,8 +17,8 @@ use memberlist_transport::Transport;
 
 use super::{Inner, Memberlist};
 use crate::exchange::shared::Shared;
-use crate::keys::change::apply_by_hand;
 use crate::keys::local::LocalKeys;
+use crate::keys::state::Origin;
 use crate::keys::{HeldKey, KeyAnswer, KeyFailure, KeyReport, KeyRequest, KeysError};
 use crate::layers::SealingKeys;
 use crate::log::macros::warn;
@@ -157,7 +157,7 @@ impl<'m, T: Transport> Keys<'m, T> {
     /// Returns [`KeyFailure::Refused`] if the keyring is full, and [`KeyFailure::NotSaved`] if its file could not be
     /// written.
     pub async fn install_here(&self, key: SecretKey) -> Result<Vec<HeldKey>, KeyFailure> {
-        apply_by_hand(self.local, &KeyRequest::Install(key)).await
+        self.local.apply(&KeyRequest::Install(key), Origin::Operator).await
     }
 
     /// Makes an installed key the primary key of this node only: see [`install_here`](Self::install_here).
@@ -168,7 +168,7 @@ impl<'m, T: Transport> Keys<'m, T> {
     /// Returns [`KeyFailure::Refused`] if the key is not installed on this node, and [`KeyFailure::NotSaved`] if the
     /// keyring file could not be written.
     pub async fn activate_here(&self, key: Fingerprint) -> Result<Vec<HeldKey>, KeyFailure> {
-        apply_by_hand(self.local, &KeyRequest::Activate(key.to_bytes(), None)).await
+        self.local.apply(&KeyRequest::Activate(key.to_bytes(), None), Origin::Operator).await
     }
 
     /// Removes a key from the keyring of this node only: see [`install_here`](Self::install_here).
@@ -179,7 +179,7 @@ impl<'m, T: Transport> Keys<'m, T> {
     /// Returns [`KeyFailure::Refused`] if the key is the primary key, and [`KeyFailure::NotSaved`] if the keyring file
     /// could not be written.
     pub async fn remove_here(&self, key: Fingerprint) -> Result<Vec<HeldKey>, KeyFailure> {
-        apply_by_hand(self.local, &KeyRequest::Remove(key.to_bytes(), None)).await
+        self.local.apply(&KeyRequest::Remove(key.to_bytes(), None), Origin::Operator).await
     }
 
     /// Returns the keys of every live member. A member that cannot save a change counts as a failure.

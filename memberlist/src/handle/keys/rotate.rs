@@ -5,15 +5,13 @@ use std::time::Duration;
 
 use memberlist_protocol::Shown;
 use memberlist_protocol::keys::{Rotation, Step};
-use memberlist_security::{Fingerprint, KeyInfo, SecretKey};
-use memberlist_transport::{Transport, lock};
+use memberlist_security::{Fingerprint, SecretKey};
+use memberlist_transport::Transport;
 
 use super::Keys;
 use super::ask::Requests;
 use super::joiners::Joiners;
-use crate::keys::local::{Changes, Rotating};
-use crate::keys::summary::Fate;
-use crate::keys::{KeyReport, KeyRequest, KeysError, change, report};
+use crate::keys::{KeyReport, KeyRequest, KeysError, report};
 use crate::log::macros::warn;
 
 /// The limit of steps in one rotation.
@@ -44,65 +42,13 @@ impl<T: Transport> Keys<'_, T> {
             self.exchange_histories(self.live().keys(), &[]).await;
         }
 
-        let key = self.rotating()?;
+        let key = self.local.state().rotation_key(self.forced)?;
         let name = key.fingerprint();
         let is_resumed = self.local.keyring.contains(&name);
         let mut report = self.rotate_to(key).await?;
         report.resumed = is_resumed;
-        self.finish_rotating(name);
+        self.local.state().finish_rotation(name);
         Ok((name, report))
-    }
-
-    pub(super) fn finish_rotating(&self, key: Fingerprint) {
-        lock(&self.local.rotating).take_if(|rotating| rotating.key.fingerprint() == key);
-    }
-
-    /// Returns the key of an unfinished rotation, or a new one. Two calls at the same time share one key.
-    pub(super) fn rotating(&self) -> Result<SecretKey, KeysError> {
-        // Other code takes the two locks in this order too.
-        let changes = lock(&self.local.changes);
-        let mut rotating = lock(&self.local.rotating);
-        let unfinished = self.unfinished_key(&changes, rotating.as_ref());
-        if let Some(key) = unfinished {
-            if changes.given_up.holders_of(&key.fingerprint()).is_empty() {
-                return Ok(key);
-            }
-        }
-
-        let primary = self.local().swap_remove(0);
-        let key = SecretKey::generate(primary.size)?;
-        *rotating = Some(Rotating {
-            key: key.clone(),
-            primary: primary.fingerprint,
-            is_forced: self.forced,
-        });
-        Ok(key)
-    }
-
-    /// Returns the new key of a rotation that has steps left. `own` is the last rotation that this node has begun.
-    fn unfinished_key(&self, changes: &Changes, own: Option<&Rotating>) -> Option<SecretKey> {
-        let held = self.local();
-        let primary = held[0].fingerprint;
-        // The start of a grace period ends a rotation too.
-        let awaits_removal = |old: &KeyInfo| {
-            changes.successors.succeeds(&primary, &old.fingerprint)
-                && changes.history.grace_left(&old.fingerprint).is_none()
-        };
-        // Force must lock out all failed members, and these may have the key of a rotation that they have blocked.
-        let is_blocked = held.iter().any(|old| old.retired && awaits_removal(old));
-        if is_blocked && !self.forced {
-            return Some(self.local.keyring.keys().swap_remove(0));
-        }
-
-        let own = own.filter(|own| own.is_forced || !self.forced)?;
-        let new = own.key.fingerprint();
-        let has_steps_left = if new == primary {
-            held.iter().any(awaits_removal)
-        } else {
-            // Another rotation may have replaced the primary key, or may be removing the new one.
-            own.primary == primary && !held.iter().any(|it| it.fingerprint == new && it.retired)
-        };
-        has_steps_left.then(|| own.key.clone())
     }
 
     /// Replaces all keys by the given one.
@@ -136,8 +82,9 @@ impl<T: Transport> Keys<'_, T> {
         let name = key.fingerprint();
         let primary = self.local.keyring.primary();
         // The new key would travel under the removed one, and reach only other nodes that are locked out.
-        if name != primary && lock(&self.local.changes).history.is_removed(&primary) {
-            return Err(KeysError::StaleKeyring { key: primary, file: self.local.file.clone() });
+        if name != primary && self.local.state().is_removed(&primary) {
+            let file = self.local.store.as_ref().map(|store| store.path.clone());
+            return Err(KeysError::StaleKeyring { key: primary, file });
         }
 
         let ended = self.take_steps(key, None, |_| self.grace.is_zero()).await;
@@ -231,13 +178,9 @@ impl<T: Transport> Keys<'_, T> {
     pub(super) async fn begin_grace(&self, report: &KeyReport, new: Fingerprint, grace: Duration) {
         let mut has_begun = false;
         for old in report.keys().into_keys().filter(|key| *key != new) {
-            let mut changes = lock(&self.local.changes);
-            has_begun |= changes.history.fate(&old) < Some(Fate::Expiring);
-            changes.history.advance(old, Fate::Expiring, grace);
-            changes.has_unsaved_history = true;
+            has_begun |= self.local.state().begin_grace(old, grace);
         }
-        // `save` logs its error, and the status reports it.
-        let _ = change::save(self.local).await;
+        self.local.save().await;
         if has_begun {
             self.exchange_histories(report.answers.keys(), &[]).await;
         }

@@ -1,6 +1,6 @@
 //! The steps that no operator starts: rotations on a schedule, and removals after a grace period.
 //!
-//! All members derive from their [history](crate::keys::summary) when a step is due. A member takes the step only if no live
+//! All members derive from their [history](crate::keys::state::summary) when a step is due. A member takes the step only if no live
 //! member with a lower name is due too. So one member does it, and the next one continues if that member is lost. Two
 //! members that act at once, as in a partition, cut off no member either.
 
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use memberlist_protocol::{NodeId, Shown};
 use memberlist_security::{Fingerprint, NONCE_WARNING, SecretKey};
-use memberlist_transport::{Backoff, Transport, lock};
+use memberlist_transport::{Backoff, Transport};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
@@ -18,10 +18,8 @@ use super::Keys;
 use crate::config::Config;
 use crate::exchange::shared::Shared;
 use crate::handle::Inner;
-use crate::keys::expected::absent_members;
-use crate::keys::local::{MESSAGES_PER_KEY, Schedule};
-use crate::keys::serve::succeeds_primary;
-use crate::keys::{KeyReport, KeysError, change, report};
+use crate::keys::state::{MESSAGES_PER_KEY, Schedule};
+use crate::keys::{KeyReport, KeysError, report};
 use crate::log::macros::{info, warn};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -66,16 +64,15 @@ impl<T: Transport> Keys<'_, T> {
             }
             if Instant::now() >= save_at {
                 save_at = Instant::now() + SLOW_INTERVAL;
-                lock(&self.local.changes).has_unsaved_history = true;
-                // `save` logs its error, and the status reports it.
-                let _ = change::save(self.local).await;
+                self.local.state().touch_history();
+                self.local.save().await;
             }
         }
     }
 
     async fn take_due_steps(&self) {
         let longest =
-            self.local.schedule.map_or(SLOW_INTERVAL, |it| it.interval / RETRIES_PER_INTERVAL);
+            self.schedule().map_or(SLOW_INTERVAL, |it| it.interval / RETRIES_PER_INTERVAL);
         let mut backoff =
             Backoff::new(CHECK_INTERVAL, longest.clamp(CHECK_INTERVAL, SLOW_INTERVAL));
         let mut retry_at = Instant::now();
@@ -96,16 +93,20 @@ impl<T: Transport> Keys<'_, T> {
                 continue;
             }
             blocking = if overdue.is_some() { self.failed().await } else { BTreeSet::new() };
-            lock(&self.local.changes).overdue = overdue;
+            self.local.state().set_overdue(overdue);
         }
     }
 
+    fn schedule(&self) -> Option<Schedule> {
+        self.local.state().schedule()
+    }
+
     async fn failed(&self) -> BTreeSet<NodeId> {
-        Box::pin(absent_members(self.local, &[])).await.failed
+        Box::pin(self.local.absent_members(&[])).await.failed
     }
 
     fn is_due(&self) -> bool {
-        self.local.due_in().is_zero() && self.check_present().is_ok()
+        self.check_present().is_ok() && self.local.state().due_in().is_zero()
     }
 
     /// Returns whether a live member with a lower name is due. Usually the nearest one is, so it is asked alone.
@@ -140,7 +141,7 @@ impl<T: Transport> Keys<'_, T> {
         // A member of an earlier release keeps a key whose removal it has missed.
         let is_expired = |key: &Fingerprint| {
             listed.expiring.get(key).is_some_and(Duration::is_zero)
-                || lock(&self.local.changes).history.is_removed(key)
+                || self.local.state().is_removed(key)
         };
         let Some(key) = self.choose_key(&listed).await? else { return Ok(()) };
         let name = key.fingerprint();
@@ -151,8 +152,8 @@ impl<T: Transport> Keys<'_, T> {
             Err(_) => None,
         };
         if let Some(report) = activated {
-            self.finish_rotating(name);
-            if let Some(Schedule { grace, .. }) = self.local.schedule {
+            self.local.state().finish_rotation(name);
+            if let Some(Schedule { grace, .. }) = self.schedule() {
                 self.begin_grace(report, name, grace).await;
             }
         }
@@ -175,7 +176,7 @@ impl<T: Transport> Keys<'_, T> {
         // Another member may have begun a rotation, or this node may have missed one.
         let is_next = |key: &SecretKey| {
             let key = key.fingerprint();
-            let is_newer = succeeds_primary(self.local, key);
+            let is_newer = self.local.state().succeeds_primary(key);
             let fits = if is_in_use(key) {
                 is_newer || is_replaced
             } else {
@@ -196,7 +197,7 @@ impl<T: Transport> Keys<'_, T> {
                 ));
             }
             // Concurrent rotations have left all members with a key that expires.
-            lock(&self.local.changes).history.keep(name);
+            self.local.state().keep(name);
             self.exchange_histories(listed.answers.keys(), &[]).await;
             return Ok(None);
         }
@@ -210,13 +211,13 @@ impl<T: Transport> Keys<'_, T> {
                 report::names(&listed.unsaved)
             ));
         }
-        self.rotating().map(Some).map_err(describe)
+        self.local.state().rotation_key(false).map(Some).map_err(|error| error.to_string())
     }
 
     /// Returns whether the schedule replaces the primary key now.
     async fn is_worn_out(&self, listed: &KeyReport) -> bool {
-        let Some(Schedule { interval, .. }) = self.local.schedule else { return false };
-        let own = self.local.usage();
+        let Some(Schedule { interval, .. }) = self.schedule() else { return false };
+        let own = self.local.state().usage();
         if own.age >= interval || own.messages < MESSAGES_PER_KEY {
             return own.age >= interval;
         }

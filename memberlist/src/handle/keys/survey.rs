@@ -9,13 +9,12 @@ use futures_util::stream::{self, StreamExt};
 use memberlist_protocol::keys::status::Status;
 use memberlist_protocol::{NodeId, NodeState, Peer};
 use memberlist_security::Fingerprint;
-use memberlist_transport::{Transport, lock};
+use memberlist_transport::Transport;
 
 use super::Keys;
-use crate::keys::expected::absent_members;
-use crate::keys::serve::was_never_activated;
-use crate::keys::summary::MAX_NAMES;
-use crate::keys::{CONCURRENCY, HeldKey, KeyAnswer, KeyFailure, KeyReport, KeysError, status};
+use crate::keys::exchange::status;
+use crate::keys::state::summary::MAX_NAMES;
+use crate::keys::{CONCURRENCY, HeldKey, KeyAnswer, KeyFailure, KeyReport, KeysError};
 
 type Statuses = BTreeMap<NodeId, Result<Option<Status>, KeyFailure>>;
 
@@ -34,7 +33,7 @@ impl<T: Transport> Keys<'_, T> {
         report.unsaved =
             known().filter(|status| !status.is_saved).map(|status| status.name.clone()).collect();
         let failed: BTreeSet<_> = known().flat_map(|status| status.failed.clone()).collect();
-        let gone = absent_members(self.local, &[]).await.gone;
+        let gone = self.local.absent_members(&[]).await.gone;
         let may_return = |name: &&NodeId| !report.answers.contains_key(*name);
         report.failed = failed.difference(&gone).filter(may_return).cloned().collect();
         let left = self
@@ -45,7 +44,7 @@ impl<T: Transport> Keys<'_, T> {
             .into_iter()
             .filter(|it| it.state == NodeState::Left && it.is_recent);
         report.left = left.map(|member| member.name).collect::<BTreeSet<_>>().into_iter().collect();
-        let grace = |key| Some((key, lock(&self.local.changes).history.grace_left(&key)?));
+        let grace = |key| Some((key, self.local.state().grace_left(&key)?));
         report.expiring = report.keys().into_keys().filter_map(grace).collect();
         report.still_admit = self.keys_of_given_up(report);
         if report.answers.len() == 1 {
@@ -56,10 +55,10 @@ impl<T: Transport> Keys<'_, T> {
 
     /// Returns the keys of a report that admit given-up members. A member that has returned does not count.
     fn keys_of_given_up(&self, report: &KeyReport) -> BTreeMap<Fingerprint, Vec<NodeId>> {
-        let changes = lock(&self.local.changes);
+        let state = self.local.state();
         let mut keys = BTreeMap::new();
         for key in report.keys().into_keys() {
-            let mut members = changes.given_up.holders_of(&key);
+            let mut members = state.given_up_holders(&key);
             members.retain(|member| !report.answers.contains_key(member));
             if !members.is_empty() {
                 keys.insert(key, members);
@@ -120,7 +119,7 @@ impl<T: Transport> Keys<'_, T> {
         key: Fingerprint,
         report: &KeyReport,
     ) -> Result<bool, KeysError> {
-        if self.forced || was_never_activated(self.local, key) {
+        if self.forced || self.local.state().was_never_activated(key) {
             return Ok(true);
         }
         let mut report = report.clone();

@@ -3,12 +3,10 @@
 //! They stand beside the target of a symbolic link, since the link may be lost with a container. Earlier releases wrote
 //! them beside the link, so that place is read too.
 
-use std::fmt::Write;
 use std::io::ErrorKind::{NotFound, PermissionDenied, ReadOnlyFilesystem};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use memberlist_protocol::NodeId;
 use memberlist_security::KeyringFile;
 use memberlist_security::durable::{self, Access};
 use memberlist_transport::RateLimit;
@@ -22,7 +20,7 @@ pub(crate) struct SideFile {
     loss: &'static str,
 }
 
-pub(super) const MEMBERS: SideFile =
+pub(crate) const MEMBERS: SideFile =
     SideFile { suffix: ".members", loss: "a rotation may lock out absent members" };
 pub(super) const ROTATION: SideFile = SideFile {
     suffix: ".rotation",
@@ -39,7 +37,7 @@ impl SideFile {
     }
 
     /// Returns the text without a byte-order mark. A missing or unreadable file has none.
-    pub(super) fn read(&self, keyring_file: &Path) -> String {
+    pub(crate) fn read(&self, keyring_file: &Path) -> String {
         for file in [&KeyringFile::target(keyring_file), keyring_file] {
             let path = self.beside(file);
             match fs::read(&path) {
@@ -101,18 +99,4 @@ pub(super) fn remove_leftovers(keyring_file: &Path) {
 fn remove(path: &Path) -> io::Result<()> {
     fs::remove_file(path)
         .or_else(|error| if error.kind() == NotFound { Ok(()) } else { Err(error) })
-}
-
-/// Returns the bytes of a name in hexadecimal, since a name may contain spaces and line ends.
-pub(super) fn name_to_hex(name: &NodeId) -> String {
-    let mut text = String::new();
-    // Writing to a string cannot fail.
-    let _ = name.as_str().bytes().try_for_each(|byte| write!(text, "{byte:02x}"));
-    text
-}
-
-pub(super) fn name_from_hex(hex: &str) -> Option<NodeId> {
-    let byte = |at: usize| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok();
-    let bytes = (0..hex.len()).step_by(2).map(byte).collect::<Option<_>>()?;
-    NodeId::new(String::from_utf8(bytes).ok()?.as_str()).ok()
 }

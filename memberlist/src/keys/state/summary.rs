@@ -8,7 +8,7 @@ use memberlist_security::Fingerprint;
 
 use super::given_up::GivenUp;
 use super::history::MAX_RECORDS;
-use super::side_file::{name_from_hex, name_to_hex};
+use super::names::{name_from_hex, name_to_hex};
 
 /// The maximum number of names of each kind.
 pub(crate) const MAX_NAMES: usize = 256;
@@ -116,7 +116,7 @@ impl Summary {
 }
 
 /// Omits the seconds, which would differ between two runs of a test in virtual time.
-pub(super) fn whole_minutes_since(time: SystemTime) -> Duration {
+pub(crate) fn whole_minutes_since(time: SystemTime) -> Duration {
     Duration::from_secs(time.elapsed().unwrap_or_default().as_secs() / 60 * 60)
 }
 

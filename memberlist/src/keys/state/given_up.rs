@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use memberlist_protocol::NodeId;
 use memberlist_security::{Fingerprint, MAX_KEYS};
 
-use super::side_file::{name_from_hex, name_to_hex};
+use super::names::{name_from_hex, name_to_hex};
 
 const FIRST_WORD: &str = "given-up";
 const MAX_NAMES: usize = 256;

@@ -7,12 +7,11 @@ use memberlist_protocol::wire::stream::StreamError;
 use memberlist_security::Fingerprint;
 use memberlist_transport::{ReadWrite, Transport};
 
-use super::expected::absent_members;
-use super::local::LocalKeys;
-use super::mismatches::Mismatch;
-use super::serve::{exchange, is_unknown_topic, succeeds_primary};
-use super::{HeldKey, KeyFailure};
+use super::{exchange, is_unknown_topic};
 use crate::command::{Command, Newcomer};
+use crate::keys::local::LocalKeys;
+use crate::keys::mismatches::Mismatch;
+use crate::keys::{HeldKey, KeyFailure};
 use crate::stream::channel::Channel;
 use crate::stream::context::StreamContext;
 use crate::stream::error::ChannelError;
@@ -43,11 +42,12 @@ pub(crate) async fn ask<T: Transport>(
 
 /// Returns the status of this node.
 pub(crate) async fn own(keys: &LocalKeys) -> Status {
+    let is_saved = keys.store.is_some() && !keys.status().is_unsaved;
     Status {
         name: keys.roster.own.clone(),
-        is_saved: keys.file.is_some() && !keys.status().is_unsaved,
-        keys: keys.keyring.list().into_iter().map(|key| HeldKey::from(key).to_reported()).collect(),
-        failed: absent_members(keys, &[]).await.failed.into_iter().collect(),
+        is_saved,
+        keys: keys.listed().into_iter().map(HeldKey::to_reported).collect(),
+        failed: keys.absent_members(&[]).await.failed.into_iter().collect(),
     }
 }
 
@@ -71,7 +71,7 @@ pub(crate) async fn serve(
         .filter(|(name, _)| peer.name.as_ref().is_none_or(|verified| verified == name));
     if let Some((name, addr)) = sender {
         let peer = Peer::named(addr, name);
-        if succeeds_primary(keys, key) {
+        if keys.state().succeeds_primary(key) {
             // This node may not send its primary key. It may have to activate the peer's instead.
             keys.mismatches.push(Mismatch::Rejected(peer.clone()));
         }

@@ -1,0 +1,66 @@
+//! Exchanges the summaries of two members' histories.
+
+use memberlist_protocol::wire::Dialect;
+use memberlist_protocol::wire::topics::KEY_HISTORY;
+use memberlist_protocol::{NodeId, Peer};
+use memberlist_security::Fingerprint;
+use memberlist_transport::{ReadWrite, Transport};
+
+use super::{exchange, is_unknown_topic};
+use crate::keys::KeyFailure;
+use crate::keys::local::LocalKeys;
+use crate::keys::state::summary::Summary;
+use crate::stream::channel::Channel;
+use crate::stream::context::StreamContext;
+use crate::stream::error::ChannelError;
+use crate::stream::open::DONE;
+
+/// Sends a summary, and merges the peer's. Returns `None` if the peer is of an earlier release.
+///
+/// `under` replaces the primary key, as for [`requests::ask`](super::requests::ask).
+pub(crate) async fn ask<T: Transport>(
+    transport: &T,
+    context: &StreamContext,
+    keys: &LocalKeys,
+    peer: &Peer,
+    under: Option<Fingerprint>,
+    own: Summary,
+) -> Result<Option<Summary>, KeyFailure> {
+    let key = under.unwrap_or_else(|| keys.keyring.primary());
+    let mut channel =
+        context.open_with(transport, peer, Dialect::Native, context.timeout, Some(key)).await?;
+    let theirs = match exchange(&mut channel, peer, KEY_HISTORY, own.to_string().into()).await {
+        Ok((DONE, body)) => Summary::parse(&String::from_utf8_lossy(&body)),
+        Ok(_) => return Err(KeyFailure::BadAnswer),
+        Err(failure) if is_unknown_topic(&failure, KEY_HISTORY) => return Ok(None),
+        Err(failure) => return Err(failure),
+    };
+    drop(channel);
+    keys.merge(&theirs, key).await;
+    Ok(Some(theirs))
+}
+
+/// Merges a peer's summary, and answers with this node's.
+pub(crate) async fn serve(
+    channel: &mut Channel<impl ReadWrite>,
+    keys: Option<&LocalKeys>,
+    body: &[u8],
+) -> Result<(), ChannelError> {
+    let Some((keys, key)) = keys.zip(channel.opened_with()) else {
+        return channel.send_error("key requests are accepted over encrypted streams only").await;
+    };
+    let theirs = Summary::parse(&String::from_utf8_lossy(body));
+    keys.merge(&theirs, key).await;
+    // In a request, these members come from the operator's command. In an answer, they may also have left.
+    if !theirs.gone.is_empty() {
+        keys.note_given_up(&theirs.gone).await;
+    }
+
+    let mut gone: Vec<NodeId> = theirs.unknown;
+    if !gone.is_empty() {
+        let absent = keys.absent_members(&[]).await;
+        gone.retain(|name| absent.gone.contains(name));
+    }
+    let own = Summary { gone, ..keys.state().summary() };
+    channel.respond(DONE, own.to_string()).await
+}

@@ -1,0 +1,41 @@
+//! The three topics of streams about keys. Each file has both sides of one.
+
+pub(crate) mod history;
+pub(crate) mod requests;
+pub(crate) mod status;
+
+use bytes::Bytes;
+use memberlist_protocol::Peer;
+use memberlist_protocol::wire::stream::{MessageFrames, StreamItem};
+use memberlist_transport::ReadWrite;
+
+use super::KeyFailure;
+use crate::stream::channel::Channel;
+use crate::stream::error::ChannelError;
+use crate::stream::open::unexpected;
+use crate::stream::refused::Refused;
+
+/// Returns whether a peer has rejected a request because its release lacks the topic.
+fn is_unknown_topic(failure: &KeyFailure, topic: u16) -> bool {
+    matches!(failure, KeyFailure::Refused(text) if Refused::parse(text) == Refused::UnknownTopic(topic))
+}
+
+/// Sends one request, and returns the status and the body of its answer.
+async fn exchange(
+    channel: &mut Channel<impl ReadWrite>,
+    peer: &Peer,
+    topic: u16,
+    body: Vec<u8>,
+) -> Result<(u8, Bytes), KeyFailure> {
+    let failed = |error: ChannelError| error.into_exchange_error(peer.clone());
+    let message = MessageFrames::request(topic, body.into());
+    channel.ask(message).await.map_err(failed)?;
+    match channel.receive().await.map_err(failed)? {
+        // Without encryption, any node could have sent the answer.
+        StreamItem::Response { status, body } if channel.opened_with().is_some() => {
+            Ok((status, body))
+        }
+        StreamItem::Error(message) => Err(KeyFailure::Refused(message)),
+        other => Err(unexpected(peer, &other).into()),
+    }
+}

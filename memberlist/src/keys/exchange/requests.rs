@@ -1,0 +1,163 @@
+//! Sends key requests to a member, and carries out the key requests of other members.
+
+use memberlist_protocol::keys::{Answering, Asking, KeyResult, TOPIC};
+use memberlist_protocol::wire::Dialect;
+use memberlist_protocol::wire::stream::StreamItem;
+use memberlist_protocol::{ExchangeError, Peer, Shown};
+use memberlist_security::{Fingerprint, SecretKey};
+use memberlist_transport::{ReadWrite, Transport};
+
+use super::exchange;
+use crate::keys::local::LocalKeys;
+use crate::keys::state::Origin;
+use crate::keys::{HeldKey, KeyFailure, KeyRequest};
+use crate::log::macros::info;
+use crate::stream::challenge::random_nonce;
+use crate::stream::channel::Channel;
+use crate::stream::context::StreamContext;
+use crate::stream::error::ChannelError;
+
+/// Sends a key request to a member over an encrypted stream.
+///
+/// `key` is used instead of the primary key, as long as it is in the keyring.
+pub(crate) async fn ask<T: Transport>(
+    transport: &T,
+    context: &StreamContext,
+    peer: &Peer,
+    key: Option<Fingerprint>,
+    request: &KeyRequest,
+) -> Result<Vec<HeldKey>, KeyFailure> {
+    // Key requests are always encrypted, even if `encrypt_outgoing` is off.
+    let key = key.or_else(|| context.layers.sealing.primary());
+    let mut channel =
+        context.open_with(transport, peer, Dialect::Native, context.timeout, key).await?;
+    ask_over(&mut channel, peer, request).await
+}
+
+/// Sends a request over an open stream: see [`Asking`].
+pub(crate) async fn ask_over(
+    channel: &mut Channel<impl ReadWrite>,
+    peer: &Peer,
+    request: &KeyRequest,
+) -> Result<Vec<HeldKey>, KeyFailure> {
+    let bad = |_| KeyFailure::BadAnswer;
+    let Some(to) = &peer.name else { return Err(ExchangeError::Cancelled.into()) };
+    let greeting = random_nonce().map_err(|error| error.into_exchange_error(peer.clone()))?;
+    let asking = Asking::new(greeting);
+    let (status, body) = exchange(channel, peer, TOPIC, asking.greeting()).await?;
+    let request = request.try_map(|key| Some(key.expose_bytes())).ok_or(KeyFailure::BadAnswer)?;
+    let request = asking.request(status, &body, to, &request).map_err(bad)?;
+    let (status, body) = exchange(channel, peer, TOPIC, request).await?;
+    match asking.read_answer(status, &body).map_err(bad)? {
+        KeyResult::Done(keys) => keys
+            .iter()
+            .map(HeldKey::from_reported)
+            .collect::<Option<_>>()
+            .ok_or(KeyFailure::BadAnswer),
+        KeyResult::Refused(text) => Err(KeyFailure::Refused(text)),
+        KeyResult::NotSaved(text) => Err(KeyFailure::NotSaved(text)),
+    }
+}
+
+/// Carries out a peer's key request, which must come over an encrypted stream.
+pub(crate) async fn serve(
+    channel: &mut Channel<impl ReadWrite>,
+    keys: Option<&LocalKeys>,
+    peer: &Peer,
+    body: &[u8],
+) -> Result<(), ChannelError> {
+    let Some(keys) = keys.filter(|_| channel.opened_with().is_some()) else {
+        let text = "key requests are accepted over encrypted streams only";
+        return channel.send_error(text).await;
+    };
+    let Some(answering) = Answering::new(body, random_nonce()?) else {
+        let text = "a key request must begin with a greeting";
+        return channel.send_error(text).await;
+    };
+    let (status, body) = answering.challenge();
+    channel.respond(status, body).await?;
+    let StreamItem::Request { topic: TOPIC, body } = channel.receive().await? else {
+        let text = "only a key request may follow the challenge";
+        return channel.send_error(text).await;
+    };
+    let request = answering.read_request(&body, &keys.roster.own);
+    let request =
+        request.and_then(|request| request.try_map(|key| SecretKey::from_bytes(key).ok()));
+    let done = match request {
+        Some(request) => {
+            let done = keys.apply(&request, Origin::Network).await;
+            if request != KeyRequest::List {
+                note_change(keys, peer, &request, &done);
+            }
+            done
+        }
+        None => Err(KeyFailure::Refused(
+            "the key request is unknown, or meant for another stream or member".to_owned(),
+        )),
+    };
+    let result = match done {
+        Ok(keys) => KeyResult::Done(keys.into_iter().map(HeldKey::to_reported).collect()),
+        Err(KeyFailure::NotSaved(text)) => KeyResult::NotSaved(text),
+        Err(KeyFailure::Refused(text)) => KeyResult::Refused(text),
+        Err(other) => KeyResult::Refused(other.to_string()),
+    };
+    let (status, body) = answering.answer(&result);
+    channel.respond(status, body).await
+}
+
+fn note_change(
+    keys: &LocalKeys,
+    peer: &Peer,
+    request: &KeyRequest,
+    done: &Result<Vec<HeldKey>, KeyFailure>,
+) {
+    let Some(more) = keys.request_log.allow() else { return };
+    let done = done.as_ref().map(|_| ()).map_err(ToString::to_string);
+    info!(peer = %Shown(peer), request = request.name(), ?done, more, "a member changed the keys of this node");
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicU64, Ordering};
+
+    use memberlist_security::Keyring;
+    use tracing::span;
+
+    use super::*;
+    use crate::keys::local::KEY_LINES;
+
+    /// Counts log lines.
+    struct Count(Arc<AtomicU64>);
+
+    impl tracing::Subscriber for Count {
+        fn enabled(&self, _: &tracing::Metadata<'_>) -> bool {
+            true
+        }
+        fn new_span(&self, _: &span::Attributes<'_>) -> span::Id {
+            span::Id::from_u64(1)
+        }
+        fn record(&self, _: &span::Id, _: &span::Record<'_>) {}
+        fn record_follows_from(&self, _: &span::Id, _: &span::Id) {}
+        fn event(&self, _: &tracing::Event<'_>) {
+            self.0.fetch_add(1, Ordering::Relaxed);
+        }
+        fn enter(&self, _: &span::Id) {}
+        fn exit(&self, _: &span::Id) {}
+    }
+
+    #[test]
+    fn log_lines_about_key_changes_are_limited() {
+        let (lines, peer) = (
+            Arc::<AtomicU64>::default(),
+            Peer::from(std::net::SocketAddr::from(([10, 0, 0, 1], 1))),
+        );
+        let key = SecretKey::generate(memberlist_security::KeySize::Bits128).unwrap();
+        let request = KeyRequest::Install(key.clone());
+        let keys = &LocalKeys::testing("a", &crate::Encryption::new(Keyring::new(key)));
+        tracing::subscriber::with_default(Count(Arc::clone(&lines)), || {
+            (0..1000).for_each(|_| note_change(keys, &peer, &request, &Ok(Vec::new())));
+        });
+        assert_eq!(lines.load(Ordering::Relaxed), KEY_LINES);
+    }
+}

@@ -1,0 +1,188 @@
+//! The rules by which requests and the histories of peers change the keyring.
+
+use std::time::Duration;
+
+use memberlist_security::{Fingerprint, KeyInfo, Keyring, KeyringError, SecretKey};
+
+use super::KeyState;
+use super::summary::{Fate, Summary};
+use crate::keys::{KeyFailure, KeyRequest};
+use crate::log::macros::{info, warn};
+
+/// The source of a change.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub(crate) enum Origin {
+    Network,
+    /// The operator, who gives the request to each node directly.
+    ///
+    /// This node never sends such a key to a peer with an older key, because the older key may be
+    /// exposed. And such a removal is not recorded, because the record would remove the key from
+    /// all members.
+    Operator,
+    /// The keyring file, so the change needs no saving.
+    File,
+}
+
+impl KeyState {
+    /// Carries out a request on the keyring.
+    pub(crate) fn apply(&mut self, request: &KeyRequest, origin: Origin) -> Result<(), KeyFailure> {
+        let before = self.keyring.list();
+        let has_changed = change(&self.keyring, request)
+            .map_err(|error| KeyFailure::Refused(error.to_string()))?;
+        if has_changed && origin != Origin::File {
+            self.file.note_change();
+        }
+
+        match request {
+            KeyRequest::Install(key) => self.note_installed(key, &before, origin),
+            KeyRequest::Activate(key, _) => {
+                self.note_activated(Fingerprint::from_bytes(*key), origin);
+            }
+            KeyRequest::Remove(key, _) => self.note_removed(Fingerprint::from_bytes(*key), origin),
+            KeyRequest::Retire(_) | KeyRequest::List => return Ok(()),
+        }
+
+        self.has_unsaved_history = true;
+        if self.drop_removed(&[]) {
+            self.file.note_change();
+        }
+        Ok(())
+    }
+
+    fn note_installed(&mut self, key: &SecretKey, before: &[KeyInfo], origin: Origin) {
+        let name = key.fingerprint();
+        let former = before.iter().find(|held| held.fingerprint == name);
+        if former.is_none() {
+            warn_if_hex(key);
+        }
+        // A restored file must not end the grace period of its key.
+        if origin == Origin::File {
+            return;
+        }
+
+        // A retired key may be removed at other members already.
+        let was_retired = former.is_some_and(|held| held.retired);
+        let fate = self.history.fate(&name);
+        if fate == Some(Fate::Removed) || was_retired && fate != Some(Fate::Kept) {
+            self.history.keep(name);
+        }
+        if origin == Origin::Network {
+            self.successors.add(name, &self.keyring.list());
+        }
+    }
+
+    fn note_activated(&mut self, key: Fingerprint, origin: Origin) {
+        if origin != Origin::File && self.history.fate(&key) > Some(Fate::Kept) {
+            self.history.keep(key);
+        }
+    }
+
+    fn note_removed(&mut self, key: Fingerprint, origin: Origin) {
+        self.forget(key);
+        if origin == Origin::Network {
+            self.history.advance(key, Fate::Removed, Duration::ZERO);
+        }
+    }
+
+    fn forget(&mut self, key: Fingerprint) {
+        self.successors.remove(&key);
+        self.given_up.remove(&key);
+        // An unfinished rotation must not continue with a key that was removed.
+        self.finish_rotation(key);
+    }
+
+    /// Merges a summary that has arrived under the given key.
+    ///
+    /// Returns whether it had an update about a key of this node.
+    pub(crate) fn merge(&mut self, theirs: &Summary, under: Fingerprint) -> bool {
+        let is_trusted = !self.is_removed(&under);
+        let mut concerns_own_keys = false;
+        for (key, record) in &theirs.records {
+            // Under a removed key, only the update that this key is in use again counts.
+            if (is_trusted || *key == under) && self.history.merge_record(*key, *record) {
+                self.has_unsaved_history = true;
+                concerns_own_keys |= self.keyring.contains(key);
+            }
+        }
+        if is_trusted {
+            self.has_unsaved_history |= self.given_up.merge(&theirs.given_up, &self.held());
+        }
+
+        let common: Vec<_> = theirs.usage.iter().map(|usage| usage.key).chain([under]).collect();
+        if self.drop_removed(&common) {
+            self.file.note_change();
+        }
+        if let Some(usage) = theirs.usage {
+            self.history.merge_usage(usage);
+        }
+        concerns_own_keys
+    }
+
+    /// Drops the keys that the history records as removed. Returns whether the keyring has changed.
+    ///
+    /// A removed primary key stays until one of the `substitutes` can replace it, since the node
+    /// must encrypt with some key.
+    pub(super) fn drop_removed(&mut self, substitutes: &[Fingerprint]) -> bool {
+        if self.is_removed(&self.keyring.primary()) {
+            for key in substitutes {
+                if !self.is_removed(key) && self.keyring.activate(key).is_ok() {
+                    break;
+                }
+            }
+        }
+
+        let mut has_changed = false;
+        for key in self.held() {
+            if self.is_removed(&key) && self.keyring.remove(&key).is_ok() {
+                let primary = self.keyring.primary();
+                info!(%key, %primary, "dropped a key that the cluster has removed");
+                self.forget(key);
+                self.has_unsaved_history = true;
+                has_changed = true;
+            }
+        }
+
+        // The age of a new primary key begins now.
+        self.usage();
+        has_changed
+    }
+}
+
+/// Carries out a request on the keyring. Returns whether the keyring file must be written.
+fn change(ring: &Keyring, request: &KeyRequest) -> Result<bool, KeyringError> {
+    let removed = match request {
+        KeyRequest::List => return Ok(false),
+        KeyRequest::Install(key) => return ring.install(key.clone()).map(|_| true),
+        KeyRequest::Activate(key, revision) => {
+            let key = Fingerprint::from_bytes(*key);
+            let activated = match revision {
+                None => ring.activate(&key),
+                Some(revision) => ring.activate_if(&key, *revision),
+            };
+            return activated.map(|()| true);
+        }
+        // The file does not store which keys are retired.
+        KeyRequest::Retire(key) => ring.retire(&Fingerprint::from_bytes(*key)).map(|()| false),
+        KeyRequest::Remove(key, revision) => {
+            let key = Fingerprint::from_bytes(*key);
+            let removed = match revision {
+                None => ring.remove(&key),
+                Some(revision) => ring.remove_if(&key, *revision),
+            };
+            removed.map(|()| true)
+        }
+    };
+    match removed {
+        // The key is already missing, as requested.
+        Err(KeyringError::NotInstalled(_)) => Ok(false),
+        removed => removed,
+    }
+}
+
+/// Warns of a key that its author has probably written in hexadecimal.
+pub(super) fn warn_if_hex(key: &SecretKey) {
+    if key.looks_like_hex() {
+        warn!(key = %key.fingerprint(), "this key has 32 hexadecimal digits, and is read as base64 for a key of 192 bits; \
+            a program that reads it as hexadecimal has another key");
+    }
+}

@@ -1,0 +1,113 @@
+//! When a rotation is due, and with which key it continues.
+
+use std::time::Duration;
+
+use memberlist_security::{Fingerprint, KeyInfo, NONCE_WARNING, RandomnessError, SecretKey};
+
+use super::KeyState;
+use crate::config::Encryption;
+
+/// The number of messages at which a schedule replaces a key: a quarter of the limit, and so well
+/// before the warning.
+pub(crate) const MESSAGES_PER_KEY: u64 = NONCE_WARNING / 2;
+/// The longest time after an activation at which a schedule finishes the rotation of another member.
+const ABANDONED_AFTER: Duration = Duration::from_secs(120);
+
+/// The settings of automatic rotations.
+#[derive(Clone, Copy)]
+pub(crate) struct Schedule {
+    pub(crate) interval: Duration,
+    pub(crate) grace: Duration,
+}
+
+impl Schedule {
+    pub(super) fn of(encryption: &Encryption) -> Option<Self> {
+        let interval = encryption.rotate_every?;
+        Some(Self { interval, grace: encryption.grace_for(interval) })
+    }
+
+    /// Returns the age of the primary key at which a rotation counts as abandoned.
+    fn soon(self) -> Duration {
+        (self.interval / 4).min(ABANDONED_AFTER)
+    }
+}
+
+/// The new key of a rotation, and the primary key when the rotation began.
+pub(super) struct Rotating {
+    key: SecretKey,
+    primary: Fingerprint,
+    is_forced: bool,
+}
+
+impl KeyState {
+    pub(crate) fn schedule(&self) -> Option<Schedule> {
+        self.schedule
+    }
+
+    /// Returns the time until a grace period ends, or the schedule needs a step.
+    pub(crate) fn due_in(&mut self) -> Duration {
+        let scheduled = self.scheduled_in();
+        let graces = self.held().into_iter().filter_map(|key| self.grace_left(&key));
+        graces.chain(scheduled).min().unwrap_or(Duration::MAX)
+    }
+
+    fn scheduled_in(&mut self) -> Option<Duration> {
+        let schedule = self.schedule?;
+        let usage = self.usage();
+        if usage.messages >= MESSAGES_PER_KEY {
+            return Some(Duration::ZERO);
+        }
+
+        let is_unfinished = self.keyring.list().iter().any(|old| self.awaits_removal(old));
+        let due_at = if is_unfinished { schedule.soon() } else { schedule.interval };
+        Some(due_at.saturating_sub(usage.age))
+    }
+
+    /// Returns whether the primary key has replaced this key, and no grace period has begun.
+    fn awaits_removal(&self, old: &KeyInfo) -> bool {
+        self.successors.succeeds(&self.keyring.primary(), &old.fingerprint)
+            && self.grace_left(&old.fingerprint).is_none()
+    }
+
+    /// Returns the key of an unfinished rotation, or a new one. So two calls at the same time share
+    /// one key.
+    pub(crate) fn rotation_key(&mut self, is_forced: bool) -> Result<SecretKey, RandomnessError> {
+        if let Some(key) = self.unfinished_key(is_forced) {
+            if self.given_up_holders(&key.fingerprint()).is_empty() {
+                return Ok(key);
+            }
+        }
+
+        let primary = self.keyring.list()[0];
+        let key = SecretKey::generate(primary.size)?;
+        self.rotating =
+            Some(Rotating { key: key.clone(), primary: primary.fingerprint, is_forced });
+        Ok(key)
+    }
+
+    /// Returns the new key of a rotation that has steps left.
+    fn unfinished_key(&self, is_forced: bool) -> Option<SecretKey> {
+        let held = self.keyring.list();
+        let primary = held[0].fingerprint;
+        // Force must lock out all failed members, and these may have the key of a rotation that
+        // they have blocked.
+        let is_blocked = held.iter().any(|old| old.retired && self.awaits_removal(old));
+        if is_blocked && !is_forced {
+            return self.secret(primary);
+        }
+
+        let own = self.rotating.as_ref().filter(|own| own.is_forced || !is_forced)?;
+        let new = own.key.fingerprint();
+        let has_steps_left = if new == primary {
+            held.iter().any(|old| self.awaits_removal(old))
+        } else {
+            // Another rotation may have replaced the primary key, or may be removing the new one.
+            own.primary == primary && !held.iter().any(|it| it.fingerprint == new && it.retired)
+        };
+        has_steps_left.then(|| own.key.clone())
+    }
+
+    pub(crate) fn finish_rotation(&mut self, key: Fingerprint) {
+        self.rotating.take_if(|rotating| rotating.key.fingerprint() == key);
+    }
+}

@@ -1,0 +1,255 @@
+//! The rules about this node's keys. They have one owner, [`KeyState`], which does no I/O.
+//!
+//! Commands, the repair, the file watcher and the histories of peers all change the keyring through
+//! it. [`change`] has these rules, and [`due`] those of rotations.
+
+mod change;
+mod due;
+pub(crate) mod file_sync;
+mod given_up;
+mod history;
+pub(crate) mod names;
+mod successors;
+pub(crate) mod summary;
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
+
+use memberlist_protocol::NodeId;
+use memberlist_security::{Fingerprint, Keyring, MAX_KEYS, SecretKey};
+
+pub(crate) use self::change::Origin;
+use self::due::Rotating;
+pub(crate) use self::due::{MESSAGES_PER_KEY, Schedule};
+use self::file_sync::{FileSync, fingerprints};
+use self::given_up::GivenUp;
+use self::history::{History, MAX_RECORDS};
+use self::successors::Successors;
+use self::summary::{Fate, Summary, Usage};
+use crate::config::Encryption;
+
+/// A member that is due within this time counts as due, since the members' times differ a little.
+const DUE_MARGIN: Duration = Duration::from_secs(60);
+
+/// What the last run of this node has stored.
+#[derive(Default)]
+pub(crate) struct Stored {
+    /// The keys in the keyring file, if it is readable.
+    pub(crate) in_file: Option<Vec<Fingerprint>>,
+    pub(crate) file_age: Duration,
+    pub(crate) history: Summary,
+    /// The text of the [`Successors`].
+    pub(crate) successors: String,
+}
+
+/// This node's keyring, and all facts about its keys.
+pub(crate) struct KeyState {
+    keyring: Keyring,
+    schedule: Option<Schedule>,
+    history: History,
+    successors: Successors,
+    given_up: GivenUp,
+    /// Whether the stored forms of the three fields above are outdated.
+    has_unsaved_history: bool,
+    file: FileSync,
+    /// An unfinished rotation that this node started.
+    rotating: Option<Rotating>,
+    /// Why this node's last automatic step has failed.
+    overdue: Option<String>,
+    /// The number of live members.
+    members: usize,
+}
+
+impl KeyState {
+    pub(crate) fn new(encryption: &Encryption, stored: Stored) -> Self {
+        let keyring = encryption.keyring.clone();
+        for key in keyring.keys() {
+            change::warn_if_hex(&key);
+        }
+
+        let mut state = Self {
+            schedule: Schedule::of(encryption),
+            history: History::restore(&stored.history, keyring.primary(), stored.file_age),
+            successors: Successors::parse(&stored.successors),
+            given_up: stored.history.given_up,
+            has_unsaved_history: false,
+            file: FileSync::new(stored.in_file),
+            rotating: None,
+            overdue: None,
+            members: 1,
+            keyring,
+        };
+        // The file may be a restored one. It stays as it is, and the watcher reports it.
+        state.drop_removed(&fingerprints(&state.keyring.keys()));
+        state
+    }
+
+    pub(super) fn set_members(&mut self, members: usize) {
+        self.members = members.max(1);
+    }
+
+    /// Returns the fingerprints of the keyring, that of the primary key first.
+    fn held(&self) -> Vec<Fingerprint> {
+        self.keyring.list().iter().map(|held| held.fingerprint).collect()
+    }
+
+    fn secret(&self, key: Fingerprint) -> Option<SecretKey> {
+        self.keyring.keys().into_iter().find(|held| held.fingerprint() == key)
+    }
+
+    /// Updates and returns the use of the primary key.
+    pub(crate) fn usage(&mut self) -> Usage {
+        self.history.measure(&self.keyring.list()[0], self.members)
+    }
+
+    pub(crate) fn is_removed(&self, key: &Fingerprint) -> bool {
+        self.history.is_removed(key)
+    }
+
+    /// Returns the rest of a key's grace period, which is zero after its end.
+    pub(crate) fn grace_left(&self, key: &Fingerprint) -> Option<Duration> {
+        self.history.grace_left(key)
+    }
+
+    /// Begins the grace period of a key. Returns `false` if it has begun before.
+    pub(crate) fn begin_grace(&mut self, key: Fingerprint, grace: Duration) -> bool {
+        let is_new = self.history.fate(&key) < Some(Fate::Expiring);
+        self.history.advance(key, Fate::Expiring, grace);
+        self.has_unsaved_history = true;
+        is_new
+    }
+
+    /// Cancels the grace period of a key.
+    pub(crate) fn keep(&mut self, key: Fingerprint) {
+        self.history.keep(key);
+        self.has_unsaved_history = true;
+    }
+
+    /// Records that the operator has given up these members, which may have every key of this node.
+    pub(crate) fn give_up(&mut self, members: &[NodeId]) {
+        let held = self.held();
+        for member in members {
+            self.has_unsaved_history |= self.given_up.add(member, &held);
+        }
+    }
+
+    /// Returns the given-up members that may have this key.
+    pub(crate) fn given_up_holders(&self, key: &Fingerprint) -> Vec<NodeId> {
+        self.given_up.holders_of(key)
+    }
+
+    /// Returns the primary key if it is newer than the given key of the keyring, and was sent over
+    /// the network.
+    ///
+    /// A key from the configuration may have to stay secret from nodes that have the old keys. And
+    /// a member that missed a rotation must not send its old key to others.
+    pub(crate) fn newer_primary(&self, than: Fingerprint) -> Option<SecretKey> {
+        let primary = self.keyring.primary();
+        if primary == than || self.is_removed(&primary) {
+            return None;
+        }
+
+        let other = self.keyring.list().into_iter().find(|held| held.fingerprint == than)?;
+        let older = self.successors.older_than(&primary)?;
+        if older.contains(&than) || other.retired { self.secret(primary) } else { None }
+    }
+
+    /// Returns whether a key has arrived over the network after the primary key.
+    pub(crate) fn succeeds_primary(&self, key: Fingerprint) -> bool {
+        self.successors.succeeds(&key, &self.keyring.primary())
+    }
+
+    /// Returns whether a key was installed after the primary key, and has encrypted nothing here.
+    ///
+    /// A member that failed since then still has the primary key.
+    pub(crate) fn was_never_activated(&self, key: Fingerprint) -> bool {
+        let is_unused =
+            self.keyring.list().iter().any(|held| held.fingerprint == key && held.sealed == 0);
+        is_unused && self.succeeds_primary(key)
+    }
+
+    /// Returns this node's summary for a peer.
+    ///
+    /// A peer with a common key has missed fewer removals than a keyring has keys.
+    pub(crate) fn summary(&mut self) -> Summary {
+        Summary {
+            records: self.history.newest(MAX_KEYS),
+            usage: Some(self.usage()),
+            given_up: self.given_up.clone(),
+            is_due: self.due_in() <= DUE_MARGIN,
+            is_stale: self.file.is_stale(),
+            overdue: self.overdue.clone(),
+            ..Summary::default()
+        }
+    }
+
+    pub(crate) fn overdue(&self) -> Option<String> {
+        self.overdue.clone()
+    }
+
+    pub(crate) fn set_overdue(&mut self, reason: Option<String>) {
+        self.overdue = reason;
+    }
+}
+
+/// The side of the state that faces the files.
+impl KeyState {
+    pub(crate) fn file(&mut self) -> &mut FileSync {
+        &mut self.file
+    }
+
+    pub(crate) fn is_saved(&self) -> bool {
+        self.file.unsaved().is_none() && !self.has_unsaved_history
+    }
+
+    /// Makes the next save write the history, whose message count changes all the time.
+    pub(crate) fn touch_history(&mut self) {
+        self.has_unsaved_history = true;
+    }
+
+    /// Returns the history and the text of the successors, if they have changed since the last call.
+    pub(crate) fn take_unsaved_history(&mut self) -> Option<(Summary, String)> {
+        if !std::mem::take(&mut self.has_unsaved_history) {
+            return None;
+        }
+        let history = Summary {
+            records: self.history.newest(MAX_RECORDS),
+            usage: Some(self.usage()),
+            given_up: self.given_up.clone(),
+            ..Summary::default()
+        };
+        Some((history, self.successors.render()))
+    }
+
+    /// Returns the keys that belong into the keyring file, the primary first.
+    pub(crate) fn keys_for_file(&self) -> Vec<SecretKey> {
+        self.keyring.keys()
+    }
+
+    /// Judges the content of the keyring file. Returns whether it is edited or stale.
+    pub(crate) fn note_file_read(&mut self, content: &[Fingerprint]) -> bool {
+        let is_edited = self.file.content() != Some(content);
+        // After a removal, the file is outdated until this node has saved it.
+        let is_behind = !is_edited && self.file.unsaved().is_some();
+        let is_stale = !is_behind && self.why_stale(content).is_some();
+        self.file.set_stale(is_stale);
+        is_edited || is_stale
+    }
+
+    /// Returns why a keyring file with these keys is stale, if it is.
+    pub(crate) fn why_stale(&self, content: &[Fingerprint]) -> Option<String> {
+        let removed = content.iter().find(|key| self.is_removed(key))?;
+        Some(format!(
+            "the cluster has removed its key {removed}. Copy the file of a current member, or use \
+             the key again with `keys install`"
+        ))
+    }
+
+    /// Records that this content of the keyring file is in effect.
+    pub(crate) fn note_file_applied(&mut self, content: Vec<Fingerprint>) {
+        let has_all_keys = content.first() == Some(&self.keyring.primary())
+            && self.keys_for_file().iter().all(|key| content.contains(&key.fingerprint()));
+        self.file.note_applied(content, has_all_keys);
+    }
+}

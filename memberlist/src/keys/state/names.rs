@@ -1,0 +1,19 @@
+//! Names of members in the texts about keys.
+
+use std::fmt::Write;
+
+use memberlist_protocol::NodeId;
+
+/// Returns the bytes of a name in hexadecimal, since a name may contain spaces and line ends.
+pub(crate) fn name_to_hex(name: &NodeId) -> String {
+    let mut text = String::new();
+    // Writing to a string cannot fail.
+    let _ = name.as_str().bytes().try_for_each(|byte| write!(text, "{byte:02x}"));
+    text
+}
+
+pub(crate) fn name_from_hex(hex: &str) -> Option<NodeId> {
+    let byte = |at: usize| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok();
+    let bytes = (0..hex.len()).step_by(2).map(byte).collect::<Option<_>>()?;
+    NodeId::new(String::from_utf8(bytes).ok()?.as_str()).ok()
+}

@@ -1,0 +1,119 @@
+//! Reads and writes the keyring file and the files beside it.
+
+pub(crate) mod side_file;
+
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+use std::time::UNIX_EPOCH;
+
+use memberlist_security::{KeyringFile, KeyringFileError};
+use memberlist_transport::{RateLimit, lock};
+
+use super::KeyFailure;
+use super::state::file_sync::fingerprints;
+use super::state::summary::{Summary, whole_minutes_since};
+use super::state::{KeyState, Stored};
+use crate::blocking::file_call;
+use crate::log::macros::warn;
+
+/// The files of a node that has a keyring file.
+pub(crate) struct Store {
+    pub(crate) path: PathBuf,
+    /// This lock is held while the files of the keyring and the history are written.
+    pub(super) writing: Arc<tokio::sync::Mutex<()>>,
+    log_limit: Arc<RateLimit>,
+}
+
+impl Store {
+    pub(super) fn open(path: &Path, log_limit: RateLimit) -> Self {
+        side_file::remove_leftovers(path);
+        Self {
+            path: std::path::absolute(path).unwrap_or_else(|_| path.to_owned()),
+            writing: Arc::default(),
+            log_limit: Arc::new(log_limit),
+        }
+    }
+
+    pub(super) fn load(&self) -> Stored {
+        let modified = self.path.metadata().and_then(|metadata| metadata.modified());
+        Stored {
+            in_file: KeyringFile::load(&self.path).ok().map(|file| fingerprints(&file.keys)),
+            file_age: modified.map(whole_minutes_since).unwrap_or_default(),
+            history: Summary::parse(&side_file::HISTORY.read(&self.path)),
+            successors: side_file::ROTATION.read(&self.path),
+        }
+    }
+
+    pub(super) fn load_members(&self) -> String {
+        side_file::MEMBERS.read(&self.path)
+    }
+
+    /// Writes the text of the members. `turn` is kept until then, even if the caller stops waiting.
+    pub(super) async fn save_members(&self, text: String, turn: impl Send + 'static) {
+        let path = self.path.clone();
+        let log_limit = Arc::clone(&self.log_limit);
+        let write = move || {
+            let _turn = turn;
+            side_file::MEMBERS.write(&path, &text, &log_limit);
+        };
+        // The call fails only if the runtime shuts down.
+        let _ = file_call(write).await;
+    }
+
+    /// Waits until the files have all changes. Fails only for the keyring file.
+    pub(super) async fn save(&self, state: &Arc<Mutex<KeyState>>) -> Result<(), KeyFailure> {
+        if lock(state).is_saved() {
+            return Ok(());
+        }
+
+        // The last writer writes the latest keys. The lock is held until the file is written, even
+        // if the caller stops waiting.
+        let turn = Arc::clone(&self.writing).lock_owned().await;
+        let history = lock(state).take_unsaved_history();
+        let state = Arc::clone(state);
+        let path = self.path.clone();
+        let log_limit = Arc::clone(&self.log_limit);
+        let saving = move || {
+            let _turn = turn;
+            // The history comes first, so that a crash in between does not lose the record of a
+            // removal.
+            if let Some((mut history, successors)) = history {
+                history.saved_at = UNIX_EPOCH.elapsed().ok().map(|time| time.as_secs());
+                side_file::HISTORY.write(&path, &history.to_string(), &log_limit);
+                side_file::ROTATION.write(&path, &successors, &log_limit);
+            }
+            write_keyring(&path, &state)
+        };
+
+        let error = match file_call(saving).await {
+            Ok(Ok(())) => return Ok(()),
+            Ok(Err(error)) => error.to_string(),
+            Err(panicked) => panicked.to_string(),
+        };
+        if let Some(more) = self.log_limit.allow() {
+            warn!(
+                error,
+                more,
+                "the keyring was changed, but its file could not be written; a restart undoes the change"
+            );
+        }
+        Err(KeyFailure::NotSaved(error))
+    }
+}
+
+fn write_keyring(path: &Path, state: &Mutex<KeyState>) -> Result<(), KeyringFileError> {
+    let mut locked = lock(state);
+    let Some(change) = locked.file().unsaved() else { return Ok(()) };
+    let keys = locked.keys_for_file();
+    drop(locked);
+
+    let content = fingerprints(&keys);
+    if let Err(error) = KeyringFile::save(path, &keys) {
+        // A read-only file may already have these keys.
+        if !KeyringFile::load(path).is_ok_and(|file| fingerprints(&file.keys) == content) {
+            return Err(error);
+        }
+    }
+    lock(state).file().note_written(change, content);
+    Ok(())
+}
