@@ -7,11 +7,13 @@
 //! ```
 //!
 //! Over QUIC, every node has the cluster's key or a certificate. The agent reloads certificate files when they change.
-//! The manual's page `memberlist::guide::transports` has the commands, under "Certificates".
+//! The manual's page `memberlist::guide::certificates` has the commands.
 //!
 //! | flag | effect |
 //! |---|---|
 //! | `--key`, `--keyring` | Encrypts packets and streams. `keys ...` shows and changes the keys of the whole cluster. |
+//! | `--join-key-file` | Encrypts too, with a key that admits hosts and that no rotation removes. The file may be read-only. |
+//! | `--rotate-every` | Replaces the key on a schedule. Needs `--join-key-file`, or a writable `--keyring`. |
 //! | `--label` | Separates clusters that can reach each other. |
 //! | `--zone` | Names the zone of the node, so that most traffic stays in it. |
 //! | `--wire hashicorp` | Joins a cluster of Go `memberlist` nodes. `memberlist-agent serf` also takes part in a Serf pool, with event handlers. |

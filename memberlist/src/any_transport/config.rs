@@ -138,7 +138,7 @@ pub struct TlsPaths {
     /// The revocation lists of the CAs. Default `None`.
     #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Option::is_none"))]
     pub crl: Option<PathBuf>,
-    /// Whether a certificate is valid only for [the member that it names](crate::guide::transports#certificates).
+    /// Whether a certificate is valid only for [the member that it names](crate::guide::security#certificates).
     /// Default `false`.
     #[cfg_attr(feature = "serde", serde(default))]
     pub bind_names: bool,
