@@ -52,7 +52,9 @@ spec:
             - --join=memberlist.$(NAMESPACE).svc
             # Pods of another cluster may get the address of a former member.
             - --label=$(NAMESPACE)/memberlist
-            - --keyring=/etc/memberlist/keyring.json
+            # The secret only admits pods. They receive the current traffic key from the members.
+            - --join-key-file=/etc/memberlist/keyring.json
+            - --rotate-every=30d
             # All addresses of IPv4 and IPv6: probes dial the pod's address, and `kubectl port-forward` dials localhost.
             - --http=[::]:8080
             - --socket=/run/memberlist/agent.sock
