@@ -169,6 +169,8 @@ pub trait Delegate: Send + Sync + 'static {
             Event::NameLost { .. } => {}
             Event::Forgotten(id) => self.notify_forgotten(id),
             Event::HealthChanged(_) | Event::Refuted { .. } => {}
+            #[cfg(feature = "encryption")]
+            Event::PrimaryKeyChanged(_) => {}
         }
     }
 

@@ -55,7 +55,7 @@ pub enum StartError {
     /// The settings rotate the key on a schedule, but this node cannot write its keyring file.
     #[error(
         "a rotation on a schedule must write the keyring file {}, which failed: {error}; make the file and its directory \
-         writable, or rotate by editing the file, without a schedule",
+         writable, or use it as the file of the join key instead",
         path.display()
     )]
     ReadOnlyKeyring {

@@ -153,3 +153,28 @@ async fn log_lines_that_peers_can_trigger_are_limited() {
     let lines = log.take(Level::INFO);
     assert!((1..=6).contains(&lines.len()), "in twenty seconds: {lines:#?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_schedule_logs_the_new_key_and_the_members_that_it_locks_out() {
+    let (log, _guard) = record_log();
+    let scheduled = |config: &mut Config| {
+        config.encryption.as_mut().unwrap().rotate_every = Some(Duration::from_secs(120));
+        config.protocol.reconnect_timeout = Duration::from_secs(180);
+    };
+    let mut cluster = Cluster::in_memory(1).with_keyring_files(scheduled).with_members(4).await;
+    let first = cluster.primary(0);
+    cluster.crash(2).await;
+    cluster.stop(3).await;
+    cluster.until("the first key is removed", 300, || !cluster.held(0).contains(&first)).await;
+    tokio::time::sleep(Duration::from_secs(1)).await;
+
+    let lines = log.take(Level::INFO);
+    let has_line = |message: &str, field: String| {
+        lines.iter().any(|line| line.message.contains(message) && line.fields.contains(&field))
+    };
+    assert!(has_line("has locked out", "members=n002, n003".to_owned()), "{lines:#?}");
+    assert!(
+        has_line("primary key has changed", format!("key={}", cluster.primary(0))),
+        "{lines:#?}"
+    );
+}

@@ -10,6 +10,13 @@ pub trait ClusterKeys: Send + Sync {
     /// rotation, and is empty after the node has ended.
     fn secrets(&self) -> Vec<[u8; 32]>;
 
+    /// Returns the secret that the node most likely has after a restart too.
+    ///
+    /// That is the secret of its join key, or by default that of its primary key.
+    fn lasting_secret(&self) -> Option<[u8; 32]> {
+        self.secrets().first().copied()
+    }
+
     /// Reports that a peer has proved none of the keys, for the node's health and metrics.
     ///
     /// `dialled` is `true` if this node opened the connection.

@@ -31,9 +31,10 @@ use crate::version::VERSION;
 const BAD_FLAGS: u8 = 2;
 
 /// The flags that only change the library's `Config`. `--print-config` shows them there, and not in `agent`.
-const IN_CONFIG: [&str; 15] = [
+const IN_CONFIG: [&str; 16] = [
     "accept_v0",
     "delegate_versions",
+    "join_key_file",
     "keyring",
     "label",
     "meta",

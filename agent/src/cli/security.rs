@@ -30,8 +30,13 @@ pub(crate) struct Security {
     #[arg(long, value_name = "FILE")]
     keyring: Option<PathBuf>,
 
-    /// Replace the key at this age, such as 30d (at least 10s), and before it has encrypted too many messages. Needs a keyring file
-    /// that the agent can write
+    /// The file with the key that admits hosts, in the format of --keyring. No rotation removes that key, and a new
+    /// member gets the current key with it. The agent follows edits of the file, and never writes it
+    #[arg(long, value_name = "FILE")]
+    join_key_file: Option<PathBuf>,
+
+    /// Replace the key at this age, such as 30d (at least 10s), and before it has encrypted too many messages. Needs
+    /// --join-key-file, or a --keyring that the agent can write
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     rotate_every: Option<Duration>,
 
@@ -92,21 +97,21 @@ impl Security {
     pub(crate) fn check(&self, has_file: bool) -> Result<(), String> {
         let label = self.label.as_deref().unwrap_or_default();
         Label::new(label).map_err(|error| format!("--label: {error}"))?;
-        // The agent would create a file whose name is the secret.
-        let keyring = self.keyring.as_deref().filter(|path| !path.exists());
-        if keyring
-            .and_then(Path::to_str)
-            .is_some_and(|path| path.ends_with('=') && is_likely_key(path))
-        {
+        // The agent would create a file whose name is the secret, or print it in an error.
+        if is_key_as_path(self.keyring.as_deref()) {
             return Err(
                 "--keyring needs the path of a file; give a key itself with --key".to_owned()
             );
         }
+        if is_key_as_path(self.join_key_file.as_deref()) {
+            return Err("--join-key-file needs the path of a file, not a key".to_owned());
+        }
+        let survives_restarts = self.keyring.is_some() || self.join_key_file.is_some() || has_file;
         let keyless = self.is_keyless() && !has_file;
         let labelless = label.is_empty() && !has_file;
         let (is_scheduled, has_grace) = (self.rotate_every.is_some(), self.grace_period.is_some());
         let switches = [
-            (is_scheduled && self.keyring.is_none() && !has_file, "--rotate-every", "--keyring"),
+            (is_scheduled && !survives_restarts, "--rotate-every", "--keyring or --join-key-file"),
             (has_grace && !is_scheduled && !has_file, "--grace-period", "--rotate-every"),
             (self.no_encrypt_outgoing && keyless, "--no-encrypt-outgoing", "--key or --keyring"),
             (self.no_verify_incoming && keyless, "--no-verify-incoming", "--key or --keyring"),
@@ -130,7 +135,9 @@ impl Security {
         if self.no_require_label {
             config.inbound_label = InboundLabel::Optional;
         }
-        match (&mut config.encryption, self.encryption()?) {
+        let has_join_key = self.join_key_file.is_some()
+            || config.encryption.as_ref().is_some_and(|it| !it.join_keys.is_empty());
+        match (&mut config.encryption, self.encryption(has_join_key)?) {
             // `first_keys` has passed the keys to the keyring file of the settings.
             (Some(settings), _) if settings.keyring_file.is_some() && self.keyring.is_none() => {}
             (Some(settings), Some(flags)) => {
@@ -140,7 +147,13 @@ impl Security {
             (settings @ None, flags) => *settings = flags,
             (Some(_), None) => {}
         }
+        self.apply_join_key_file(config)?;
         if let Some(encryption) = &mut config.encryption {
+            // With a join key, the node creates a missing keyring file when it gets its first key.
+            if encryption.keyring_file.is_none() {
+                encryption.keyring_file =
+                    self.keyring.as_deref().and_then(|file| std::path::absolute(file).ok());
+            }
             encryption.encrypt_outgoing &= !self.no_encrypt_outgoing;
             encryption.verify_incoming &= !self.no_verify_incoming;
             encryption.accept_v0 |= self.accept_v0;
@@ -148,15 +161,26 @@ impl Security {
             encryption.grace_period = self.grace_period.or(encryption.grace_period);
         } else if self.rotate_every.or(self.grace_period).is_some() {
             return Err(
-                "--rotate-every and --grace-period mean nothing without --keyring".to_owned()
+                "--rotate-every and --grace-period mean nothing without --keyring or --join-key-file".to_owned()
             );
         }
         Ok(())
     }
 
+    fn apply_join_key_file(&self, config: &mut Config) -> Result<(), String> {
+        let Some(file) = &self.join_key_file else { return Ok(()) };
+        let loaded = match config.encryption.take() {
+            Some(encryption) => encryption.with_join_key_file(file),
+            None => Encryption::from_join_key_file(file),
+        };
+        let encryption = loaded.map_err(|error| format!("--join-key-file: {error}"))?;
+        config.encryption = Some(encryption);
+        Ok(())
+    }
+
     /// Returns whether no flag gives the node keys.
     pub(crate) fn is_keyless(&self) -> bool {
-        self.keys.is_empty() && self.keyring.is_none()
+        self.keys.is_empty() && self.keyring.is_none() && self.join_key_file.is_none()
     }
 
     pub(crate) fn has_key(&self) -> bool {
@@ -168,16 +192,21 @@ impl Security {
         self.keys.iter().filter(|_| self.keyring.is_none()).map(|key| key.0.as_str()).collect()
     }
 
-    fn encryption(&self) -> Result<Option<Encryption>, String> {
+    fn encryption(&self, has_join_key: bool) -> Result<Option<Encryption>, String> {
         let keys = self.keys()?;
         if let Some(file) = &self.keyring {
-            let encryption = Encryption::from_file(file, keys).map_err(|error| match error {
-                KeyringFileError::Missing { .. } | KeyringFileError::Empty { .. } => {
-                    format!("--keyring: {error}; add a --key to create it")
+            return match Encryption::from_file(file, keys) {
+                Ok(encryption) => Ok(Some(encryption)),
+                Err(
+                    error @ (KeyringFileError::Missing { .. } | KeyringFileError::Empty { .. }),
+                ) => {
+                    if has_join_key {
+                        return Ok(None);
+                    }
+                    Err(format!("--keyring: {error}; add a --key to create it"))
                 }
-                error => format!("--keyring: {error}"),
-            })?;
-            return Ok(Some(encryption));
+                Err(error) => Err(format!("--keyring: {error}")),
+            };
         }
         let mut keys = keys.into_iter();
         let Some(primary) = keys.next() else { return Ok(None) };
@@ -193,6 +222,11 @@ impl Security {
         };
         self.keys.iter().enumerate().map(key).collect()
     }
+}
+
+fn is_key_as_path(path: Option<&Path>) -> bool {
+    let missing = path.filter(|path| !path.exists()).and_then(Path::to_str);
+    missing.is_some_and(|path| path.ends_with('=') && is_likely_key(path))
 }
 
 /// Prints a new key for a cluster, in base64.

@@ -72,7 +72,12 @@ impl KeysCommand {
             ["remove", key] => (Self::Remove { key: parse_fingerprint(key)?, force }, true),
             ["rotate"] => (Self::Rotate { key: None, force, grace }, true),
             ["rotate", key] => (Self::Rotate { key: Some(parse_key(key)?), force, grace }, true),
-            ["give-up"] => return Err("keys give-up needs the NAME of a failed member".to_owned()),
+            ["give-up"] => {
+                return Err(
+                    "keys give-up needs the NAME of a failed member, or the address of a seed"
+                        .to_owned(),
+                );
+            }
             ["give-up", ref names @ ..] => {
                 (Self::GiveUp(names.iter().map(|name| (*name).to_owned()).collect()), false)
             }
@@ -156,6 +161,9 @@ impl KeysCommand {
             }
             _ => None,
         };
+        let is_meant_to_exclude =
+            matches!(self, Self::GiveUp(_) | Self::Rotate { force: true, .. });
+        let has_join_key = !keys.join_keys().is_empty();
         let (step, key, report) = match self {
             Self::List => ("list", None, keys.list().await),
             Self::Install(key) => ("install", Some(key.fingerprint()), keys.install(key).await),
@@ -183,6 +191,9 @@ impl KeysCommand {
             }
             Self::Here(step) => return Ok(step.execute(keys).await?),
         };
+        if is_meant_to_exclude && has_join_key {
+            note = Some("the join key stays, and still admits each host that has it");
+        }
         let mut report = KeysReport::new(step, key, &report);
         report.note = note;
         Ok(report)

@@ -99,6 +99,7 @@ pub(crate) fn event_report(event: Event) -> Option<Report> {
             by: by.map(|id| id.to_string()),
             incarnation,
         },
+        Event::PrimaryKeyChanged(key) => Report::PrimaryKey { key: key.to_string() },
         // The enum is non-exhaustive: later versions of the library may add events.
         _ => return None,
     })

@@ -20,6 +20,8 @@ pub(crate) struct KeysReport {
     /// The number of members that completed the step.
     pub(crate) done: usize,
     pub(super) keys: Vec<KeyRow>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) join_keys: Vec<JoinKeyRow>,
     /// The members that did not complete the step, with their errors.
     pub(super) failures: BTreeMap<String, String>,
     /// The members that have failed or left. They receive no request.
@@ -60,6 +62,13 @@ pub(super) struct KeyRow {
     pub(super) still_admits: Vec<String>,
 }
 
+#[derive(Serialize)]
+pub(super) struct JoinKeyRow {
+    pub(super) fingerprint: String,
+    /// The number of members that have the key.
+    pub(super) held_by: usize,
+}
+
 impl KeysReport {
     pub(crate) fn new(step: &'static str, key: Option<Fingerprint>, report: &KeyReport) -> Self {
         let held = report.answers.values().flat_map(|answer| answer.result.iter().flatten());
@@ -74,6 +83,14 @@ impl KeysReport {
             removed_in_s: report.expiring.get(&fingerprint).map(Duration::as_secs),
             still_admits: names(report.still_admit.get(&fingerprint).map_or(&[], Vec::as_slice)),
         };
+        let join_key_row = |(fingerprint, holders): (&Fingerprint, &Vec<NodeId>)| JoinKeyRow {
+            fingerprint: fingerprint.to_string(),
+            held_by: holders.len(),
+        };
+        // With a join key, an absent member neither delays a removal nor is locked out by it.
+        let at_risk = |members: &[NodeId]| {
+            if report.has_common_join_key { Vec::new() } else { names(members) }
+        };
         let has_removed = step == "remove" || step == "rotate" && report.expiring.is_empty();
         let failures: BTreeMap<String, String> =
             report.failures().map(|(id, why)| (id.to_string(), why.to_string())).collect();
@@ -83,12 +100,13 @@ impl KeysReport {
             members: report.answers.len(),
             done: report.answers.len() - failures.len(),
             keys: report.keys().into_iter().map(row).collect(),
+            join_keys: report.join_keys.iter().map(join_key_row).collect(),
             failures,
             absent: names(&report.absent),
-            blocking: if has_removed { Vec::new() } else { names(&report.failed) },
-            locked_out: if has_removed { names(&report.failed) } else { Vec::new() },
+            blocking: if has_removed { Vec::new() } else { at_risk(&report.failed) },
+            locked_out: if has_removed { at_risk(&report.failed) } else { Vec::new() },
             unsaved: names(&report.unsaved),
-            left: if has_removed { names(&report.left) } else { Vec::new() },
+            left: if has_removed { at_risk(&report.left) } else { Vec::new() },
             stale: names(&report.stale),
             overdue: report.overdue.clone(),
             resumed: report.resumed,

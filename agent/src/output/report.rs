@@ -73,6 +73,10 @@ pub(crate) enum Report {
         by: Option<String>,
         incarnation: u32,
     },
+    /// The node now encrypts with the key that has this fingerprint.
+    PrimaryKey {
+        key: String,
+    },
     /// The health score changed.
     Awareness {
         score: u32,
@@ -482,6 +486,7 @@ impl Report {
                 | NameLost { .. }
                 | Refuted { .. }
                 | Awareness { .. }
+                | PrimaryKey { .. }
                 | Snapshot { .. }
                 | Message { .. }
                 | State { .. }

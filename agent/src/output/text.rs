@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::time::Duration;
 
-use super::keys::{KeyRow, KeysReport};
+use super::keys::{JoinKeyRow, KeyRow, KeysReport};
 use super::report::{Counts, Diagnosis, MemberReport, NodeReport, Report};
 use super::sanitize::{clean, line};
 
@@ -67,6 +67,7 @@ impl Report {
                 };
                 line("refuted", by.as_deref().unwrap_or("a member"), &text)
             }
+            Self::PrimaryKey { key } => line("key", "", &format!("encrypts with key {key}")),
             Self::Awareness { score } => line("awareness", "", &format!("health score {score}")),
             Self::Snapshot { missed, members } => {
                 let title = format!("{missed} events were missed; the present members are");
@@ -187,6 +188,9 @@ impl KeysReport {
                 None => {}
             }
         }
+        for JoinKeyRow { fingerprint, held_by } in &self.join_keys {
+            let _ = write!(text, "\n  join key {fingerprint}, held by {held_by}");
+        }
         if self.resumed {
             text.push_str("\n  note    this finished an earlier rotation, and made no new key; `keys rotate` now makes one");
         }
@@ -222,7 +226,7 @@ impl KeysReport {
             ),
             (
                 &self.stale,
-                "its keyring file is stale, since it has a removed key; copy a current file to it",
+                "its keyring file is stale, since it has a removed or replaced key; copy a current file to it",
             ),
         ];
         for (names, warning) in warnings {

@@ -187,11 +187,21 @@ pub struct Encryption {
     /// The node checks the file each second, and [applies outside changes](crate::guide::rotation#keys-from-a-secret-store).
     /// A relative path is resolved when the node starts.
     pub keyring_file: Option<PathBuf>,
+    /// The keys that [admit hosts](crate::guide::rotation#a-join-key), and that no rotation
+    /// removes. Default: none.
+    ///
+    /// A host with one of them gets the cluster's current key when it joins, and so needs no
+    /// `keyring_file`. A second one serves to replace the first. They need the native wire format.
+    pub join_keys: Vec<SecretKey>,
+    /// The file from which the node reloads its `join_keys` each second. Default: none.
+    ///
+    /// The node never writes it. [`with_join_key_file`](Self::with_join_key_file) sets both fields.
+    pub join_key_file: Option<PathBuf>,
     /// The age at which the cluster [replaces its key](crate::guide::rotation#rotate-on-a-schedule), at least 10 s. Default:
     /// none.
     ///
-    /// A key is also replaced after about 2^30 messages of all members, a quarter of its limit. The node needs a
-    /// [`keyring_file`](Self::keyring_file) that it can write, and a wire format other than HashiCorp's.
+    /// A key is also replaced after about 2^30 messages of all members, a quarter of its limit. The node needs
+    /// [`join_keys`](Self::join_keys) or a [`keyring_file`](Self::keyring_file) that it can write, and a wire format other than HashiCorp's.
     pub rotate_every: Option<Duration>,
     /// How long a scheduled rotation keeps the previous key. Default: a day, or half of
     /// [`rotate_every`](Self::rotate_every) if that is shorter.
@@ -210,9 +220,37 @@ impl Encryption {
             verify_incoming: true,
             accept_v0: false,
             keyring_file: None,
+            join_keys: Vec::new(),
+            join_key_file: None,
             rotate_every: None,
             grace_period: None,
         }
+    }
+
+    /// Creates settings for a node that has only this [join key](Self::join_keys).
+    pub fn from_join_key(key: SecretKey) -> Self {
+        Self { join_keys: vec![key.clone()], ..Self::new(Keyring::new(key)) }
+    }
+
+    /// Creates settings for a node that has only the [join keys](Self::join_keys) in this file.
+    ///
+    /// The file has the format of a [keyring file](Self::from_file), and may be read-only.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be read, or has no keys.
+    pub fn from_join_key_file(path: impl Into<PathBuf>) -> Result<Self, KeyringFileError> {
+        let (path, join_keys) = read_join_keys(path.into())?;
+        let first = Self::from_join_key(join_keys[0].clone());
+        Ok(Self { join_keys, join_key_file: Some(path), ..first })
+    }
+
+    /// Adds the [join keys](Self::join_keys) in this file to a node that has other keys too.
+    ///
+    /// # Errors
+    /// The same as for [`from_join_key_file`](Self::from_join_key_file).
+    pub fn with_join_key_file(self, path: impl Into<PathBuf>) -> Result<Self, KeyringFileError> {
+        let (path, join_keys) = read_join_keys(path.into())?;
+        Ok(Self { join_keys, join_key_file: Some(path), ..self })
     }
 
     /// Returns the grace period of a schedule with this interval.
@@ -283,6 +321,18 @@ impl Encryption {
             .map_err(|_| KeyringFileError::TooMany { path: path.clone() })?;
         Ok(Self { keyring_file: Some(path), ..Self::new(keyring) })
     }
+}
+
+/// Returns the absolute path of a file, and its keys. There is at least one.
+#[cfg(feature = "encryption")]
+fn read_join_keys(path: PathBuf) -> Result<(PathBuf, Vec<SecretKey>), KeyringFileError> {
+    let path =
+        std::path::absolute(&path).map_err(|error| KeyringFileError::Unreadable { path, error })?;
+    let file = KeyringFile::load(&path)?;
+    if file.open_to_others {
+        warn!(path = %path.display(), "other users can read the file of the join key; set its mode to 0600");
+    }
+    Ok((path, file.keys))
 }
 
 impl Config {

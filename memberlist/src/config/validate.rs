@@ -77,10 +77,37 @@ impl Config {
         require(Label::new(&self.label).is_ok(), "label", "must have at most 255 bytes");
         #[cfg(feature = "encryption")]
         if let Some(encryption) = &self.encryption {
+            errors.extend(join_key_errors(encryption, self.protocol.wire_format));
             errors.extend(schedule_errors(encryption, self.protocol.wire_format));
         }
         errors
     }
+}
+
+#[cfg(feature = "encryption")]
+fn join_key_errors(
+    encryption: &super::Encryption,
+    format: memberlist_protocol::WireFormat,
+) -> Option<ConfigFault> {
+    let field = "encryption.join_keys";
+    let join_keys = &encryption.join_keys;
+    let ring = encryption.keyring.frozen();
+    let rule = if join_keys.is_empty() && encryption.join_key_file.is_none() {
+        return None;
+    } else if join_keys.is_empty() {
+        "must have the keys of `join_key_file`; set both with `with_join_key_file`"
+    } else if encryption.join_key_file.is_some()
+        && encryption.join_key_file == encryption.keyring_file
+    {
+        "must not come from the `keyring_file`, which each rotation overwrites"
+    } else if format != memberlist_protocol::WireFormat::Native {
+        "needs the native wire format, since Go nodes and Serf agents send no keys to new members"
+    } else if join_keys.iter().any(|key| ring.install(key.clone()).is_err()) {
+        "must fit into the keyring, which has room for 64 keys"
+    } else {
+        return None;
+    };
+    Some(ConfigFault { field, rule })
 }
 
 #[cfg(feature = "encryption")]
@@ -97,8 +124,8 @@ fn schedule_errors(
         (every, interval.as_secs() >= 10, "must be at least 10 s"),
         (
             every,
-            encryption.keyring_file.is_some(),
-            "needs a `keyring_file`, or a restart would lock the node out",
+            encryption.keyring_file.is_some() || !encryption.join_keys.is_empty(),
+            "needs a `keyring_file` or a join key, or a restart would lock the node out",
         ),
         (
             every,

@@ -71,6 +71,8 @@ impl View {
             | Event::NameLost { .. }
             | Event::HealthChanged(_)
             | Event::Refuted { .. } => None,
+            #[cfg(feature = "encryption")]
+            Event::PrimaryKeyChanged(_) => None,
         }
     }
 

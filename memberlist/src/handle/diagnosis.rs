@@ -27,6 +27,10 @@ impl<T: Transport> Memberlist<T> {
         let cause = self.own_certificate().or_else(|| self.lockout(None).filter(|_| is_outside));
         replace_causes(&mut health.findings, cause);
         health.findings.extend(self.rejected_join());
+        #[cfg(feature = "encryption")]
+        if let Some(reason) = self.keys().and_then(|keys| keys.status().overdue) {
+            health.findings.push(Finding::RotationOverdue(reason.into()));
+        }
         Ok(health)
     }
 

@@ -1,16 +1,21 @@
-//! The members that may still need the cluster's keys, also across restarts of this node.
+//! The members that may still need keys of the cluster, also across restarts of this node.
 //!
-//! If all nodes on one side of a partition restart, their member tables lack the other side. A rotation would then lock
-//! that side out. So a file beside the keyring file lists each member that has not left. A line has the name as
-//! hexadecimal bytes and, for an absent member, the Unix time at which its absence began.
+//! An absent member needs one key in common with the cluster to return. So it keeps each key with
+//! which it may have encrypted at the last contact, and no other key.
+//!
+//! If all nodes on one side of a partition restart, their member tables lack the other side. A
+//! rotation would then lock that side out. So a file beside the keyring file lists the members.
+//! `docs/WIRE.md` has its format.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use memberlist_protocol::{NodeId, NodeState};
+use memberlist_security::Fingerprint;
 
 use super::roster::KnownMember;
 use super::state::names::{name_from_hex, name_to_hex};
+use super::state::summary::{AbsentMember, MAX_NAMES};
 
 /// The members that are not live.
 pub(crate) struct Absent {
@@ -20,14 +25,45 @@ pub(crate) struct Absent {
     pub(crate) unknown: Vec<NodeId>,
     /// The members that have left, or that the operator has given up.
     pub(crate) gone: BTreeSet<NodeId>,
+    /// The keys of the failed members, and then of the [expired](Presence::Expired) ones.
+    pub(crate) needs: Vec<AbsentMember>,
 }
 
-#[derive(Default)]
+/// The keys of this node at one moment.
+pub(super) struct KeysNow {
+    pub(super) held: BTreeSet<Fingerprint>,
+    /// The keys with which a live member may encrypt.
+    pub(super) current: BTreeSet<Fingerprint>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Presence {
+    Alive,
+    /// The last contact may have taken place already.
+    Suspect,
+    /// The member has failed at this Unix time.
+    Failed(u64),
+    /// The member has left, or has failed longer than `reconnect_timeout` ago. It keeps no key
+    /// unless it is a seed, and stays listed until its keys are removed.
+    Expired,
+}
+
+struct Expected {
+    presence: Presence,
+    /// The keys stay after a return, since an update may show a member as alive before the member
+    /// has got a newer key.
+    member: AbsentMember,
+}
+
 pub(crate) struct ExpectedMembers {
-    /// The members that have not left. An absent member has the Unix time at which its absence began.
-    members: BTreeMap<NodeId, Option<u64>>,
-    /// The failed members that the operator has given up, with their incarnation. A member that returns has a higher one.
+    members: BTreeMap<NodeId, Expected>,
+    /// The failed members that the operator has given up, with their incarnation. A member that
+    /// returns has a higher one.
     given_up: BTreeMap<NodeId, u32>,
+    /// The current keys at the last update. A member may have failed at any time since then.
+    former_keys: BTreeSet<Fingerprint>,
+    /// Whether this node has started without a list of members, and has had no history from a peer.
+    is_new: bool,
 }
 
 impl ExpectedMembers {
@@ -42,54 +78,150 @@ impl ExpectedMembers {
         self.members.retain(|name, _| !names.contains(name));
     }
 
-    /// Applies the member table. A member that the table lacks counts as absent for `timeout`.
-    pub(super) fn update(&mut self, known: &[KnownMember], now: SystemTime, timeout: Duration) {
-        let now = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
+    /// Applies the member table at this Unix time. A member that the table lacks counts as failed
+    /// for `timeout`.
+    pub(super) fn update(
+        &mut self,
+        known: &[KnownMember],
+        keys: KeysNow,
+        now: u64,
+        timeout: Duration,
+    ) {
+        let recent_keys = &self.former_keys | &keys.current;
         let mut unknown = std::mem::take(&mut self.members);
-        for member in known {
-            let absent_since = unknown.remove(&member.name).flatten();
-            if member.state.is_live() {
-                self.members.insert(member.name.clone(), None);
-            } else if member.may_return() && !self.given_up.contains_key(&member.name) {
-                self.members.insert(member.name.clone(), absent_since.or(Some(now)));
-            }
+        for member in known.iter().filter(|member| !self.given_up.contains_key(&member.name)) {
+            let mut expected = match unknown.remove(&member.name) {
+                Some(expected) => expected,
+                None if member.state.is_live() || member.may_return() => {
+                    Expected::alive(member.name.clone())
+                }
+                None => continue,
+            };
+            expected.follow(member, now, &recent_keys);
+            self.members.insert(member.name.clone(), expected);
         }
-        for (name, absent_since) in unknown {
-            let since = absent_since.unwrap_or(now);
-            if now.saturating_sub(since) < timeout.as_secs() {
-                self.members.insert(name, Some(since));
-            }
+
+        for (name, mut expected) in unknown {
+            let presence = match expected.presence {
+                Presence::Alive | Presence::Suspect => Presence::Failed(now),
+                // A time in the future comes from a wall clock that was wrong.
+                Presence::Failed(since) if now.saturating_sub(since) < timeout.as_secs() => {
+                    Presence::Failed(since.min(now))
+                }
+                Presence::Failed(_) | Presence::Expired => Presence::Expired,
+            };
+            expected.change_to(presence, &recent_keys);
+            self.members.insert(name, expected);
+        }
+
+        self.members.retain(|_, expected| {
+            expected.member.keys.retain(|key| keys.held.contains(key));
+            expected.presence != Presence::Expired || !expected.member.keys.is_empty()
+        });
+        self.former_keys = keys.current;
+    }
+
+    /// Takes note of the keys that a peer's history has shown to be replaced.
+    ///
+    /// A new node has a copy of a keyring, in which all keys look current. If its first records kept
+    /// them, hosts that replace each other would pass an old key on for ever.
+    pub(super) fn note_history(&mut self, replaced: &BTreeSet<Fingerprint>) {
+        if !std::mem::take(&mut self.is_new) {
+            return;
+        }
+        self.former_keys = &self.former_keys - replaced;
+        for expected in self.members.values_mut() {
+            expected.member.keys = &expected.member.keys - replaced;
         }
     }
 
     pub(super) fn absent(&self, known: &[KnownMember]) -> Absent {
-        let failed = self.members.iter().filter(|(_, since)| since.is_some());
-        let failed: BTreeSet<_> = failed.map(|(name, _)| name.clone()).collect();
+        let members_where = |is_wanted: fn(Presence) -> bool| {
+            let wanted = self.members.values().filter(move |it| is_wanted(it.presence));
+            wanted.map(|expected| expected.member.clone())
+        };
+        let mut needs: Vec<_> = members_where(|it| matches!(it, Presence::Failed(_))).collect();
+        let failed: BTreeSet<_> = needs.iter().map(|member| member.name.clone()).collect();
+        needs.extend(members_where(|it| it == Presence::Expired));
+        if failed.len() > MAX_NAMES {
+            // A peer would get only some of them. Without any, it keeps all keys.
+            needs.clear();
+        }
+
         let mut unknown = failed.clone();
         for member in known {
             unknown.remove(&member.name);
         }
         let left = known.iter().filter(|member| member.state == NodeState::Left);
         let gone = left.map(|member| &member.name).chain(self.given_up.keys()).cloned().collect();
-        Absent { failed, unknown: unknown.into_iter().collect(), gone }
+        Absent { failed, unknown: unknown.into_iter().collect(), gone, needs }
     }
 
     /// Reads the text of the file, and skips invalid lines.
-    pub(super) fn parse(text: &str) -> Self {
+    pub(super) fn parse(text: &str, keys: KeysNow) -> Self {
         let entry = |line: &str| {
-            let mut words = line.split_whitespace();
-            let name = name_from_hex(words.next()?)?;
-            Some((name, words.next().and_then(|since| since.parse().ok())))
+            let words: Vec<_> = line.split_whitespace().collect();
+            let name = name_from_hex(words.first()?)?;
+            let presence = match words.get(1).and_then(|since| since.parse().ok()) {
+                None => Presence::Alive,
+                Some(0) => Presence::Expired,
+                Some(since) => Presence::Failed(since),
+            };
+            // The lines of earlier releases name no keys, so such a member may need any.
+            let member =
+                AbsentMember::parse(words[0], words.get(2..).unwrap_or_default()).unwrap_or(
+                    AbsentMember { name: name.clone(), addr: None, keys: keys.held.clone() },
+                );
+            Some((name, Expected { presence, member }))
         };
-        Self { members: text.lines().filter_map(entry).collect(), ..Self::default() }
+        let members = text.lines().filter_map(entry).collect();
+        Self {
+            members,
+            given_up: BTreeMap::new(),
+            former_keys: keys.current,
+            is_new: text.is_empty(),
+        }
     }
 
     pub(super) fn render(&self) -> String {
-        let line = |(name, absent_since): (&NodeId, &Option<u64>)| match absent_since {
-            Some(since) => format!("{} {since}\n", name_to_hex(name)),
-            None => name_to_hex(name) + "\n",
+        let line = |Expected { presence, member }: &Expected| {
+            let since = match presence {
+                Presence::Alive | Presence::Suspect => "-".to_owned(),
+                Presence::Failed(since) => since.to_string(),
+                Presence::Expired => "0".to_owned(),
+            };
+            format!("{} {since} {}\n", name_to_hex(&member.name), member.render_place())
         };
-        self.members.iter().map(line).collect()
+        self.members.values().map(line).collect()
+    }
+}
+
+impl Expected {
+    fn alive(name: NodeId) -> Self {
+        let member = AbsentMember { name, addr: None, keys: BTreeSet::new() };
+        Self { presence: Presence::Alive, member }
+    }
+
+    /// Takes over the state and the address from the member table.
+    fn follow(&mut self, known: &KnownMember, now: u64, recent_keys: &BTreeSet<Fingerprint>) {
+        let presence = match (known.state, self.presence) {
+            (NodeState::Alive, _) => Presence::Alive,
+            (NodeState::Suspect, _) => Presence::Suspect,
+            _ if !known.may_return() => Presence::Expired,
+            (_, Presence::Failed(since)) => Presence::Failed(since),
+            _ => Presence::Failed(now),
+        };
+        self.change_to(presence, recent_keys);
+        self.member.addr = (known.state != NodeState::Left).then_some(known.addr);
+    }
+
+    fn change_to(&mut self, presence: Presence, recent_keys: &BTreeSet<Fingerprint>) {
+        // A suspect may have refuted between two updates, so its failure is a last contact too.
+        let was_live = matches!(self.presence, Presence::Alive | Presence::Suspect);
+        if was_live && presence != Presence::Alive {
+            self.member.keys.extend(recent_keys);
+        }
+        self.presence = presence;
     }
 }
 
@@ -99,6 +231,19 @@ mod tests {
     use crate::keys::store::side_file;
 
     const TIMEOUT: Duration = Duration::from_secs(100);
+
+    fn key(n: u64) -> Fingerprint {
+        Fingerprint::from_bytes(n.to_be_bytes())
+    }
+
+    /// Returns the keys from 1 up to the current one.
+    fn keys_up_to(current: u64) -> KeysNow {
+        KeysNow { held: (1..=current).map(key).collect(), current: [key(current)].into() }
+    }
+
+    fn parse(text: &str) -> ExpectedMembers {
+        ExpectedMembers::parse(text, keys_up_to(1))
+    }
 
     fn known(name: &str, state: NodeState) -> KnownMember {
         let name = NodeId::new(name).unwrap();
@@ -113,13 +258,24 @@ mod tests {
 
     fn absent_at(expected: &mut ExpectedMembers, known: &[KnownMember], time: u64) -> Vec<String> {
         expected.give_up(&[], known);
-        expected.update(known, SystemTime::UNIX_EPOCH + Duration::from_secs(time), TIMEOUT);
+        expected.update(known, keys_up_to(1), time, TIMEOUT);
         expected.absent(known).failed.iter().map(ToString::to_string).collect()
     }
 
     #[test]
+    fn a_failed_member_needs_the_keys_of_its_last_contact() {
+        let mut expected = parse("");
+        let states = [NodeState::Alive, NodeState::Alive, NodeState::Dead, NodeState::Dead];
+        for (current, state) in (1..).zip(states) {
+            expected.update(&[known("a", state)], keys_up_to(current), 1000, TIMEOUT);
+        }
+        let restarted = ExpectedMembers::parse(&expected.render(), keys_up_to(4));
+        assert_eq!(restarted.absent(&[]).needs[0].keys, [key(2), key(3)].into());
+    }
+
+    #[test]
     fn members_of_the_last_run_are_absent_until_they_return_or_expire() {
-        let mut before = ExpectedMembers::default();
+        let mut before = parse("");
         let table = [
             known("live", NodeState::Alive),
             known("dead", NodeState::Dead),
@@ -127,7 +283,7 @@ mod tests {
             known("back", NodeState::Alive),
         ];
         assert_eq!(absent_at(&mut before, &table, 1000), ["dead"]);
-        let mut after = ExpectedMembers::parse(&before.render());
+        let mut after = parse(&before.render());
         assert_eq!(absent_at(&mut after, &[], 1050), ["back", "dead", "live"]);
         assert_eq!(absent_at(&mut after, &table[3..], 1100), ["live"]);
         assert_eq!(absent_at(&mut after, &table[3..], 1150), [""; 0]);
@@ -135,7 +291,7 @@ mod tests {
 
     #[test]
     fn a_member_that_was_given_up_counts_again_after_its_return() {
-        let mut expected = ExpectedMembers::default();
+        let mut expected = parse("");
         let dead = [known("a", NodeState::Dead)];
         expected.give_up(&[dead[0].name.clone()], &dead);
         assert_eq!(absent_at(&mut expected, &dead, 1000), [""; 0]);
@@ -148,7 +304,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let text = "\u{feff}6E31 7\r\n\r\nzz\r\n6\r\n\u{e4}\u{e4}\r\n6e32\r\n";
         std::fs::write(directory.path().join("ring.members"), text).unwrap();
-        let read = ExpectedMembers::parse(&side_file::MEMBERS.read(&directory.path().join("ring")));
-        assert_eq!(read.render(), "6e31 7\n6e32\n");
+        let read = parse(&side_file::MEMBERS.read(&directory.path().join("ring")));
+        assert_eq!(read.render(), format!("6e31 7 - {0}\n6e32 - - {0}\n", key(1)));
     }
 }

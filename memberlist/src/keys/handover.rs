@@ -78,8 +78,10 @@ async fn install_primary_key<T: Transport>(
     let given = held.iter().find(|held| held.fingerprint == name && !held.primary);
     // No member removes a key with which another member encrypts. So the peer can encrypt with the key as long as this
     // node does.
-    let wanted = newcomer.joins && keys.keyring.primary() == name;
-    let Some(given) = given.filter(|_| wanted) else { return Ok(()) };
+    let uses_join_key =
+        held.iter().any(|held| held.primary && keys.state().is_join_key(&held.fingerprint));
+    let wanted = (newcomer.joins || uses_join_key) && keys.keyring.primary() == name;
+    let (Some(given), true) = (given, wanted) else { return Ok(()) };
     let request = KeyRequest::Activate(name.to_bytes(), Some(given.revision));
     ask(transport, context, peer, Some(name), &request).await.map(drop)
 }

@@ -1,15 +1,17 @@
 //! This node's keys: their state, its files, and the queues of the tasks that maintain it.
 
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
-use memberlist_protocol::{NodeId, Peer};
+use memberlist_protocol::{NodeId, NodeState, Peer};
 use memberlist_security::{Fingerprint, Keyring};
 use memberlist_transport::{RateLimit, lock};
 use rand::rngs::StdRng;
+use tokio::time::Instant;
 
-use super::expected::{Absent, ExpectedMembers};
+use super::expected::{Absent, ExpectedMembers, KeysNow};
 use super::mismatches::{Mismatch, Mismatches};
 use super::plan::Plan;
 use super::roster::Roster;
@@ -19,6 +21,8 @@ use super::store::Store;
 use super::transfers::Transfers;
 use super::{HeldKey, KeyFailure, KeyRequest};
 use crate::config::Encryption;
+use crate::events::{Event, Notice};
+use crate::log::macros::info;
 use crate::metrics::sample::KeyringStatus;
 
 /// The maximum number of log lines of each kind about keys within one interval. A rotation causes a
@@ -31,6 +35,7 @@ pub(crate) struct LocalKeys {
     pub(crate) keyring: Keyring,
     pub(crate) roster: Roster,
     pub(crate) store: Option<Store>,
+    pub(super) join_key_file: Option<PathBuf>,
     pub(crate) mismatches: Mismatches,
     pub(crate) plan: Plan,
     pub(super) transfers: Transfers,
@@ -38,9 +43,12 @@ pub(crate) struct LocalKeys {
     pub(super) request_log: RateLimit,
     /// Limits the lines about the transfers of the primary key.
     pub(super) transfer_log: RateLimit,
+    primary_log: RateLimit,
     state: Arc<Mutex<KeyState>>,
     /// This lock is held while the file of these members is written.
     expected: Arc<tokio::sync::Mutex<ExpectedMembers>>,
+    /// The start of this node, and its Unix time. Later steps of the wall clock have no effect.
+    started: (Instant, Duration),
 }
 
 impl LocalKeys {
@@ -59,12 +67,15 @@ impl LocalKeys {
             keyring: encryption.keyring.clone(),
             roster,
             store,
+            join_key_file: encryption.join_key_file.clone(),
+            started: (Instant::now(), UNIX_EPOCH.elapsed().unwrap_or_default()),
             mismatches: Mismatches::default(),
             plan: Plan::new(rng),
             transfers: Transfers::new(stream_timeout),
             request_log: RateLimit::of(KEY_LINES),
+            primary_log: RateLimit::of(KEY_LINES),
             transfer_log: RateLimit::of(KEY_LINES),
-            expected: Arc::new(ExpectedMembers::parse(&members).into()),
+            expected: Arc::new(ExpectedMembers::parse(&members, keys_now(&state)).into()),
             state: Arc::new(Mutex::new(state)),
         }
     }
@@ -75,6 +86,22 @@ impl LocalKeys {
         state
     }
 
+    /// Changes the state, and reports a new primary key.
+    pub(crate) fn change<R>(&self, change: impl FnOnce(&mut KeyState) -> R) -> R {
+        let mut state = self.state();
+        let former = self.keyring.primary();
+        let result = change(&mut state);
+
+        let key = self.keyring.primary();
+        if key != former {
+            if let Some(more) = self.primary_log.allow() {
+                info!(%key, %former, more, "the primary key has changed");
+            }
+            self.roster.hub.publish(Notice::Event(Event::PrimaryKeyChanged(key)));
+        }
+        result
+    }
+
     pub(crate) fn status(&self) -> KeyringStatus {
         let mut state = self.state();
         let usage = state.usage();
@@ -82,7 +109,7 @@ impl LocalKeys {
             primary_age: usage.age,
             primary_messages: usage.messages,
             is_unsaved: state.file().unsaved().is_some(),
-            reload_error: state.file().reload_error().cloned(),
+            reload_error: state.reload_error(),
             next_step_in: Some(state.due_in()).filter(|time| *time != Duration::MAX),
             overdue: state.overdue(),
         }
@@ -100,7 +127,7 @@ impl LocalKeys {
         // A forced removal names no revision, and takes place at once.
         let is_checked_removal = matches!(request, KeyRequest::Remove(_, Some(_)));
         let paused = if is_checked_removal { self.transfers.pause().await } else { None };
-        self.state().apply(request, origin)?;
+        self.change(|state| state.apply(request, origin))?;
         drop(paused);
 
         if let Some(store) = &self.store {
@@ -111,7 +138,7 @@ impl LocalKeys {
 
     /// Returns the keys that this node reports to members.
     pub(super) fn listed(&self) -> Vec<HeldKey> {
-        self.keyring.list().into_iter().map(HeldKey::from).collect()
+        self.state().listed().into_iter().map(HeldKey::from).collect()
     }
 
     /// Writes the changes of the history to its file.
@@ -129,7 +156,10 @@ impl LocalKeys {
         if !self.keyring.contains(&under) {
             return;
         }
-        let concerns_own_keys = self.state().merge(theirs, under);
+        let before = self.state().current_keys();
+        let concerns_own_keys = self.change(|state| state.merge(theirs, under));
+        let replaced = &before - &self.state().current_keys();
+        self.expected.lock().await.note_history(&replaced);
         self.plan.note_exchange(concerns_own_keys);
         self.save().await;
 
@@ -157,7 +187,10 @@ impl LocalKeys {
 
         let before = expected.render();
         expected.give_up(give_up, &known);
-        expected.update(&known, std::time::SystemTime::now(), timeout);
+        let (started, unix_time) = self.started;
+        let now = (unix_time + started.elapsed()).as_secs();
+        let keys = keys_now(&self.state());
+        expected.update(&known, keys, now, timeout);
         let absent = expected.absent(&known);
         let text = expected.render();
         match &self.store {
@@ -165,6 +198,21 @@ impl LocalKeys {
             _ => {}
         }
         absent
+    }
+
+    /// Records the seeds whose member has left. The record outlasts that of the member table.
+    pub(crate) async fn note_left_seeds(&self, seeds: &[Peer]) {
+        let known = self.roster.all().await;
+        let has_left = |seed: &&Peer| {
+            let mut there = known.iter().filter(|member| member.addr == seed.addr).peekable();
+            there.peek().is_some() && there.all(|member| member.state == NodeState::Left)
+        };
+        let left = seeds.iter().filter(has_left);
+        let left: Vec<_> = left.filter_map(|seed| seed.addr.to_string().parse().ok()).collect();
+        if !left.is_empty() {
+            self.state().retire_seeds(&left);
+            self.save().await;
+        }
     }
 
     /// Compares the keys with one of the seeds that are no live members, if this node has an older key for it.
@@ -183,6 +231,9 @@ impl LocalKeys {
     /// Returns advice for a node that is alone, if it may be the one that has missed a rotation.
     pub(crate) fn describe_own_lockout(&self) -> Option<String> {
         let peer = self.mismatches.recent().into_iter().next()?;
+        if !self.state().join_keys().is_empty() {
+            return self.describe_mismatch(None);
+        }
         let keyring = match &self.store {
             Some(store) => format!("keyring file {}", store.path.display()),
             None => "keyring".to_owned(),
@@ -197,12 +248,18 @@ impl LocalKeys {
     pub(crate) fn describe_mismatch(&self, with: Option<SocketAddr>) -> Option<String> {
         let mut recent = self.mismatches.recent().into_iter();
         let peer = recent.find(|addr| with.is_none_or(|with| with == *addr))?;
+        let outdated =
+            if self.state().join_keys().is_empty() { "keyring file" } else { "join key" };
         Some(format!(
             "this node (primary key {}) and {peer} have different keys, so one of them cannot decrypt the other. \
-             Compare `keys list` at both, and copy the current keyring file to the outdated node",
+             Compare `keys list` at both, and copy the current {outdated} to the outdated node",
             self.keyring.primary()
         ))
     }
+}
+
+fn keys_now(state: &KeyState) -> KeysNow {
+    KeysNow { held: state.traffic_keys().into_iter().collect(), current: state.current_keys() }
 }
 
 #[cfg(test)]

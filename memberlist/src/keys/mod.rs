@@ -49,6 +49,7 @@ pub(crate) async fn maintain(
     let watcher = watch::Watcher { transport, context, keys };
     tokio::join!(
         watcher.run(),
+        watch::follow_join_keys(keys),
         repair::run(transport, context, keys),
         spread::run(transport, context, keys)
     );

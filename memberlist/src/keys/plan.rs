@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use memberlist_protocol::Peer;
 use memberlist_transport::lock;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use tokio::sync::Notify;
@@ -52,6 +53,11 @@ impl Plan {
     /// Returns a random one of these peers.
     pub(super) fn choose<'a, P>(&self, peers: &'a [P]) -> Option<&'a P> {
         peers.choose(&mut lock(&self.state).rng)
+    }
+
+    /// Returns a random part of this time.
+    pub(crate) fn part_of(&self, time: Duration) -> Duration {
+        time.mul_f64(lock(&self.state).rng.random())
     }
 
     /// Records an exchange. An update about this node's keys is forwarded.

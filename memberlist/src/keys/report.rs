@@ -125,7 +125,8 @@ pub struct KeyReport {
     /// These members received no request. If their keys are removed in the meantime, the others reject them when
     /// they return. An operator must then give them the current keyring.
     pub absent: Vec<NodeId>,
-    /// The members that any live member lists as failed. They keep old keys from being removed. An activation leaves
+    /// The members that any live member lists as failed. Each one keeps the keys of its last contact from being
+    /// removed. An activation leaves
     /// this list and the next one empty.
     pub failed: Vec<NodeId>,
     /// The members that have no keyring file, or cannot write it. A restart undoes their changes. Members of earlier
@@ -136,7 +137,7 @@ pub struct KeyReport {
     pub left: Vec<NodeId>,
     /// The keys in a grace period, each with the time until its removal.
     pub expiring: BTreeMap<Fingerprint, Duration>,
-    /// The members whose keyring file has a removed key. Only [`list`](crate::Keys::list) fills this field and the next.
+    /// The members whose keyring file would undo a rotation. Only [`list`](crate::Keys::list) fills this field and the next.
     pub stale: Vec<NodeId>,
     /// Why an automatic rotation or removal is overdue. The text names the members that block it.
     pub overdue: Option<String>,
@@ -145,6 +146,12 @@ pub struct KeyReport {
     /// The keys that [given-up](crate::Keys::give_up) members may have, each with these members. Such a key admits them
     /// until it is removed.
     pub still_admit: BTreeMap<Fingerprint, Vec<NodeId>>,
+    /// The [join keys](crate::Encryption::join_keys), each with the members that have it. The
+    /// answers show a join key only at a member that encrypts with it.
+    pub join_keys: BTreeMap<Fingerprint, Vec<NodeId>>,
+    /// Whether all live members have the same join key. No removal then waits for absent members,
+    /// and none locks out a host with that key.
+    pub has_common_join_key: bool,
     /// Advice for the case that this node is locked out, and not the failed members.
     pub(crate) own_lockout: Option<String>,
 }
@@ -272,13 +279,13 @@ pub enum KeysError {
     WouldLockOut {
         /// The old key.
         key: Fingerprint,
-        /// The seeds at which no live member answers. They are checked only if no member has failed.
+        /// The seeds at which no live member answers, except those that are failed members.
         seeds: Vec<String>,
         /// The answers of all members.
         report: Box<KeyReport>,
     },
-    /// No live member lists a member with this name as failed, so no member was given up.
-    #[error("{} is not a failed member; `keys list` names them", Shown(.0))]
+    /// The name is that of no failed member and no unreachable seed, so no host was given up.
+    #[error("{} is not a failed member or an unreachable seed; the error of the rotation names them", Shown(.0))]
     NotFailed(String),
     /// This node has only a key that the cluster has removed, so it is locked out. Nothing has changed.
     #[error(
@@ -292,6 +299,12 @@ pub enum KeysError {
         /// The keyring file, if this node has one.
         file: Option<PathBuf>,
     },
+    /// The step does not apply to a [join key](crate::Encryption::join_keys). Nothing has changed.
+    #[error(
+        "key {0} is a join key, which only edits of its file install and remove. To exclude a host, \
+         replace the join key in the file, and then run `keys activate NEW --force` (`Keys::forced`)"
+    )]
+    JoinKey(Fingerprint),
 }
 
 pub(crate) fn names(members: &[NodeId]) -> String {
@@ -299,9 +312,12 @@ pub(crate) fn names(members: &[NodeId]) -> String {
 }
 
 pub(crate) fn locked_out(seeds: &[String], report: &KeyReport) -> String {
-    match seeds {
-        [] => format!("the failed members {}", names(&report.failed)),
-        _ => format!("any members behind the unreachable seeds {}", seeds.join(", ")),
+    let members = format!("the failed members {}", names(&report.failed));
+    let behind_seeds = format!("any members behind the unreachable seeds {}", seeds.join(", "));
+    match (&report.failed[..], seeds) {
+        (_, []) => members,
+        ([], _) => behind_seeds,
+        _ => format!("{members}, and {behind_seeds}"),
     }
 }
 

@@ -42,7 +42,7 @@ pub(super) async fn run(transport: &impl Transport, context: &StreamContext, key
 
 /// Returns a random member, if this node has a reason for an exchange.
 fn choose_peer(keys: &LocalKeys, has_unknown: bool) -> Option<Peer> {
-    let has_several_keys = keys.keyring.list().len() > 1;
+    let has_several_keys = keys.state().traffic_keys().len() > 1;
     let may_lack_updates = has_several_keys || !keys.plan.has_exchanged() || has_unknown;
     let has_forward = keys.plan.take_forward();
     if !may_lack_updates && !has_forward {

@@ -5,10 +5,13 @@
 //! - The node activates the file's first key when the members have it.
 //! - The node removes a key when no member encrypts with it.
 //!
-//! A file with a key that the cluster has removed is *stale*, such as a restored backup. It only adds its other keys.
+//! A file that would undo a rotation is *stale*, such as a restored backup. It only adds the keys
+//! that the cluster has not removed.
 //!
 //! Only members that answer can delay a step. An unreachable member gets its keys from the same source.
 
+use std::collections::BTreeSet;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -50,17 +53,50 @@ struct Waiting {
     retry_at: Instant,
 }
 
+/// Follows the file of the join keys, until the future is dropped.
+pub(super) async fn follow_join_keys(keys: &LocalKeys) {
+    let Some(path) = &keys.join_key_file else { return };
+    loop {
+        sleep(CHECK_INTERVAL).await;
+        let error = reload_join_keys(keys, path).await.err();
+        let is_new = keys.state().set_join_key_error(error.clone());
+        if let (Some(error), true) = (error, is_new) {
+            warn!("the changed file of the join keys is not in effect: {}", Shown(&error));
+        }
+    }
+}
+
+async fn reload_join_keys(keys: &LocalKeys, path: &Path) -> Result<(), String> {
+    let copy = path.to_owned();
+    let loaded = crate::blocking::file_call(|| KeyringFile::load(copy)).await;
+    let file = loaded.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
+    let names: Vec<_> = file.keys.iter().map(SecretKey::fingerprint).collect();
+    if keys.state().join_keys() == names {
+        return Ok(());
+    }
+
+    keys.change(|state| state.set_join_keys(&file.keys))
+        .map_err(|error| format!("{}: {error}", path.display()))?;
+    info!(keys = ?names, "reloaded the join keys");
+    keys.save().await;
+    Ok(())
+}
+
 impl<T: Transport> Watcher<'_, T> {
     /// Follows the file, and stores the members beside it, until the future is dropped.
     pub(super) async fn run(&self) {
         let Some(store) = &self.keys.store else { return };
         let mut waiting: Option<Waiting> = None;
-        let mut stored = None;
+        let mut stored_members = Arc::downgrade(&self.keys.roster.hub.members());
+        let mut stored_keys = BTreeSet::new();
         loop {
             sleep(CHECK_INTERVAL).await;
             // Each change of the members makes a new list.
             let members = Arc::downgrade(&self.keys.roster.hub.members());
-            if !stored.replace(members.clone()).is_some_and(|stored| stored.ptr_eq(&members)) {
+            let current_keys = self.keys.state().current_keys();
+            if !members.ptr_eq(&stored_members) || current_keys != stored_keys {
+                stored_members = members;
+                stored_keys = current_keys;
                 Box::pin(self.keys.absent_members(&[])).await;
             }
             let error = match self.read_change(store, waiting.as_ref()).await {
@@ -181,11 +217,12 @@ impl<T: Transport> Watcher<'_, T> {
 
     /// Takes a step, unless a key request has rewritten the file in the meantime.
     fn change(&self, request: &KeyRequest, saved: u64) -> Result<(), String> {
-        let mut state = self.keys.state();
-        if state.file().saved() != saved {
-            return Err("a key request has overwritten it".to_owned());
-        }
-        state.apply(request, Origin::File).map_err(|error| error.to_string())
+        self.keys.change(|state| {
+            if state.file().saved() != saved {
+                return Err("a key request has overwritten it".to_owned());
+            }
+            state.apply(request, Origin::File).map_err(|error| error.to_string())
+        })
     }
 
     /// Fails with the names of the members that a step would cut off.

@@ -117,15 +117,22 @@ impl<K: Clone> Rotation<K> {
         if let Some(step) = self.introduce_key(table, &before)? {
             return Ok(step);
         }
-        for key in others.intersection(&old) {
-            if let Some(step) = self.retire(*key, table)? {
+        // The order of the lists does not depend on the bytes of the keys, so a run repeats.
+        let mut remaining = Vec::new();
+        for held in table.values().flatten() {
+            if held.id != self.id && old.contains(&held.id) && !remaining.contains(&held.id) {
+                remaining.push(held.id);
+            }
+        }
+        for &key in &remaining {
+            if let Some(step) = self.retire(key, table)? {
                 return Ok(step);
             }
         }
         if !std::mem::replace(&mut self.paused, true) {
             return Ok(Step::Pause(1));
         }
-        match (others.intersection(&old).next(), others.is_empty()) {
+        match (remaining.first(), others.is_empty()) {
             (Some(key), _) if self.is_unchanged(key, table, &before) => {
                 Ok(Step::Ask(remove(key, table)))
             }

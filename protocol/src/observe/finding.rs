@@ -140,6 +140,9 @@ pub enum Finding {
     },
     /// This node is alone, and a seed has rejected its last join. The text names the seed and the reason.
     JoinRejected(Box<str>),
+    /// An automatic step of the key rotation is blocked. The text names the cause. The node stays
+    /// healthy.
+    RotationOverdue(Box<str>),
 }
 
 impl Finding {
@@ -168,6 +171,7 @@ impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::WrongKey(text) | Self::Certificate(text) => Shown(text).fmt(f),
+            Self::RotationOverdue(text) => write!(f, "the key rotation is overdue: {}", Shown(text)),
             Self::JoinRejected(text) => {
                 write!(f, "a seed runs, but this node could not join it: {}", Shown(text))
             }

@@ -87,6 +87,11 @@ impl Cluster {
         held(&self.members[&i])
     }
 
+    /// Returns the primary key of a member.
+    pub fn primary(&self, i: usize) -> Fingerprint {
+        self.held(i)[0]
+    }
+
     /// Returns the keys in a member's keyring file.
     pub fn stored(&self, i: usize) -> Vec<Fingerprint> {
         KeyringFile::load(self.keyring_file(i))

@@ -35,7 +35,7 @@ fn the_systemd_unit_starts_an_agent_with_the_documented_settings() {
     let values = [
         ("0.0.0.0:7946", "127.0.0.1:0"),
         ("[\"10.0.0.1\", \"10.0.0.2\"]", "[]"),
-        ("/var/lib/memberlist-agent/keyring.json", &keyring),
+        ("/var/lib/memberlist-agent/join-key.json", &keyring),
     ];
     std::fs::write(&config, replaced(settings, &values)).unwrap();
 
@@ -115,7 +115,7 @@ fn publish(path: &str, keys: &[&str]) {
 }
 
 #[test]
-fn a_pod_that_restarts_after_a_rotation_is_a_ready_member() {
+fn a_pod_that_starts_after_an_edit_of_the_secret_is_a_ready_member() {
     let dir = TempDir::new("kubernetes");
     let keyring = dir.file("keyring.json");
     let [old, new] = [(); 2].map(|()| keygen(&[]));
@@ -158,13 +158,15 @@ fn a_pod_that_its_seed_rejects_is_alive_and_not_ready() {
     [&right, &wrong].iter().for_each(|path| publish(path, &[&keygen(&[])]));
     let first = Pod::start("first", "127.0.0.1", NO_SEED, &right, &[]);
     let socket = dir.file("twin.sock");
-    for (name, keyring, flags) in [
-        ("key", &wrong, &[][..]),
-        ("label", &right, &["--label=other"]),
-        ("wire", &right, &["--wire=hashicorp"]),
-        ("first", &right, &["--socket", &socket]),
+    let go_flags = ["--wire=hashicorp", "--label=default/memberlist", "--keyring", &right];
+    let go = Agent::start("go", &go_flags);
+    for (name, seed, keyring, flags) in [
+        ("key", &first.agent, &wrong, &[][..]),
+        ("label", &first.agent, &right, &["--label=other"]),
+        ("wire", &go, &right, &[]),
+        ("first", &first.agent, &right, &["--socket", &socket]),
     ] {
-        let mut pod = Pod::start(name, "127.0.0.1", &first.agent.addr, keyring, flags);
+        let mut pod = Pod::start(name, "127.0.0.1", &seed.addr, keyring, flags);
         pod.agent.event("error");
         pod.probe("liveness", 200, "ok");
         assert_eq!(get(&pod.http, "/readyz").status, 503, "{name}");

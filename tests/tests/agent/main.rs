@@ -11,6 +11,7 @@ mod files;
 mod full_disk;
 mod habits;
 mod hosts;
+mod join_key;
 mod keys;
 mod names;
 mod namespaces;

@@ -210,6 +210,7 @@ macro_rules! every_scenario {
             ],
             lockouts: [
                 a_region_returns_after_a_rotation_during_its_cut,
+                a_host_with_only_the_join_key_joins_after_rotations,
                 a_member_whose_older_key_no_peer_has_takes_the_newer_one,
                 a_forced_rotation_locks_out_and_health_names_the_key,
                 a_restart_during_a_rotation_forgets_no_failed_member,

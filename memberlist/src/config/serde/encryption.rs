@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use memberlist_protocol::config_serde::DurationString;
-use memberlist_security::{KeyError, Keyring, SecretKey};
+use memberlist_security::{KeyError, Keyring, KeyringFileError, SecretKey};
 use serde::de::value::{self, StrDeserializer};
 use serde::de::{IgnoredAny, SeqAccess};
 
@@ -14,6 +14,8 @@ use crate::config::Encryption;
 const FIELDS: &[&str] = &[
     "keys",
     "keyring_file",
+    "join_keys",
+    "join_key_file",
     "encrypt_outgoing",
     "verify_incoming",
     "accept_v0",
@@ -25,6 +27,8 @@ const FIELDS: &[&str] = &[
 struct Written {
     keys: Vec<SecretKey>,
     keyring_file: Option<PathBuf>,
+    join_keys: Vec<SecretKey>,
+    join_key_file: Option<PathBuf>,
     encrypt_outgoing: Option<bool>,
     verify_incoming: Option<bool>,
     accept_v0: Option<bool>,
@@ -33,18 +37,53 @@ struct Written {
 }
 
 impl Written {
-    fn into_encryption(self) -> Result<Encryption, String> {
-        let mut encryption = match self.keyring_file {
-            Some(path) => {
-                Encryption::from_file(path, self.keys).map_err(|error| error.to_string())?
+    /// Returns the settings with their keys, and defaults in all other fields.
+    fn load_keys(&self) -> Result<Encryption, Box<dyn std::error::Error>> {
+        let join = match (&self.join_key_file, self.join_keys.first()) {
+            (Some(_), Some(_)) => {
+                return Err("`encryption` has both `join_keys` and a `join_key_file`".into());
             }
-            None => {
-                let mut keys = self.keys.into_iter();
-                let primary = keys.next().ok_or("`encryption` needs `keys` or a `keyring_file`")?;
-                let keyring = Keyring::with_keys(primary, keys);
-                Encryption::new(keyring.map_err(|error| error.to_string())?)
+            (Some(path), None) => Some(Encryption::from_join_key_file(path)?),
+            (None, Some(first)) => {
+                let mut join = Encryption::from_join_key(first.clone());
+                join.join_keys.clone_from(&self.join_keys);
+                Some(join)
             }
+            (None, None) => None,
         };
+
+        let own = match (&self.keyring_file, self.keys.split_first()) {
+            (Some(path), _) => match Encryption::from_file(path, self.keys.clone()) {
+                // The node creates the file when it gets its first key from the cluster.
+                Err(KeyringFileError::Missing { .. } | KeyringFileError::Empty { .. })
+                    if join.is_some() =>
+                {
+                    None
+                }
+                loaded => Some(loaded?),
+            },
+            (None, Some((primary, others))) => {
+                Some(Encryption::new(Keyring::with_keys(primary.clone(), others.to_vec())?))
+            }
+            (None, None) => None,
+        };
+
+        match (own, join) {
+            (Some(own), Some(Encryption { join_keys, join_key_file, .. })) => {
+                Ok(Encryption { join_keys, join_key_file, ..own })
+            }
+            (Some(own), None) => Ok(own),
+            (None, Some(join)) => {
+                Ok(Encryption { keyring_file: self.keyring_file.clone(), ..join })
+            }
+            (None, None) => {
+                Err("`encryption` needs `keys` or a `keyring_file`, or a `join_key_file`".into())
+            }
+        }
+    }
+
+    fn into_encryption(self) -> Result<Encryption, String> {
+        let mut encryption = self.load_keys().map_err(|error| error.to_string())?;
         encryption.encrypt_outgoing = self.encrypt_outgoing.unwrap_or(true);
         encryption.verify_incoming = self.verify_incoming.unwrap_or(true);
         encryption.accept_v0 = self.accept_v0.unwrap_or(false);
@@ -78,6 +117,8 @@ impl<'de> Visitor<'de> for ReadEncryption {
                 }
                 "keys" => entry(map)?.keys().map(|keys| written.keys = keys),
                 "keyring_file" => entry(map)?.path().map(|path| written.keyring_file = path),
+                "join_keys" => entry(map)?.keys().map(|keys| written.join_keys = keys),
+                "join_key_file" => entry(map)?.path().map(|path| written.join_key_file = path),
                 "encrypt_outgoing" => entry(map)?.switch().map(|on| written.encrypt_outgoing = on),
                 "verify_incoming" => entry(map)?.switch().map(|on| written.verify_incoming = on),
                 "accept_v0" => entry(map)?.switch().map(|on| written.accept_v0 = on),
@@ -248,6 +289,9 @@ impl Serialize for Encryption {
         let mut map = serializer.serialize_map(None)?;
         if let Some(path) = &self.keyring_file {
             map.serialize_entry("keyring_file", path)?;
+        }
+        if let Some(path) = &self.join_key_file {
+            map.serialize_entry("join_key_file", path)?;
         }
         map.serialize_entry("encrypt_outgoing", &self.encrypt_outgoing)?;
         map.serialize_entry("verify_incoming", &self.verify_incoming)?;

@@ -31,7 +31,7 @@ pub(crate) fn check<T: Transport>(config: &Config, transport: &T) -> Result<Chec
     check_name(&id, transport)?;
     check_keys(&layers.sealing, transport)?;
     #[cfg(feature = "encryption")]
-    check_schedule(config)?;
+    check_keyring_file(config)?;
     let assured_packet_bytes = assured(transport)?;
     // Messages for all members must fit into the smallest packets.
     let mut smallest = config.protocol.clone();
@@ -44,14 +44,23 @@ pub(crate) fn check<T: Transport>(config: &Config, transport: &T) -> Result<Chec
     Ok(Checked { id, assured_packet_bytes, layers })
 }
 
-/// Checks that a node with a schedule can store new keys.
+/// Checks that the node can store new keys. Only a schedule depends on that.
 #[cfg(feature = "encryption")]
-fn check_schedule(config: &Config) -> Result<(), StartError> {
-    let scheduled = config.encryption.as_ref().filter(|it| it.rotate_every.is_some());
-    let Some(path) = scheduled.and_then(|it| it.keyring_file.clone()) else { return Ok(()) };
-    crate::keys::store::side_file::HISTORY
-        .check_writable(&path)
-        .map_err(|error| StartError::ReadOnlyKeyring { path, error })
+fn check_keyring_file(config: &Config) -> Result<(), StartError> {
+    use crate::keys::store::side_file;
+
+    let Some(encryption) = &config.encryption else { return Ok(()) };
+    let Some(path) = encryption.keyring_file.clone() else { return Ok(()) };
+    if encryption.rotate_every.is_some() {
+        return side_file::HISTORY
+            .check_writable(&path)
+            .map_err(|error| StartError::ReadOnlyKeyring { path, error });
+    }
+
+    if side_file::is_mounted(&path) {
+        warn!(path = %path.display(), "a rotation cannot write the keyring file: {}", side_file::MOUNTED);
+    }
+    Ok(())
 }
 
 /// The smallest packet size that the protocol supports, in bytes.

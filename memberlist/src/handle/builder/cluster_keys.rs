@@ -26,6 +26,16 @@ impl ClusterKeys for NodeKeys {
         keys.iter().flatten().map(SecretKey::transport_secret).collect()
     }
 
+    fn lasting_secret(&self) -> Option<[u8; 32]> {
+        let shared = self.0.upgrade()?;
+        let keys = shared.keys.as_ref()?;
+        // A node without a keyring file starts with its join key again.
+        let join_key = keys.state().join_keys().first().copied();
+        let lasting = join_key.unwrap_or_else(|| keys.keyring.primary());
+        let key = keys.keyring.keys().into_iter().find(|key| key.fingerprint() == lasting)?;
+        Some(key.transport_secret())
+    }
+
     fn report_mismatch(&self, peer: SocketAddr, dialled: bool) {
         let Some(shared) = self.0.upgrade() else { return };
         let Some(keys) = &shared.keys else { return };

@@ -65,7 +65,10 @@ async fn check_periodically<T: Transport>(
         let peers: Vec<_> =
             resolved.into_iter().flat_map(|seed| in_one_version(seed, own_addr)).collect();
         #[cfg(feature = "encryption")]
-        shared.keys.iter().for_each(|keys| keys.check_seeds(&peers));
+        if let Some(keys) = &shared.keys {
+            keys.check_seeds(&peers);
+            keys.note_left_seeds(&peers).await;
+        }
         commands.check_seeds(peers).await;
     }
 }

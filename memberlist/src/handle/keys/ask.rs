@@ -79,18 +79,23 @@ impl<T: Transport> Keys<'_, T> {
     pub(super) async fn exchange_histories(
         &self,
         members: impl Iterator<Item = &NodeId>,
-        give_up: &[NodeId],
+    ) -> BTreeMap<NodeId, Summary> {
+        self.exchange_extended_histories(members, |_| {}).await
+    }
+
+    /// Exchanges histories, and lets `extend` add to each request.
+    pub(super) async fn exchange_extended_histories(
+        &self,
+        members: impl Iterator<Item = &NodeId>,
+        extend: impl Fn(&mut Summary),
     ) -> BTreeMap<NodeId, Summary> {
         let context = &self.shared.context;
-        let exchange = |_, peer: Peer| async move {
-            let own = Summary { gone: give_up.to_vec(), ..self.local.state().summary() };
-            history::ask(self.transport, context, self.local, &peer, None, own).await
+        let exchange = |_, peer: Peer| {
+            let mut own = self.local.state().summary();
+            extend(&mut own);
+            async move { history::ask(self.transport, context, self.local, &peer, None, own).await }
         };
         let answers = self.ask_others(members, exchange).await.into_iter();
-        if !give_up.is_empty() {
-            self.local.absent_members(give_up).await;
-            self.local.note_given_up(give_up).await;
-        }
         let others = answers.filter_map(|(name, (_, answer))| Some((name, answer.ok()??)));
         others.chain([(context.own.clone(), self.local.state().summary())]).collect()
     }

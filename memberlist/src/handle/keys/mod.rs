@@ -2,6 +2,7 @@
 
 mod ask;
 mod joiners;
+mod needs;
 mod rotate;
 pub(super) mod schedule;
 mod survey;
@@ -12,7 +13,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use memberlist_protocol::{NodeState, keys};
-use memberlist_security::{Fingerprint, KeyInfo, SecretKey};
+use memberlist_security::{Fingerprint, KeyInfo, KeyringError, SecretKey};
 use memberlist_transport::Transport;
 
 use super::{Inner, Memberlist};
@@ -99,6 +100,7 @@ impl<'m, T: Transport> Keys<'m, T> {
     /// from being cut off.
     ///
     /// A forced rotation still protects live members, but locks out the [failed](KeyReport::failed) ones.
+    /// It removes no [join key](crate::Encryption::join_keys), so hosts with that key can still join.
     #[must_use]
     pub fn forced(self) -> Self {
         Self { forced: true, ..self }
@@ -121,6 +123,27 @@ impl<'m, T: Transport> Keys<'m, T> {
     /// Returns the age and the use of this node's primary key, and the state of its keyring file.
     pub fn status(&self) -> KeyringStatus {
         self.local.status()
+    }
+
+    /// Returns the [join keys](crate::Encryption::join_keys) of this node.
+    pub fn join_keys(&self) -> Vec<Fingerprint> {
+        self.local.state().join_keys().to_vec()
+    }
+
+    /// Replaces the join keys of this node by `first` and `others`.
+    ///
+    /// A node with a [`join_key_file`](crate::Encryption::join_key_file) follows that file instead.
+    /// The manual has [the steps](crate::guide::rotation#replace-the-join-key).
+    ///
+    /// # Errors
+    /// Returns [`KeyringError::Full`] if the keyring has no room. Nothing changes then.
+    pub fn set_join_keys(
+        &self,
+        first: SecretKey,
+        others: impl IntoIterator<Item = SecretKey>,
+    ) -> Result<(), KeyringError> {
+        let keys: Vec<_> = [first].into_iter().chain(others).collect();
+        self.local.change(|state| state.set_join_keys(&keys))
     }
 
     /// Returns whether this node encrypts what it sends.
@@ -176,9 +199,10 @@ impl<'m, T: Transport> Keys<'m, T> {
     /// Activate another key on every node first. Unlike [`remove`](Self::remove), this leaves no record of the removal.
     ///
     /// # Errors
-    /// Returns [`KeyFailure::Refused`] if the key is the primary key, and [`KeyFailure::NotSaved`] if the keyring file
+    /// Returns [`KeyFailure::Refused`] for the primary key or a join key, and [`KeyFailure::NotSaved`] if the keyring file
     /// could not be written.
     pub async fn remove_here(&self, key: Fingerprint) -> Result<Vec<HeldKey>, KeyFailure> {
+        self.reject_join_key(key).map_err(|error| KeyFailure::Refused(error.to_string()))?;
         self.local.apply(&KeyRequest::Remove(key.to_bytes(), None), Origin::Operator).await
     }
 
@@ -188,11 +212,19 @@ impl<'m, T: Transport> Keys<'m, T> {
     }
 
     /// Adds a key to the keyring of every live member. The members can then decrypt messages that use the key.
+    ///
+    /// A [join key](crate::Encryption::join_keys) is never sent, so the call then only lists the keys.
     pub async fn install(&self, key: SecretKey) -> KeyReport {
+        if self.reject_join_key(key.fingerprint()).is_err() {
+            return self.list().await;
+        }
         self.surveyed(self.ask_all(&KeyRequest::Install(key)).await).await
     }
 
     /// Makes an installed key the primary key of every live member. The members then encrypt with the key.
+    ///
+    /// The [`forced`](Self::forced) activation of a join key also removes all keys that are no join
+    /// keys. It [excludes the hosts](crate::guide::rotation#exclude-a-host) that lack this one.
     ///
     /// # Errors
     /// In these cases nothing changes:
@@ -201,12 +233,14 @@ impl<'m, T: Transport> Keys<'m, T> {
     ///   not answer. A [`forced`](Self::forced) activation skips this check.
     /// - [`KeysError::Unsettled`] if the key is installed or removed at the same time. A forced activation skips this
     ///   check.
+    /// - [`KeysError::JoinKey`] for a join key, unless the activation is forced.
     /// - [`KeysError::Left`] if this node has left the cluster.
     pub async fn activate(&self, key: Fingerprint) -> Result<KeyReport, KeysError> {
         self.check_present()?;
         if self.forced {
             return Ok(self.ask_all(&KeyRequest::Activate(key.to_bytes(), None)).await);
         }
+        self.reject_join_key(key)?;
         let report = self.agreed("activate", &key, |answer| answer.may_activate(&key)).await?;
         Ok(self.ask(keys::activate(&key.to_bytes(), &report.table())).await)
     }
@@ -229,9 +263,11 @@ impl<'m, T: Transport> Keys<'m, T> {
     ///   skips this check.
     /// - [`KeysError::WouldLockOut`] if a failed member may still need the key. A forced removal skips this check.
     /// - [`KeysError::Unsettled`] if the key is installed at the same time. A forced removal skips this check.
+    /// - [`KeysError::JoinKey`] for a join key.
     /// - [`KeysError::Left`] if this node has left the cluster.
     pub async fn remove(&self, key: Fingerprint) -> Result<KeyReport, KeysError> {
         self.check_present()?;
+        self.reject_join_key(key)?;
         if self.forced {
             return Ok(self
                 .surveyed(self.ask_all(&KeyRequest::Remove(key.to_bytes(), None)).await)
@@ -271,6 +307,13 @@ impl<'m, T: Transport> Keys<'m, T> {
             seen = revisions;
         }
         Err(KeysError::Unsettled)
+    }
+
+    fn reject_join_key(&self, key: Fingerprint) -> Result<(), KeysError> {
+        if self.local.state().is_join_key(&key) {
+            return Err(KeysError::JoinKey(key));
+        }
+        Ok(())
     }
 
     /// Fails if this node has left the cluster. Such a node receives no updates, so its list of members is outdated.

@@ -38,8 +38,8 @@ impl<T: Transport> Keys<'_, T> {
     /// failed members have blocked the rotation, a call on any member continues it.
     pub async fn rotate(&self) -> Result<(Fingerprint, KeyReport), KeysError> {
         // Only a node with several keys can resume a rotation, and it may have missed that a member was given up.
-        if self.local().len() > 1 {
-            self.exchange_histories(self.live().keys(), &[]).await;
+        if self.local.state().traffic_keys().len() > 1 {
+            self.exchange_histories(self.live().keys()).await;
         }
 
         let key = self.local.state().rotation_key(self.forced)?;
@@ -77,9 +77,11 @@ impl<T: Transport> Keys<'_, T> {
     /// - [`KeysError::Unsettled`] if another rotation reverts steps of this one, or installs another key.
     ///   This is returned after at most one more interval.
     /// - [`KeysError::StaleKeyring`] if the cluster has removed this node's primary key, and `key` is another one.
+    /// - [`KeysError::JoinKey`] if `key` is a join key.
     /// - [`KeysError::Left`] if this node has left the cluster.
     pub async fn rotate_to(&self, key: SecretKey) -> Result<KeyReport, KeysError> {
         let name = key.fingerprint();
+        self.reject_join_key(name)?;
         let primary = self.local.keyring.primary();
         // The new key would travel under the removed one, and reach only other nodes that are locked out.
         if name != primary && self.local.state().is_removed(&primary) {
@@ -90,10 +92,8 @@ impl<T: Transport> Keys<'_, T> {
         let ended = self.take_steps(key, None, |_| self.grace.is_zero()).await;
         if ended == Err(KeysError::Unsettled) {
             // If both callers repeat their rotations at once, these must not block each other again. So each caller
-            // waits for a different part of the delay, which depends on its key.
-            let [high, low, ..] = name.to_bytes();
-            let share = u32::from(u16::from_be_bytes([high, low]));
-            tokio::time::sleep(self.pause / (1 << 16) * share).await;
+            // waits for a random part of the delay.
+            tokio::time::sleep(self.local.plan.part_of(self.pause)).await;
         }
 
         let mut report = ended?;
@@ -102,7 +102,7 @@ impl<T: Transport> Keys<'_, T> {
             self.begin_grace(&report, name, self.grace).await;
         }
         self.survey(&mut report).await;
-        if self.grace.is_zero() {
+        if self.grace.is_zero() && !report.has_common_join_key {
             warn_of_lockouts(&report);
         }
         warn_of_unsaved(&report);
@@ -121,7 +121,8 @@ impl<T: Transport> Keys<'_, T> {
         removes: impl Fn(&Fingerprint) -> bool,
     ) -> Result<KeyReport, KeysError> {
         let name = key.fingerprint();
-        let is_kept = |key: &Fingerprint| *key != name && !removes(key);
+        let join_keys = self.join_keys();
+        let is_kept = |key: &Fingerprint| *key != name && !removes(key) && !join_keys.contains(key);
         let mut rotation = Rotation::new(key.clone(), name.to_bytes());
         let mut joiners = Joiners::new(key);
         let mut runs = BTreeMap::new();
@@ -145,7 +146,10 @@ impl<T: Transport> Keys<'_, T> {
             }
             let mut table = report.table();
             for keys in table.values_mut() {
-                keys.retain(|held| !is_kept(&Fingerprint::from_bytes(held.id)));
+                keys.retain(|held| {
+                    let key = Fingerprint::from_bytes(held.id);
+                    !is_kept(&key) && !join_keys.contains(&key)
+                });
             }
             joiners.take_from(&mut table);
             requests = Requests::new();
@@ -176,13 +180,19 @@ impl<T: Transport> Keys<'_, T> {
     ///
     /// A member that misses this exchange has several keys, so it starts one itself.
     pub(super) async fn begin_grace(&self, report: &KeyReport, new: Fingerprint, grace: Duration) {
+        // The members that have failed during the rotation may have only the old keys.
+        self.local.absent_members(&[]).await;
+
         let mut has_begun = false;
-        for old in report.keys().into_keys().filter(|key| *key != new) {
+        // A list has the key that was last in use before the earlier ones.
+        let listed =
+            report.answers.values().flat_map(|answer| answer.result.iter().flatten().rev());
+        for old in listed.map(|held| held.fingerprint).filter(|key| *key != new) {
             has_begun |= self.local.state().begin_grace(old, grace);
         }
         self.local.save().await;
         if has_begun {
-            self.exchange_histories(report.answers.keys(), &[]).await;
+            self.exchange_histories(report.answers.keys()).await;
         }
     }
 }

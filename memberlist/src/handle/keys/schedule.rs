@@ -15,9 +15,11 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
 use super::Keys;
+use super::needs::Needs;
 use crate::config::Config;
 use crate::exchange::shared::Shared;
 use crate::handle::Inner;
+use crate::keys::state::summary::Summary;
 use crate::keys::state::{MESSAGES_PER_KEY, Schedule};
 use crate::keys::{KeyReport, KeysError, report};
 use crate::log::macros::{info, warn};
@@ -28,6 +30,18 @@ const SLOW_INTERVAL: Duration = Duration::from_secs(600);
 const WARNING_INTERVAL: Duration = Duration::from_secs(3600);
 /// A blocked step is retried at least this often in the interval of a schedule.
 const RETRIES_PER_INTERVAL: u32 = 20;
+
+/// What this node has recorded about the hosts that may block a step.
+struct AbsentHosts {
+    failed: BTreeSet<NodeId>,
+    retired_seeds: BTreeSet<NodeId>,
+}
+
+impl AbsentHosts {
+    fn has_eased_since(&self, before: &Self) -> bool {
+        !before.failed.is_subset(&self.failed) || before.retired_seeds != self.retired_seeds
+    }
+}
 
 /// Returns a future that takes the due steps until it is dropped, and the sender that passes it the started node.
 pub(crate) fn prepare<T: Transport>(
@@ -76,23 +90,27 @@ impl<T: Transport> Keys<'_, T> {
         let mut backoff =
             Backoff::new(CHECK_INTERVAL, longest.clamp(CHECK_INTERVAL, SLOW_INTERVAL));
         let mut retry_at = Instant::now();
-        // The failed members when the last step was blocked. If one returns or is given up, the step is retried at once.
-        let mut blocking = BTreeSet::new();
+        // If a host returns or is given up, a blocked step is retried at once.
+        let mut blocked_by: Option<AbsentHosts> = None;
         loop {
             sleep(CHECK_INTERVAL).await;
             let mut overdue = None;
-            if !self.is_due() {
-                backoff.reset();
-                retry_at = Instant::now();
-            } else if Instant::now() >= retry_at
-                || !blocking.is_empty() && !blocking.is_subset(&self.failed().await)
-            {
+            if self.is_due() {
+                let has_eased = match &blocked_by {
+                    Some(before) => self.absent_hosts().await.has_eased_since(before),
+                    None => false,
+                };
+                if Instant::now() < retry_at && !has_eased {
+                    continue;
+                }
                 overdue = Box::pin(self.take_due_step()).await.err();
                 retry_at = Instant::now() + backoff.next_delay();
             } else {
-                continue;
+                backoff.reset();
+                retry_at = Instant::now();
             }
-            blocking = if overdue.is_some() { self.failed().await } else { BTreeSet::new() };
+
+            blocked_by = if overdue.is_some() { Some(self.absent_hosts().await) } else { None };
             self.local.state().set_overdue(overdue);
         }
     }
@@ -101,51 +119,98 @@ impl<T: Transport> Keys<'_, T> {
         self.local.state().schedule()
     }
 
-    async fn failed(&self) -> BTreeSet<NodeId> {
-        Box::pin(self.local.absent_members(&[])).await.failed
+    async fn absent_hosts(&self) -> AbsentHosts {
+        let failed = Box::pin(self.local.absent_members(&[])).await.failed;
+        AbsentHosts { failed, retired_seeds: self.local.state().retired_seeds().clone() }
     }
 
     fn is_due(&self) -> bool {
         self.check_present().is_ok() && self.local.state().due_in().is_zero()
     }
 
-    /// Returns whether a live member with a lower name is due. Usually the nearest one is, so it is asked alone.
-    async fn is_lower_member_due(&self) -> bool {
+    /// Returns whether the step is not this node's after all.
+    ///
+    /// Usually the nearest member with a lower name is due too, so it is asked alone.
+    async fn leaves_step_to_others(&self) -> bool {
         let own = &self.shared.context.own;
+        // This node's wall clock may be wrong, so all members must confirm that the time has passed.
+        if self.local.state().has_downtime() {
+            self.exchange_histories(self.live().keys()).await;
+        }
+
+        // A member without a schedule may wait for a removal for long, and makes no new key.
+        let needs_schedule = self.local.state().scheduled_in() == Some(Duration::ZERO);
+        let takes_step = |it: &Summary| it.is_due && !(it.is_unscheduled && needs_schedule);
         let lower: Vec<_> = self.live().into_keys().filter(|name| name < own).collect();
         let (others, nearest) = lower.split_at(lower.len().saturating_sub(1));
         for members in [nearest, others] {
-            let summaries = self.exchange_histories(members.iter(), &[]).await;
+            let summaries = self.exchange_histories(members.iter()).await;
             // The exchange may have shown that the step is over.
-            if !self.is_due() || summaries.iter().any(|(name, it)| name != own && it.is_due) {
+            if !self.is_due() || summaries.iter().any(|(name, it)| name != own && takes_step(it)) {
                 return true;
             }
         }
         false
     }
 
-    /// Takes the due step, unless another member does. An error names the members that block it.
+    /// Takes the due step, unless another member does. An error names the hosts that block it.
     async fn take_due_step(&self) -> Result<(), String> {
-        if self.is_lower_member_due().await {
+        if self.leaves_step_to_others().await {
             return Ok(());
         }
-        let listed =
-            self.surveyed(self.list_saved().await).await.complete("list").map_err(describe)?;
-        // A node that has not reached its cluster would only add a key that no member has.
-        if listed.answers.len() == 1 {
-            let checked = self.may_remove(self.local.keyring.primary(), &listed).await;
-            checked.map_err(|error| {
-                self.local.describe_mismatch(None).unwrap_or_else(|| describe(error))
-            })?;
+        let listed = self.list_saved().await;
+        let (listed, needs) = self.survey_needs(listed, "list").await.map_err(describe)?;
+        self.check_reached(&listed, &needs)?;
+
+        let mut removable = BTreeSet::new();
+        let mut blocked = Ok(());
+        for key in listed.keys().into_keys() {
+            // A member of an earlier release keeps a key whose removal it has missed.
+            let is_expired = listed.expiring.get(&key).is_some_and(Duration::is_zero)
+                || self.local.state().is_removed(&key);
+            if !is_expired {
+                continue;
+            }
+            match needs.check(key, &listed) {
+                Ok(()) => drop(removable.insert(key)),
+                Err(error) => blocked = Err(describe(error)),
+            }
         }
-        // A member of an earlier release keeps a key whose removal it has missed.
-        let is_expired = |key: &Fingerprint| {
-            listed.expiring.get(key).is_some_and(Duration::is_zero)
-                || self.local.state().is_removed(key)
-        };
-        let Some(key) = self.choose_key(&listed).await? else { return Ok(()) };
+
+        if let Some(key) = self.choose_key(&listed, !removable.is_empty()).await? {
+            self.change_keys(key, listed, &removable).await.map_err(describe)?;
+        }
+        blocked
+    }
+
+    /// Fails if this node has not reached its cluster yet. It would only add a key that no member has.
+    fn check_reached(&self, listed: &KeyReport, needs: &Needs) -> Result<(), String> {
+        let absent = needs.hosts();
+        if self.has_reached_cluster(listed) || absent.is_empty() {
+            return Ok(());
+        }
+        Err(self.local.describe_mismatch(None).unwrap_or_else(|| {
+            format!(
+                "this node has reached no member since its start; bring back {}, or run \
+                 `keys give-up NAME` for each host that is gone for good",
+                absent.join(", ")
+            )
+        }))
+    }
+
+    /// Makes all members encrypt with the key, removes these keys, and begins the grace period of
+    /// the others.
+    async fn change_keys(
+        &self,
+        key: SecretKey,
+        listed: KeyReport,
+        removable: &BTreeSet<Fingerprint>,
+    ) -> Result<(), KeysError> {
         let name = key.fingerprint();
-        let ended = self.take_steps(key, Some(listed.clone()), is_expired).await;
+        let mut absent = self.local.absent_members(&[]).await.needs;
+        let has_join_key = listed.has_common_join_key;
+        let ended = self.take_steps(key, Some(listed), |key| removable.contains(key)).await;
+
         let activated = match &ended {
             Ok(report) => Some(report),
             Err(KeysError::WouldLockOut { report, .. }) => Some(&**report),
@@ -157,21 +222,31 @@ impl<T: Transport> Keys<'_, T> {
                 self.begin_grace(report, name, grace).await;
             }
         }
-        let members = ended.map_err(describe)?.answers.len();
+
+        let is_held = |key: &Fingerprint| self.local.keyring.contains(key);
+        absent.retain(|member| !member.keys.is_empty() && !member.keys.iter().any(is_held));
+        if !absent.is_empty() && !has_join_key {
+            let names: Vec<_> = absent.into_iter().map(|member| member.name).collect();
+            warn!(members = %Shown(report::names(&names)), "a scheduled removal has locked out \
+                these absent members; they need a current keyring file to return");
+        }
+
+        let members = ended?.answers.len();
         info!(primary = %name, keys = self.local().len(), members, "took a scheduled step of the key rotation");
         Ok(())
     }
 
     /// Returns the key that all members should encrypt with, or `None` if this node should take no step.
-    ///
-    /// No new key is introduced while an expired one waits for its removal, so keyrings do not grow.
-    async fn choose_key(&self, listed: &KeyReport) -> Result<Option<SecretKey>, String> {
+    async fn choose_key(
+        &self,
+        listed: &KeyReport,
+        has_removal: bool,
+    ) -> Result<Option<SecretKey>, String> {
         let mut held = self.local.keyring.keys();
         let primary = held.remove(0);
         let name = primary.fingerprint();
-        let has_expired = listed.expiring.values().any(Duration::is_zero);
         let is_replaced = listed.expiring.contains_key(&name);
-        let needs_new_key = !is_replaced && !has_expired && self.is_worn_out(listed).await;
+        let needs_new_key = !is_replaced && self.is_worn_out(listed).await;
         let is_in_use = |key| listed.answers.values().any(|answer| answer.primary() == Some(key));
         // Another member may have begun a rotation, or this node may have missed one.
         let is_next = |key: &SecretKey| {
@@ -198,12 +273,14 @@ impl<T: Transport> Keys<'_, T> {
             }
             // Concurrent rotations have left all members with a key that expires.
             self.local.state().keep(name);
-            self.exchange_histories(listed.answers.keys(), &[]).await;
+            self.exchange_histories(listed.answers.keys()).await;
             return Ok(None);
         }
         if !needs_new_key {
-            let has_work = has_expired || listed.keys().len() > listed.expiring.len() + 1;
-            return Ok(has_work.then_some(primary));
+            // A join key is never sent, and its successor comes soon.
+            let is_join_key = self.local.state().is_join_key(&name);
+            let has_work = has_removal || self.is_unfinished(listed, name);
+            return Ok((has_work && !is_join_key).then_some(primary));
         }
         if !listed.unsaved.is_empty() {
             return Err(format!(
@@ -214,15 +291,25 @@ impl<T: Transport> Keys<'_, T> {
         self.local.state().rotation_key(false).map(Some).map_err(|error| error.to_string())
     }
 
+    /// Returns whether a member encrypts with another key, or an old key has no grace period yet.
+    fn is_unfinished(&self, listed: &KeyReport, primary: Fingerprint) -> bool {
+        let mut others = listed.keys();
+        others.remove(&primary);
+        others.iter().any(|(key, uses)| {
+            let lacks_grace = !listed.expiring.contains_key(key) && !self.join_keys().contains(key);
+            uses.primary_of > 0 || lacks_grace
+        })
+    }
+
     /// Returns whether the schedule replaces the primary key now.
     async fn is_worn_out(&self, listed: &KeyReport) -> bool {
-        let Some(Schedule { interval, .. }) = self.schedule() else { return false };
+        let Some(max_age) = self.local.state().max_age() else { return false };
         let own = self.local.state().usage();
-        if own.age >= interval || own.messages < MESSAGES_PER_KEY {
-            return own.age >= interval;
+        if own.age >= max_age || own.messages < MESSAGES_PER_KEY {
+            return own.age >= max_age;
         }
         // A busy member overestimates the count. The mean of all members is exact.
-        let summaries = self.exchange_histories(listed.answers.keys(), &[]).await;
+        let summaries = self.exchange_histories(listed.answers.keys()).await;
         let counts: Vec<_> =
             summaries.values().filter_map(|it| it.usage).filter(|it| it.key == own.key).collect();
         let total: u128 = counts.iter().map(|usage| u128::from(usage.messages)).sum();
@@ -234,7 +321,7 @@ impl<T: Transport> Keys<'_, T> {
 fn describe(error: KeysError) -> String {
     match error {
         KeysError::WouldLockOut { key, seeds, report } => format!(
-            "the removal of key {key} would lock out {}; bring them back, or run `keys give-up NAME` for a member that is gone \
+            "the removal of key {key} would lock out {}; bring them back, or run `keys give-up NAME` for a host that is gone \
              for good",
             report::locked_out(&seeds, &report)
         ),

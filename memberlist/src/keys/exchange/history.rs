@@ -1,8 +1,8 @@
 //! Exchanges the summaries of two members' histories.
 
+use memberlist_protocol::Peer;
 use memberlist_protocol::wire::Dialect;
 use memberlist_protocol::wire::topics::KEY_HISTORY;
-use memberlist_protocol::{NodeId, Peer};
 use memberlist_security::Fingerprint;
 use memberlist_transport::{ReadWrite, Transport};
 
@@ -56,11 +56,13 @@ pub(crate) async fn serve(
         keys.note_given_up(&theirs.gone).await;
     }
 
-    let mut gone: Vec<NodeId> = theirs.unknown;
-    if !gone.is_empty() {
+    let mut own = keys.state().answer(&theirs);
+    if theirs.asks_for_absent || !theirs.unknown.is_empty() {
         let absent = keys.absent_members(&[]).await;
-        gone.retain(|name| absent.gone.contains(name));
+        own.gone = theirs.unknown.into_iter().filter(|name| absent.gone.contains(name)).collect();
+        if theirs.asks_for_absent {
+            own.absent = absent.needs;
+        }
     }
-    let own = Summary { gone, ..keys.state().summary() };
     channel.respond(DONE, own.to_string()).await
 }

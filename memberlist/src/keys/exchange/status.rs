@@ -42,7 +42,11 @@ pub(crate) async fn ask<T: Transport>(
 
 /// Returns the status of this node.
 pub(crate) async fn own(keys: &LocalKeys) -> Status {
-    let is_saved = keys.store.is_some() && !keys.status().is_unsaved;
+    let is_saved = match keys.store {
+        Some(_) => !keys.status().is_unsaved,
+        // After a restart, the join key fetches the keys again.
+        None => !keys.state().join_keys().is_empty(),
+    };
     Status {
         name: keys.roster.own.clone(),
         is_saved,

@@ -26,6 +26,10 @@ pub(crate) enum Origin {
 impl KeyState {
     /// Carries out a request on the keyring.
     pub(crate) fn apply(&mut self, request: &KeyRequest, origin: Origin) -> Result<(), KeyFailure> {
+        if self.is_about_idle_join_key(request) {
+            return Ok(());
+        }
+
         let before = self.keyring.list();
         let has_changed = change(&self.keyring, request)
             .map_err(|error| KeyFailure::Refused(error.to_string()))?;
@@ -35,8 +39,14 @@ impl KeyState {
 
         match request {
             KeyRequest::Install(key) => self.note_installed(key, &before, origin),
-            KeyRequest::Activate(key, _) => {
-                self.note_activated(Fingerprint::from_bytes(*key), origin);
+            KeyRequest::Activate(key, revision) => {
+                let key = Fingerprint::from_bytes(*key);
+                let is_forced = origin == Origin::Network && revision.is_none();
+                if !self.is_join_key(&key) {
+                    self.note_activated(key, origin);
+                } else if is_forced {
+                    self.restart_from_join_key();
+                }
             }
             KeyRequest::Remove(key, _) => self.note_removed(Fingerprint::from_bytes(*key), origin),
             KeyRequest::Retire(_) | KeyRequest::List => return Ok(()),
@@ -47,6 +57,20 @@ impl KeyState {
             self.file.note_change();
         }
         Ok(())
+    }
+
+    /// Returns whether a request would install, retire or remove a join key, and so has no effect.
+    ///
+    /// The keyring itself rejects the last two for its primary key.
+    fn is_about_idle_join_key(&self, request: &KeyRequest) -> bool {
+        match request {
+            KeyRequest::Install(key) => self.is_join_key(&key.fingerprint()),
+            KeyRequest::Retire(key) | KeyRequest::Remove(key, _) => {
+                let key = Fingerprint::from_bytes(*key);
+                self.is_join_key(&key) && key != self.keyring.primary()
+            }
+            KeyRequest::Activate(..) | KeyRequest::List => false,
+        }
     }
 
     fn note_installed(&mut self, key: &SecretKey, before: &[KeyInfo], origin: Origin) {
@@ -68,6 +92,9 @@ impl KeyState {
         }
         if origin == Origin::Network {
             self.successors.add(name, &self.keyring.list());
+            for join_key in &self.join_keys {
+                self.successors.add_join_key(*join_key);
+            }
         }
     }
 
@@ -84,7 +111,7 @@ impl KeyState {
         }
     }
 
-    fn forget(&mut self, key: Fingerprint) {
+    pub(super) fn forget(&mut self, key: Fingerprint) {
         self.successors.remove(&key);
         self.given_up.remove(&key);
         // An unfinished rotation must not continue with a key that was removed.
@@ -102,10 +129,12 @@ impl KeyState {
             if (is_trusted || *key == under) && self.history.merge_record(*key, *record) {
                 self.has_unsaved_history = true;
                 concerns_own_keys |= self.keyring.contains(key);
+                self.warn_if_removed(key);
             }
         }
         if is_trusted {
-            self.has_unsaved_history |= self.given_up.merge(&theirs.given_up, &self.held());
+            self.has_unsaved_history |= self.given_up.merge(&theirs.given_up, &self.traffic_keys());
+            self.retire_seeds(&theirs.retired_seeds);
         }
 
         let common: Vec<_> = theirs.usage.iter().map(|usage| usage.key).chain([under]).collect();
@@ -115,6 +144,7 @@ impl KeyState {
         if let Some(usage) = theirs.usage {
             self.history.merge_usage(usage);
         }
+        self.history.limit_downtime(theirs.downtime);
         concerns_own_keys
     }
 

@@ -26,7 +26,8 @@ impl Schedule {
         Some(Self { interval, grace: encryption.grace_for(interval) })
     }
 
-    /// Returns the age of the primary key at which a rotation counts as abandoned.
+    /// Returns the age of the primary key at which a step is due that needs no whole interval. The
+    /// delay lets a rotation finish, and a new cluster form.
     fn soon(self) -> Duration {
         (self.interval / 4).min(ABANDONED_AFTER)
     }
@@ -51,7 +52,8 @@ impl KeyState {
         graces.chain(scheduled).min().unwrap_or(Duration::MAX)
     }
 
-    fn scheduled_in(&mut self) -> Option<Duration> {
+    /// Returns the time until the schedule makes a new key, or finishes an abandoned rotation.
+    pub(crate) fn scheduled_in(&mut self) -> Option<Duration> {
         let schedule = self.schedule?;
         let usage = self.usage();
         if usage.messages >= MESSAGES_PER_KEY {
@@ -59,13 +61,20 @@ impl KeyState {
         }
 
         let is_unfinished = self.keyring.list().iter().any(|old| self.awaits_removal(old));
-        let due_at = if is_unfinished { schedule.soon() } else { schedule.interval };
+        let due_at = if is_unfinished { schedule.soon() } else { self.max_age()? };
         Some(due_at.saturating_sub(usage.age))
+    }
+
+    /// Returns the age at which the schedule replaces the primary key.
+    pub(crate) fn max_age(&self) -> Option<Duration> {
+        let schedule = self.schedule?;
+        Some(if self.needs_distributed_key() { schedule.soon() } else { schedule.interval })
     }
 
     /// Returns whether the primary key has replaced this key, and no grace period has begun.
     fn awaits_removal(&self, old: &KeyInfo) -> bool {
         self.successors.succeeds(&self.keyring.primary(), &old.fingerprint)
+            && !self.is_join_key(&old.fingerprint)
             && self.grace_left(&old.fingerprint).is_none()
     }
 

@@ -10,7 +10,7 @@ pub(crate) struct FileSync {
     /// The content of the file when this node last wrote it or applied it. `None` if it has never
     /// been readable.
     content: Option<Vec<Fingerprint>>,
-    /// Whether the file has a key that the cluster no longer uses.
+    /// Whether the file would undo a rotation.
     is_stale: bool,
     /// Why the last outside change of the file is not in effect.
     reload_error: Option<String>,
@@ -60,6 +60,11 @@ impl FileSync {
         self.saved = change;
         self.content = Some(content);
         self.is_stale = false;
+    }
+
+    /// Records that the changes up to this number need no writing.
+    pub(crate) fn note_skipped(&mut self, change: u64) {
+        self.saved = change;
     }
 
     /// Records that an outside change is in effect. `has_all_keys` says whether the file now equals

@@ -4,83 +4,132 @@
 //! record. The record with the higher generation wins, and then the later fate. So a member with an outdated history undoes
 //! neither a removal nor a new installation.
 //!
-//! Times are stored and sent as durations, so the members' clocks need not agree.
+//! Times are stored and sent as durations, so the members' clocks need not agree. Only the
+//! *downtime* before a start comes from the wall clock, which may be wrong. So it stays apart from
+//! these durations, and counts only as far as each peer has had a downtime too.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use memberlist_security::{Fingerprint, KeyInfo};
+use memberlist_security::{Fingerprint, KeyInfo, MAX_KEYS};
 use tokio::time::Instant;
 
 use super::summary::{Fate, Record, Summary, Usage};
 
 /// The number of records that a node stores. With a daily rotation, they cover almost three years.
 pub(super) const MAX_RECORDS: usize = 1024;
-/// A peer whose key is older by this time has used it longer than this node, so its count is more complete.
+/// A peer whose key is older by this time has used it longer than this node, so its count is more
+/// complete.
 const CLEARLY_OLDER: Duration = Duration::from_secs(60);
 
 pub(crate) struct History {
-    /// Each record, with the time from which its grace period counts.
-    records: BTreeMap<Fingerprint, (Record, Instant)>,
-    /// The use of the primary key. Its age is that at `measured_at`.
+    records: BTreeMap<Fingerprint, TimedRecord>,
+    primary: Wear,
+    /// The wear of other keys, the latest last. Such a key may become the primary key again.
+    others: Vec<Wear>,
+}
+
+struct TimedRecord {
+    record: Record,
+    /// The time from which the grace period counts.
+    since: Instant,
+    downtime: Duration,
+}
+
+impl TimedRecord {
+    fn now(&self) -> Record {
+        self.record.after(self.since.elapsed())
+    }
+}
+
+/// The use of a key since its first activation.
+struct Wear {
+    /// Its age is that at `measured_at`.
     usage: Usage,
     measured_at: Instant,
-    /// This node's own messages under the primary key that `usage` includes.
+    downtime: Duration,
+    /// This node's own messages under the key that `usage` includes.
     counted: u64,
     /// Whether a peer has reported its count since the start, or the key was activated since then.
     has_cluster_count: bool,
 }
 
+impl Wear {
+    fn new(key: Fingerprint) -> Self {
+        let usage = Usage { key, age: Duration::ZERO, messages: 0 };
+        Self { has_cluster_count: true, ..Self::restored(usage, Duration::ZERO) }
+    }
+
+    fn restored(usage: Usage, downtime: Duration) -> Self {
+        Self { usage, measured_at: Instant::now(), downtime, counted: 0, has_cluster_count: false }
+    }
+
+    fn now(&self) -> Usage {
+        Usage { age: self.usage.age + self.measured_at.elapsed(), ..self.usage }
+    }
+
+    fn merge(&mut self, theirs: Usage) {
+        let lead = theirs.age.saturating_sub(self.now().age);
+        self.usage.age += lead;
+        self.downtime = self.downtime.saturating_sub(lead);
+
+        if !self.has_cluster_count || lead >= CLEARLY_OLDER {
+            self.usage.messages = self.usage.messages.max(theirs.messages);
+        }
+        self.has_cluster_count = true;
+    }
+}
+
 impl History {
-    /// Restores the history from its file. `file_age` is the age of a primary key that the file does not name.
+    /// Restores the history from its file. `file_age` is the age of a primary key that the file
+    /// does not name.
     pub(super) fn restore(stored: &Summary, primary: Fingerprint, file_age: Duration) -> Self {
         let downtime = stored.time_since_save();
-        let usage = match stored.usage.filter(|usage| usage.key == primary) {
-            Some(usage) => Usage { age: usage.age + downtime, ..usage },
-            None => Usage { key: primary, age: file_age, messages: 0 },
-        };
-        let now = Instant::now();
-        let records = stored.records.iter().map(|(key, it)| (*key, (it.after(downtime), now)));
-        Self {
-            records: records.collect(),
-            usage,
-            measured_at: now,
-            counted: 0,
-            has_cluster_count: false,
-        }
+        let since = Instant::now();
+        let records = stored.records.iter();
+        let records = records.map(|&(key, record)| (key, TimedRecord { record, since, downtime }));
+
+        let usages = stored.former_usages.iter().chain(&stored.usage);
+        let mut others: Vec<_> = usages.map(|usage| Wear::restored(*usage, downtime)).collect();
+        let unnamed = Usage { key: primary, age: Duration::ZERO, messages: 0 };
+        let primary = take(&mut others, primary).unwrap_or(Wear::restored(unnamed, file_age));
+        Self { records: records.collect(), primary, others }
     }
 
-    fn record(&self, key: &Fingerprint) -> Option<Record> {
-        self.records.get(key).map(|(record, since)| record.after(since.elapsed()))
+    pub(super) fn record(&self, key: &Fingerprint) -> Option<Record> {
+        self.records.get(key).map(TimedRecord::now)
     }
 
-    pub(crate) fn fate(&self, key: &Fingerprint) -> Option<Fate> {
+    pub(super) fn fate(&self, key: &Fingerprint) -> Option<Fate> {
         self.record(key).map(|record| record.fate)
     }
 
-    pub(crate) fn is_removed(&self, key: &Fingerprint) -> bool {
+    pub(super) fn is_removed(&self, key: &Fingerprint) -> bool {
         self.fate(key) == Some(Fate::Removed)
     }
 
     /// Returns the rest of a key's grace period, which is zero after its end.
-    pub(crate) fn grace_left(&self, key: &Fingerprint) -> Option<Duration> {
-        self.record(key).filter(|record| record.fate == Fate::Expiring).map(|record| record.grace)
+    pub(super) fn grace_left(&self, key: &Fingerprint) -> Option<Duration> {
+        let timed = self.records.get(key).filter(|timed| timed.record.fate == Fate::Expiring)?;
+        Some(timed.now().after(timed.downtime).grace)
     }
 
     /// Begins a new generation, in which the key is kept.
-    pub(crate) fn keep(&mut self, key: Fingerprint) {
+    pub(super) fn keep(&mut self, key: Fingerprint) {
         let generation = self.record(&key).map_or(0, |record| record.generation);
         self.write(key, generation.saturating_add(1), Fate::Kept, Duration::ZERO);
     }
 
     /// Advances the fate of a key. A grace period that has begun stays as it is.
-    pub(crate) fn advance(&mut self, key: Fingerprint, fate: Fate, grace: Duration) {
-        let generation = self.record(&key).map_or(0, |record| record.generation);
-        self.write(key, generation, fate, grace);
+    pub(super) fn advance(&mut self, key: Fingerprint, fate: Fate, grace: Duration) {
+        if self.fate(&key) < Some(fate) {
+            let generation = self.record(&key).map_or(0, |record| record.generation);
+            self.write(key, generation, fate, grace);
+        }
     }
 
     fn write(&mut self, key: Fingerprint, generation: u32, fate: Fate, grace: Duration) {
-        let last = self.records.values().map(|(record, _)| record.serial).max().unwrap_or(0);
+        let last = self.records.values().map(|timed| timed.record.serial).max().unwrap_or(0);
         let record = Record { generation, fate, grace, serial: last.saturating_add(1) };
         self.merge_record(key, record);
     }
@@ -88,54 +137,106 @@ impl History {
     /// Stores a record if it wins against this node's. Returns whether it has won.
     pub(super) fn merge_record(&mut self, key: Fingerprint, record: Record) -> bool {
         let rank = |record: Record| (record.generation, record.fate);
-        if self.record(&key).is_some_and(|own| rank(own) >= rank(record)) {
-            return false;
+        let since = Instant::now();
+        if let Some(own) = self.records.get_mut(&key) {
+            if rank(own.record) == rank(record) {
+                // The peer may have counted the time in which this node was down.
+                let lead = own.now().grace.saturating_sub(record.grace);
+                own.record = own.record.after(lead);
+                own.downtime = own.downtime.saturating_sub(lead);
+            }
+            if rank(own.record) >= rank(record) {
+                return false;
+            }
         }
-        self.records.insert(key, (record, Instant::now()));
+
+        self.records.insert(key, TimedRecord { record, since, downtime: Duration::ZERO });
         if self.records.len() > MAX_RECORDS {
-            let oldest = self.records.iter().min_by_key(|(_, (record, _))| record.serial);
-            oldest.map(|(key, _)| *key).and_then(|key| self.records.remove(&key));
+            let oldest = self.records.iter().min_by_key(|(_, timed)| timed.record.serial);
+            if let Some((&key, _)) = oldest {
+                self.records.remove(&key);
+            }
         }
         true
     }
 
     /// Returns up to `limit` records, the newest first.
     pub(super) fn newest(&self, limit: usize) -> Vec<(Fingerprint, Record)> {
-        let all = self.records.keys().filter_map(|key| Some((*key, self.record(key)?)));
-        let mut all: Vec<_> = all.collect();
+        let mut all: Vec<_> = self.records.iter().map(|(key, timed)| (*key, timed.now())).collect();
         all.sort_by_key(|(_, record)| std::cmp::Reverse(record.serial));
         all.truncate(limit);
         all
     }
 
-    /// Updates and returns the use of the primary key.
+    /// Updates and returns the use of the primary key. Its age omits the [downtime](Self::downtime).
     ///
-    /// Each of this node's messages counts once for each live member. So the mean of all members' counts is the cluster's.
+    /// Each of this node's messages counts once for each live member. So the mean of all members'
+    /// counts is the cluster's.
     pub(super) fn measure(&mut self, primary: &KeyInfo, members: usize) -> Usage {
-        if self.usage.key != primary.fingerprint {
-            self.usage = Usage { key: primary.fingerprint, age: Duration::ZERO, messages: 0 };
-            self.measured_at = Instant::now();
-            self.counted = 0;
-            self.has_cluster_count = true;
+        let key = primary.fingerprint;
+        if self.primary.usage.key != key {
+            let wear = take(&mut self.others, key).unwrap_or_else(|| Wear::new(key));
+            let former = std::mem::replace(&mut self.primary, wear);
+            self.push_other(former);
         }
-        let new =
-            primary.sealed.saturating_sub(std::mem::replace(&mut self.counted, primary.sealed));
-        self.usage.messages =
-            self.usage.messages.saturating_add(new.saturating_mul(members as u64));
-        Usage { age: self.usage.age + self.measured_at.elapsed(), ..self.usage }
+
+        let wear = &mut self.primary;
+        let new = primary.sealed.saturating_sub(wear.counted);
+        wear.counted = primary.sealed;
+        wear.usage.messages =
+            wear.usage.messages.saturating_add(new.saturating_mul(members as u64));
+        wear.now()
     }
 
-    /// Takes over the use of the primary key before this node started or activated it.
-    pub(super) fn merge_usage(&mut self, theirs: Usage) {
-        if theirs.key != self.usage.key {
-            return;
+    fn push_other(&mut self, wear: Wear) {
+        if self.others.len() >= MAX_KEYS {
+            self.others.remove(0);
         }
-        let lead = theirs.age.saturating_sub(self.usage.age + self.measured_at.elapsed());
-        self.usage.age += lead;
-        if !std::mem::replace(&mut self.has_cluster_count, true) || lead >= CLEARLY_OLDER {
-            self.usage.messages = self.usage.messages.max(theirs.messages);
+        self.others.push(wear);
+    }
+
+    /// Returns the use of the keys that are not the primary key.
+    pub(super) fn former_usages(&self) -> Vec<Usage> {
+        self.others.iter().map(Wear::now).collect()
+    }
+
+    /// Takes over the use of a peer's primary key, which this node may get only afterwards.
+    pub(super) fn merge_usage(&mut self, theirs: Usage) {
+        if theirs.key == self.primary.usage.key {
+            return self.primary.merge(theirs);
+        }
+        let mut wear = take(&mut self.others, theirs.key)
+            .unwrap_or_else(|| Wear::restored(theirs, Duration::ZERO));
+        wear.merge(theirs);
+        self.push_other(wear);
+    }
+
+    /// Returns the part of the primary key's age that only the wall clock has shown.
+    pub(super) fn downtime(&self) -> Duration {
+        self.primary.downtime
+    }
+
+    /// Returns whether a time depends on the wall clock.
+    pub(super) fn has_downtime(&self) -> bool {
+        let is_shortened =
+            |timed: &TimedRecord| timed.record.fate == Fate::Expiring && !timed.downtime.is_zero();
+        !self.downtime().is_zero() || self.records.values().any(is_shortened)
+    }
+
+    /// Limits the downtime to that of a peer, which has counted the remaining time itself.
+    pub(super) fn limit_downtime(&mut self, theirs: Duration) {
+        for timed in self.records.values_mut() {
+            timed.downtime = timed.downtime.min(theirs);
+        }
+        for wear in self.others.iter_mut().chain([&mut self.primary]) {
+            wear.downtime = wear.downtime.min(theirs);
         }
     }
+}
+
+fn take(wears: &mut Vec<Wear>, key: Fingerprint) -> Option<Wear> {
+    let position = wears.iter().position(|wear| wear.usage.key == key)?;
+    Some(wears.remove(position))
 }
 
 #[cfg(test)]
@@ -181,13 +282,19 @@ mod tests {
     }
 
     #[test]
-    fn the_downtime_counts_for_the_age_and_the_grace_period() {
+    fn the_downtime_counts_as_far_as_a_peer_has_had_one() {
         let now = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs();
-        let (old, new) = (key(1), key(0));
+        let old = key(1);
+        let new = key(0);
         let text =
             format!("saved {}\nprimary {new} 100 7\nkey {old} 0 1 expiring 4000\n", now - 3600);
-        let history = History::restore(&Summary::parse(&text), new, Duration::ZERO);
-        assert_eq!((history.usage.age.as_secs(), history.usage.messages), (3700, 7));
-        assert!((390..=400).contains(&history.grace_left(&old).unwrap().as_secs()));
+        let mut history = History::restore(&Summary::parse(&text), new, Duration::ZERO);
+        for (theirs, counted) in [(9000, 3600), (600, 600), (0, 0)] {
+            history.limit_downtime(Duration::from_secs(theirs));
+            assert_eq!(history.downtime().as_secs(), counted);
+            let grace = history.grace_left(&old).unwrap().as_secs() + counted;
+            assert!((3990..=4000).contains(&grace), "{grace}");
+        }
+        assert_eq!(history.primary.usage.messages, 7);
     }
 }

@@ -8,29 +8,33 @@ mod due;
 pub(crate) mod file_sync;
 mod given_up;
 mod history;
+mod join_keys;
 pub(crate) mod names;
 mod successors;
 pub(crate) mod summary;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use memberlist_protocol::NodeId;
-use memberlist_security::{Fingerprint, Keyring, MAX_KEYS, SecretKey};
+use memberlist_security::{Fingerprint, KeyInfo, Keyring, MAX_KEYS, SecretKey};
 
 pub(crate) use self::change::Origin;
 use self::due::Rotating;
 pub(crate) use self::due::{MESSAGES_PER_KEY, Schedule};
-use self::file_sync::{FileSync, fingerprints};
+use self::file_sync::FileSync;
 use self::given_up::GivenUp;
 use self::history::{History, MAX_RECORDS};
 use self::successors::Successors;
 use self::summary::{Fate, Summary, Usage};
 use crate::config::Encryption;
+use crate::log::macros::warn;
 
 /// A member that is due within this time counts as due, since the members' times differ a little.
 const DUE_MARGIN: Duration = Duration::from_secs(60);
+const MAX_RETIRED_SEEDS: usize = 64;
 
 /// What the last run of this node has stored.
 #[derive(Default)]
@@ -47,10 +51,15 @@ pub(crate) struct Stored {
 pub(crate) struct KeyState {
     keyring: Keyring,
     schedule: Option<Schedule>,
+    join_keys: Vec<Fingerprint>,
+    /// Why the file of the join keys is not in effect.
+    join_key_error: Option<String>,
     history: History,
     successors: Successors,
     given_up: GivenUp,
-    /// Whether the stored forms of the three fields above are outdated.
+    /// The seeds that have left, or that the operator has given up.
+    retired_seeds: BTreeSet<NodeId>,
+    /// Whether the stored forms of the four fields above are outdated.
     has_unsaved_history: bool,
     file: FileSync,
     /// An unfinished rotation that this node started.
@@ -73,6 +82,9 @@ impl KeyState {
             history: History::restore(&stored.history, keyring.primary(), stored.file_age),
             successors: Successors::parse(&stored.successors),
             given_up: stored.history.given_up,
+            retired_seeds: stored.history.retired_seeds.into_iter().collect(),
+            join_keys: Vec::new(),
+            join_key_error: None,
             has_unsaved_history: false,
             file: FileSync::new(stored.in_file),
             rotating: None,
@@ -80,8 +92,11 @@ impl KeyState {
             members: 1,
             keyring,
         };
+        if let Err(error) = state.set_join_keys(&encryption.join_keys) {
+            warn!(%error, "could not install the join keys");
+        }
         // The file may be a restored one. It stays as it is, and the watcher reports it.
-        state.drop_removed(&fingerprints(&state.keyring.keys()));
+        state.drop_removed(&state.held());
         state
     }
 
@@ -98,18 +113,51 @@ impl KeyState {
         self.keyring.keys().into_iter().find(|held| held.fingerprint() == key)
     }
 
+    /// Returns the keys that this node reports to members.
+    pub(crate) fn listed(&self) -> Vec<KeyInfo> {
+        let mut listed = self.keyring.list();
+        listed.retain(|held| held.primary || !self.is_join_key(&held.fingerprint));
+        listed
+    }
+
+    /// Returns the traffic keys with which a live member may encrypt: those that no rotation has
+    /// replaced.
+    pub(crate) fn current_keys(&self) -> BTreeSet<Fingerprint> {
+        let primary = self.keyring.primary();
+        let is_current = |key: &Fingerprint| *key == primary || self.grace_left(key).is_none();
+        self.traffic_keys().into_iter().filter(is_current).collect()
+    }
+
+    /// Returns the keys in a grace period, in the order in which rotations have replaced them.
+    pub(crate) fn replaced_keys(&self) -> Vec<Fingerprint> {
+        let mut keys = self.held();
+        keys.retain(|key| self.grace_left(key).is_some());
+        keys.sort_by_key(|key| (self.history.record(key).map(|record| record.serial), *key));
+        keys
+    }
+
     /// Updates and returns the use of the primary key.
     pub(crate) fn usage(&mut self) -> Usage {
+        let usage = self.usage_without_downtime();
+        Usage { age: usage.age + self.history.downtime(), ..usage }
+    }
+
+    fn usage_without_downtime(&mut self) -> Usage {
         self.history.measure(&self.keyring.list()[0], self.members)
     }
 
+    /// Returns whether this node's times depend on its wall clock.
+    pub(crate) fn has_downtime(&self) -> bool {
+        self.history.has_downtime()
+    }
+
     pub(crate) fn is_removed(&self, key: &Fingerprint) -> bool {
-        self.history.is_removed(key)
+        !self.is_join_key(key) && self.history.is_removed(key)
     }
 
     /// Returns the rest of a key's grace period, which is zero after its end.
     pub(crate) fn grace_left(&self, key: &Fingerprint) -> Option<Duration> {
-        self.history.grace_left(key)
+        if self.is_join_key(key) { None } else { self.history.grace_left(key) }
     }
 
     /// Begins the grace period of a key. Returns `false` if it has begun before.
@@ -128,9 +176,23 @@ impl KeyState {
 
     /// Records that the operator has given up these members, which may have every key of this node.
     pub(crate) fn give_up(&mut self, members: &[NodeId]) {
-        let held = self.held();
+        let held = self.traffic_keys();
         for member in members {
             self.has_unsaved_history |= self.given_up.add(member, &held);
+        }
+    }
+
+    pub(crate) fn retired_seeds(&self) -> &BTreeSet<NodeId> {
+        &self.retired_seeds
+    }
+
+    /// Records that no host behind these seeds needs a key, unless a member appears there again.
+    pub(crate) fn retire_seeds(&mut self, seeds: &[NodeId]) {
+        for seed in seeds {
+            self.has_unsaved_history |= self.retired_seeds.insert(seed.clone());
+        }
+        while self.retired_seeds.len() > MAX_RETIRED_SEEDS {
+            self.retired_seeds.pop_first();
         }
     }
 
@@ -171,15 +233,39 @@ impl KeyState {
 
     /// Returns this node's summary for a peer.
     ///
-    /// A peer with a common key has missed fewer removals than a keyring has keys.
+    /// A peer with a common traffic key has missed fewer removals than a keyring has keys.
     pub(crate) fn summary(&mut self) -> Summary {
         Summary {
-            records: self.history.newest(MAX_KEYS),
-            usage: Some(self.usage()),
-            given_up: self.given_up.clone(),
             is_due: self.due_in() <= DUE_MARGIN,
+            is_unscheduled: self.schedule.is_none(),
             is_stale: self.file.is_stale(),
             overdue: self.overdue.clone(),
+            join_keys: self.join_keys.clone(),
+            ..self.lasting_facts(MAX_KEYS)
+        }
+    }
+
+    /// Returns the summary that answers a peer's.
+    ///
+    /// A peer with a join key may have missed any number of removals, so it gets the record of its
+    /// primary key in any case. Otherwise it would install that key again.
+    pub(crate) fn answer(&mut self, theirs: &Summary) -> Summary {
+        let mut own = self.summary();
+        let Some(Usage { key, .. }) = theirs.usage else { return own };
+        if own.records.iter().all(|(recorded, _)| *recorded != key) {
+            own.records.extend(self.history.record(&key).map(|record| (key, record)));
+        }
+        own
+    }
+
+    /// Returns the facts that both peers and the file get, with this number of records at most.
+    fn lasting_facts(&mut self, records: usize) -> Summary {
+        Summary {
+            records: self.history.newest(records),
+            usage: Some(self.usage_without_downtime()),
+            downtime: self.history.downtime(),
+            given_up: self.given_up.clone(),
+            retired_seeds: self.retired_seeds.iter().cloned().collect(),
             ..Summary::default()
         }
     }
@@ -213,18 +299,29 @@ impl KeyState {
         if !std::mem::take(&mut self.has_unsaved_history) {
             return None;
         }
-        let history = Summary {
-            records: self.history.newest(MAX_RECORDS),
-            usage: Some(self.usage()),
-            given_up: self.given_up.clone(),
-            ..Summary::default()
-        };
+        let mut history = self.lasting_facts(MAX_RECORDS);
+        history.former_usages = self.history.former_usages();
+        history.former_usages.retain(|usage| self.keyring.contains(&usage.key));
         Some((history, self.successors.render()))
     }
 
     /// Returns the keys that belong into the keyring file, the primary first.
     pub(crate) fn keys_for_file(&self) -> Vec<SecretKey> {
-        self.keyring.keys()
+        let mut keys = self.keyring.keys();
+        keys.retain(|key| !self.is_join_key(&key.fingerprint()));
+        keys
+    }
+
+    /// Returns why a changed file is not in effect.
+    pub(crate) fn reload_error(&self) -> Option<String> {
+        self.file.reload_error().or(self.join_key_error.as_ref()).cloned()
+    }
+
+    /// Stores why the file of the join keys is not in effect. Returns whether the reason is new.
+    pub(crate) fn set_join_key_error(&mut self, error: Option<String>) -> bool {
+        let is_new = self.join_key_error != error;
+        self.join_key_error = error;
+        is_new
     }
 
     /// Judges the content of the keyring file. Returns whether it is edited or stale.
@@ -239,11 +336,22 @@ impl KeyState {
 
     /// Returns why a keyring file with these keys is stale, if it is.
     pub(crate) fn why_stale(&self, content: &[Fingerprint]) -> Option<String> {
-        let removed = content.iter().find(|key| self.is_removed(key))?;
-        Some(format!(
-            "the cluster has removed its key {removed}. Copy the file of a current member, or use \
-             the key again with `keys install`"
-        ))
+        if let Some(removed) = content.iter().find(|key| self.is_removed(key)) {
+            return Some(format!(
+                "the cluster has removed its key {removed}. Copy the file of a current member, or \
+                 use the key again with `keys install`"
+            ));
+        }
+
+        // Such a file would undo the rotation that has begun the grace period.
+        let first = content.first()?;
+        let is_replaced = *first != self.keyring.primary() && self.grace_left(first).is_some();
+        is_replaced.then(|| {
+            format!(
+                "the cluster has replaced its first key {first}. Copy the file of a current \
+                 member, or use the key again with `keys activate`"
+            )
+        })
     }
 
     /// Records that this content of the keyring file is in effect.

@@ -25,6 +25,14 @@ impl Successors {
         self.older.entry(key).or_default().extend(older.map(|held| held.fingerprint));
     }
 
+    /// Records that each key from the network may be sent under this join key.
+    pub(crate) fn add_join_key(&mut self, join_key: Fingerprint) {
+        self.older.remove(&join_key);
+        for older in self.older.values_mut() {
+            older.insert(join_key);
+        }
+    }
+
     pub(crate) fn remove(&mut self, key: &Fingerprint) {
         self.older.remove(key);
         self.older.values_mut().for_each(|older| older.retain(|older| older != key));

@@ -1,10 +1,12 @@
 //! The text in which a node stores its [history](super::history), and sends it to members. `docs/WIRE.md` has the format.
 
+use std::collections::BTreeSet;
 use std::fmt;
+use std::net::SocketAddr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use memberlist_protocol::NodeId;
-use memberlist_security::Fingerprint;
+use memberlist_security::{Fingerprint, MAX_KEYS};
 
 use super::given_up::GivenUp;
 use super::history::MAX_RECORDS;
@@ -12,7 +14,7 @@ use super::names::{name_from_hex, name_to_hex};
 
 /// The maximum number of names of each kind.
 pub(crate) const MAX_NAMES: usize = 256;
-const MAX_LINES: usize = MAX_RECORDS + 2 * MAX_NAMES + 16;
+const MAX_LINES: usize = MAX_RECORDS + 4 * MAX_NAMES + 16;
 const MAX_REASON_CHARS: usize = 1000;
 
 /// What the cluster has decided about a key, in the order of a key's life.
@@ -52,17 +54,54 @@ pub(crate) struct Usage {
     pub(crate) messages: u64,
 }
 
+/// A member that is not live, and the keys with which it may have encrypted at the last contact.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct AbsentMember {
+    pub(crate) name: NodeId,
+    /// `None` if the member has left, or an earlier release has listed it.
+    pub(crate) addr: Option<SocketAddr>,
+    pub(crate) keys: BTreeSet<Fingerprint>,
+}
+
+impl AbsentMember {
+    /// Reads the words of [`render_place`](Self::render_place).
+    pub(crate) fn parse(name: &str, place: &[&str]) -> Option<Self> {
+        let (addr, keys) = place.split_first()?;
+        let keys = keys.iter().take(MAX_KEYS).map(|key| key.parse().ok()).collect::<Option<_>>()?;
+        Some(Self { name: name_from_hex(name)?, addr: addr.parse().ok(), keys })
+    }
+
+    /// Returns the address, or `-`, and the keys.
+    pub(crate) fn render_place(&self) -> String {
+        let addr = self.addr.map_or("-".to_owned(), |addr| addr.to_string());
+        let keys = self.keys.iter().map(ToString::to_string);
+        [addr].into_iter().chain(keys).collect::<Vec<_>>().join(" ")
+    }
+}
+
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub(crate) struct Summary {
     pub(crate) records: Vec<(Fingerprint, Record)>,
     pub(crate) usage: Option<Usage>,
-    /// In the file: the Unix time at which it was written.
+    /// The time before the sender's start that its durations omit.
+    pub(crate) downtime: Duration,
+    /// In the file: the use of earlier primary keys.
+    pub(crate) former_usages: Vec<Usage>,
+    /// In the file: the Unix time up to which its durations count.
     pub(crate) saved_at: Option<u64>,
     /// Members that the sender expects only because its last run has listed them.
     pub(crate) unknown: Vec<NodeId>,
     /// Members that have left, or that the operator has given up.
     pub(crate) gone: Vec<NodeId>,
     pub(crate) given_up: GivenUp,
+    /// The seeds that have left, or that the operator has given up: addresses or host names.
+    pub(crate) retired_seeds: Vec<NodeId>,
+    pub(crate) join_keys: Vec<Fingerprint>,
+    /// In a request: whether the answer should have the absent members.
+    pub(crate) asks_for_absent: bool,
+    pub(crate) absent: Vec<AbsentMember>,
+    /// Whether the sender has no schedule, and so only removes keys.
+    pub(crate) is_unscheduled: bool,
     /// Whether the sender is about to rotate or remove a key.
     pub(crate) is_due: bool,
     /// Whether the sender's keyring file has a removed key.
@@ -84,7 +123,7 @@ impl Summary {
     fn read_line(&mut self, line: &str) -> Option<()> {
         let seconds =
             |word: &str| word.parse::<u32>().ok().map(|it| Duration::from_secs(it.into()));
-        match line.split_whitespace().take(7).collect::<Vec<_>>()[..] {
+        match line.split_whitespace().take(MAX_KEYS + 3).collect::<Vec<_>>()[..] {
             ["key", key, generation, serial, fate, grace] => {
                 let record = Record {
                     generation: generation.parse().ok()?,
@@ -94,11 +133,23 @@ impl Summary {
                 };
                 self.records.push((key.parse().ok()?, record));
             }
-            ["primary", key, age, messages] => {
+            [kind @ ("primary" | "former"), key, age, messages] => {
                 let key = key.parse().ok()?;
-                self.usage =
-                    Some(Usage { key, age: seconds(age)?, messages: messages.parse().ok()? });
+                let usage = Usage { key, age: seconds(age)?, messages: messages.parse().ok()? };
+                if kind == "primary" {
+                    self.usage = Some(usage);
+                } else if self.former_usages.len() < MAX_KEYS {
+                    self.former_usages.push(usage);
+                }
             }
+            ["downtime", time] => self.downtime = seconds(time)?,
+            ["join", key] if self.join_keys.len() < MAX_KEYS => {
+                self.join_keys.push(key.parse().ok()?);
+            }
+            ["retired-seed", seed] => self.retired_seeds.push(name_from_hex(seed)?),
+            ["absent?"] => self.asks_for_absent = true,
+            ["absent", name, ref place @ ..] => self.absent.push(AbsentMember::parse(name, place)?),
+            ["unscheduled"] => self.is_unscheduled = true,
             ["saved", time] => self.saved_at = time.parse().ok(),
             ["unknown", name] => self.unknown.push(name_from_hex(name)?),
             ["gone", name] => self.gone.push(name_from_hex(name)?),
@@ -125,25 +176,43 @@ fn printable(text: &str) -> String {
     text.chars().take(MAX_REASON_CHARS).map(|it| if it.is_control() { ' ' } else { it }).collect()
 }
 
+fn seconds(time: Duration) -> u32 {
+    u32::try_from(time.as_secs()).unwrap_or(u32::MAX)
+}
+
+fn write_names(f: &mut fmt::Formatter<'_>, word: &str, names: &[NodeId]) -> fmt::Result {
+    for name in names.iter().take(MAX_NAMES) {
+        writeln!(f, "{word} {}", name_to_hex(name))?;
+    }
+    Ok(())
+}
+
+fn write_usage(f: &mut fmt::Formatter<'_>, word: &str, usage: &Usage) -> fmt::Result {
+    writeln!(f, "{word} {} {} {}", usage.key, seconds(usage.age), usage.messages)
+}
+
 impl fmt::Display for Summary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let seconds = |time: Duration| u32::try_from(time.as_secs()).unwrap_or(u32::MAX);
-        self.saved_at.iter().try_for_each(|time| writeln!(f, "saved {time}"))?;
-        if let Some(Usage { key, age, messages }) = self.usage {
-            writeln!(f, "primary {key} {} {messages}", seconds(age))?;
+        if let Some(time) = self.saved_at {
+            writeln!(f, "saved {time}")?;
+        }
+        if let Some(usage) = &self.usage {
+            write_usage(f, "primary", usage)?;
         }
         for (key, Record { generation, serial, fate, grace }) in &self.records {
             // A grace period is rounded up, so that it is no shorter at other members.
             let grace = seconds(*grace).saturating_add(u32::from(grace.subsec_nanos() > 0));
             writeln!(f, "key {key} {generation} {serial} {} {grace}", FATES[*fate as usize].1)?;
         }
-        for (word, names) in [("unknown", &self.unknown), ("gone", &self.gone)] {
-            names
-                .iter()
-                .take(MAX_NAMES)
-                .try_for_each(|name| writeln!(f, "{word} {}", name_to_hex(name)))?;
-        }
-        for (word, is_set) in [("due", self.is_due), ("stale", self.is_stale)] {
+        write_names(f, "unknown", &self.unknown)?;
+        write_names(f, "gone", &self.gone)?;
+        let flags = [
+            ("due", self.is_due),
+            ("stale", self.is_stale),
+            ("unscheduled", self.is_unscheduled),
+            ("absent?", self.asks_for_absent),
+        ];
+        for (word, is_set) in flags {
             if is_set {
                 writeln!(f, "{word}")?;
             }
@@ -151,7 +220,21 @@ impl fmt::Display for Summary {
         if let Some(reason) = &self.overdue {
             writeln!(f, "overdue {}", printable(reason))?;
         }
+
         // These lines come last, so that they displace no others at a release that does not read them.
+        if !self.downtime.is_zero() {
+            writeln!(f, "downtime {}", seconds(self.downtime))?;
+        }
+        for usage in &self.former_usages {
+            write_usage(f, "former", usage)?;
+        }
+        for key in &self.join_keys {
+            writeln!(f, "join {key}")?;
+        }
+        write_names(f, "retired-seed", &self.retired_seeds)?;
+        for member in self.absent.iter().take(MAX_NAMES) {
+            writeln!(f, "absent {} {}", name_to_hex(&member.name), member.render_place())?;
+        }
         f.write_str(&self.given_up.render())
     }
 }
@@ -161,7 +244,9 @@ mod tests {
     use super::*;
 
     const TEXT: &str = "saved 7\nprimary 0000000000000001 60 1000\nkey 0000000000000002 1 9 expiring 30\n\
-        unknown 6120\ngone 62\ndue\nstale\noverdue b has failed\n";
+        unknown 6120\ngone 62\ndue\nstale\nunscheduled\nabsent?\noverdue b has failed\ndowntime 60\n\
+        former 0000000000000002 90 5\njoin 0000000000000003\nretired-seed 63\n\
+        absent 64 10.0.0.1:7946 0000000000000002\nabsent 65 -\n";
 
     #[test]
     fn a_text_is_read_back_also_after_an_editor_has_saved_it() {

@@ -78,7 +78,10 @@ impl Store {
             // The history comes first, so that a crash in between does not lose the record of a
             // removal.
             if let Some((mut history, successors)) = history {
-                history.saved_at = UNIX_EPOCH.elapsed().ok().map(|time| time.as_secs());
+                // The next run must count the last downtime again.
+                let downtime = std::mem::take(&mut history.downtime);
+                let now = UNIX_EPOCH.elapsed().unwrap_or_default();
+                history.saved_at = Some(now.saturating_sub(downtime).as_secs());
                 side_file::HISTORY.write(&path, &history.to_string(), &log_limit);
                 side_file::ROTATION.write(&path, &successors, &log_limit);
             }
@@ -108,6 +111,12 @@ fn write_keyring(path: &Path, state: &Mutex<KeyState>) -> Result<(), KeyringFile
     drop(locked);
 
     let content = fingerprints(&keys);
+    if keys.is_empty() {
+        // The node has only join keys, and a keyring file cannot be empty. The history shows that
+        // the keys in the file are removed.
+        lock(state).file().note_skipped(change);
+        return Ok(());
+    }
     if let Err(error) = KeyringFile::save(path, &keys) {
         // A read-only file may already have these keys.
         if !KeyringFile::load(path).is_ok_and(|file| fingerprints(&file.keys) == content) {

@@ -13,6 +13,23 @@ use memberlist_transport::RateLimit;
 
 use crate::log::macros::{debug, warn};
 
+/// Why a node cannot write a file for which [`is_mounted`] holds.
+pub(crate) const MOUNTED: &str =
+    "it is mounted as a single file, and so cannot be replaced; mount its directory instead";
+
+/// Returns whether a file is a mount point itself, as with `docker -v FILE:FILE`. Only Linux shows that.
+pub(crate) fn is_mounted(file: &Path) -> bool {
+    let Ok(file) = file.canonicalize() else { return false };
+    let Ok(mounts) = fs::read("/proc/self/mountinfo") else { return false };
+    // The kernel writes these characters as octal numbers.
+    let escapes = [("\\", "\\134"), (" ", "\\040"), ("\t", "\\011"), ("\n", "\\012")];
+    let mut wanted = file.to_string_lossy().into_owned();
+    for (character, escaped) in escapes {
+        wanted = wanted.replace(character, escaped);
+    }
+    String::from_utf8_lossy(&mounts).lines().any(|line| line.split(' ').nth(4) == Some(&wanted))
+}
+
 /// One kind of file.
 pub(crate) struct SideFile {
     suffix: &'static str,
@@ -83,6 +100,9 @@ impl SideFile {
                 return Err(PermissionDenied.into());
             }
             fs::OpenOptions::new().write(true).open(keyring_file)?;
+        }
+        if is_mounted(keyring_file) {
+            return Err(io::Error::other(MOUNTED));
         }
         durable::check_directory(&self.beside(&KeyringFile::target(keyring_file)))
     }

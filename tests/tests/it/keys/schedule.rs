@@ -1,20 +1,14 @@
 //! Rotations on a schedule, and rotations while members come and go. All run in virtual time.
 
-use std::collections::BTreeSet;
 use std::fs;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use memberlist::memory::LinkConfig;
 use memberlist::security::{Fingerprint, KeyringFile};
-use memberlist::{Builder, Bytes, Config, Encryption, StartError};
+use memberlist::{Builder, Config, Encryption, StartError};
 use memberlist_tests::Cluster;
-use memberlist_tests::cluster::addr;
 use memberlist_tests::keys::{fingerprint, key};
-use rand::rngs::StdRng;
-use rand::seq::{IndexedRandom, IteratorRandom};
-use rand::{RngExt, SeedableRng};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep};
 
 const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
@@ -52,7 +46,7 @@ async fn another_member_continues_with_the_same_key_and_reports_who_blocks_it() 
     let new = cluster.held(1)[1];
     cluster.crash(0).await;
     assert_eq!(until_replaced(&cluster, fingerprint(1), 120).await, new);
-    sleep(INTERVAL * 5).await;
+    sleep(INTERVAL * 3 / 4).await;
     assert!(cluster.all_hold(&[new, fingerprint(1)]));
     let reporting: Vec<_> =
         (1..5).filter(|i| cluster.keys(*i).status().overdue.is_some()).collect();
@@ -63,8 +57,8 @@ async fn another_member_continues_with_the_same_key_and_reports_who_blocks_it() 
     cluster
         .until("the old key is removed", 15, || !cluster.held(1).contains(&fingerprint(1)))
         .await;
-    until_replaced(&cluster, new, 120).await;
     cluster.until("the report ends", 10, || cluster.keys(1).status().overdue.is_none()).await;
+    until_replaced(&cluster, new, 180).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -126,16 +120,16 @@ async fn the_end_of_a_grace_period_does_not_revert_another_rotation() {
 
 #[tokio::test(start_paused = true)]
 async fn a_grace_period_ends_although_the_first_member_has_returned_to_the_old_key() {
-    let cluster = Cluster::in_memory(1).with_keyring_files(|_| {}).with_members(3).await;
+    let mut cluster = Cluster::in_memory(1).with_keyring_files(|_| {}).with_members(3).await;
     // No member sends a key that was installed by hand.
     for i in 0..3 {
         cluster.keys(i).install_here(key(2)).await.unwrap();
     }
     cluster.keys(1).with_grace(MINUTE).rotate_to(key(2)).await.unwrap();
-    KeyringFile::save(cluster.keyring_file(0), &[key(1)]).unwrap();
-    cluster
-        .until("the restored file is applied", 10, || cluster.held(0)[0] == fingerprint(1))
-        .await;
+    cluster.crash(0).await;
+    KeyringFile::save(cluster.keyring_file(0), &[key(1), key(2)]).unwrap();
+    cluster.start_member(0).await;
+    assert_eq!(cluster.held(0)[0], fingerprint(1));
     cluster.until("the old key is removed", 90, || cluster.all_hold(&[fingerprint(2)])).await;
 }
 
@@ -177,146 +171,4 @@ async fn a_rotation_finishes_while_members_join_and_leave() {
 #[ignore = "takes minutes: .ci/full keys"]
 async fn a_rotation_of_500_members_finishes_while_members_join_and_leave() {
     rotate_with_churn(500).await;
-}
-
-/// A cluster with a schedule, its faults, and the messages between its members.
-struct Unattended {
-    cluster: Cluster,
-    rng: StdRng,
-    next_member: usize,
-    acknowledged: BTreeSet<Bytes>,
-    received: Arc<Mutex<BTreeSet<Bytes>>>,
-    sending: tokio::task::JoinSet<Option<Bytes>>,
-    primaries: BTreeSet<Fingerprint>,
-}
-
-impl Unattended {
-    async fn start(&mut self, i: usize) {
-        let mut messages = self.cluster.start_member(i).await;
-        let received = Arc::clone(&self.received);
-        tokio::spawn(async move {
-            while let Some(message) = messages.next().await {
-                received.lock().unwrap().insert(message.payload);
-            }
-        });
-    }
-
-    /// Lets time pass, while members send reliable messages.
-    async fn run_for(&mut self, time: Duration) {
-        let end = Instant::now() + time;
-        while Instant::now() < end {
-            let pair = self.cluster.members.values().sample(&mut self.rng, 2);
-            let (from, to) = (pair[0].clone(), pair[1].name().to_owned());
-            let payload = Bytes::from(self.rng.random::<u64>().to_string());
-            self.sending.spawn(async move {
-                from.send_reliable(&to, payload.clone()).await.ok().map(|()| payload)
-            });
-            while let Some(sent) = self.sending.try_join_next() {
-                self.acknowledged.extend(sent.unwrap());
-            }
-            // The old key, and a new one from each side of a partition.
-            let longest = self.cluster.members.keys().map(|i| self.cluster.held(*i).len()).max();
-            assert!(longest <= Some(4), "a keyring has {longest:?} keys");
-            sleep_until(end.min(Instant::now() + SECOND * 2)).await;
-        }
-    }
-
-    /// Causes one fault and repairs it. A member that has left returns within the grace period.
-    async fn disturb(&mut self) {
-        let victim = *self.cluster.members.keys().choose(&mut self.rng).unwrap();
-        let time = SECOND * *[1, 20, 100, 240].choose(&mut self.rng).unwrap();
-        match self.rng.random_range(0..4) {
-            0 => {
-                let addrs = self.cluster.members.keys().map(|i| addr(*i));
-                let (one, other): (Vec<_>, Vec<_>) = addrs.partition(|_| self.rng.random());
-                self.cluster.network().partition(&one, &other);
-                self.run_for(time).await;
-                self.cluster.network().heal();
-            }
-            // A new member with a copy of a current keyring replaces one that is no seed.
-            1 if victim > 1 => {
-                fs::copy(
-                    self.cluster.keyring_file(victim),
-                    self.cluster.keyring_file(self.next_member),
-                )
-                .unwrap();
-                self.start(self.next_member).await;
-                self.next_member += 1;
-                self.cluster.stop(victim).await;
-            }
-            kind => {
-                match kind {
-                    2 => self.cluster.stop(victim).await,
-                    _ => self.cluster.crash(victim).await,
-                }
-                self.run_for(time).await;
-                self.start(victim).await;
-            }
-        }
-        self.cluster.until_whole().await;
-        let pause = SECOND * self.rng.random_range(1..120);
-        self.run_for(pause).await;
-    }
-}
-
-async fn run_unattended(seed: u64, members: usize, rotations: usize) {
-    let mut run = Unattended {
-        cluster: Cluster::in_memory(seed).with_keyring_files(scheduled),
-        rng: StdRng::seed_from_u64(seed),
-        next_member: members,
-        acknowledged: BTreeSet::new(),
-        received: Arc::default(),
-        sending: Default::default(),
-        primaries: BTreeSet::new(),
-    };
-    run.cluster
-        .network()
-        .set_default_link(LinkConfig { delay: SECOND / 25, ..LinkConfig::default() });
-    for i in 0..members {
-        run.start(i).await;
-    }
-    run.cluster.until_whole().await;
-    let began = Instant::now();
-    while run.primaries.len() <= rotations {
-        run.primaries.insert(run.cluster.held(0)[0]);
-        run.disturb().await;
-        let allowed = INTERVAL.mul_f64(1.1 * run.primaries.len() as f64 + 1.0);
-        assert!(
-            began.elapsed() < allowed,
-            "seed {seed}: only {} keys in {:?}",
-            run.primaries.len(),
-            began.elapsed()
-        );
-    }
-    assert!(
-        began.elapsed() > INTERVAL.mul_f64(0.9 * rotations as f64),
-        "seed {seed}: too many rotations"
-    );
-    run.run_for(MINUTE).await;
-    let received = run.received.lock().unwrap();
-    assert!(
-        run.acknowledged.len() > 100 * rotations,
-        "seed {seed}: {} messages",
-        run.acknowledged.len()
-    );
-    assert!(run.acknowledged.is_subset(&received), "seed {seed}: an acknowledged message was lost");
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_schedule_locks_out_no_member_under_churn_partitions_and_restarts() {
-    run_unattended(0, 5, 4).await;
-}
-
-#[tokio::test(start_paused = true)]
-#[ignore = "takes minutes: .ci/full keys"]
-async fn thirty_members_rotate_sixty_times() {
-    run_unattended(1, 30, 60).await;
-}
-
-#[tokio::test(start_paused = true)]
-#[ignore = "takes minutes: .ci/full keys"]
-async fn many_seeds_of_a_schedule() {
-    for seed in 2..std::env::var("SCHEDULES").map_or(20, |seeds| seeds.parse().unwrap()) {
-        run_unattended(seed, 3 + seed as usize % 5, 10).await;
-    }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use memberlist::protocol::DropReason;
 use memberlist::security::KeyringFile;
-use memberlist::{Builder, Encryption, Finding, KeysError, NodeId};
+use memberlist::{Builder, Config, Encryption, Finding, KeysError, NodeId};
 use memberlist_tests::cluster::{addrs, join_all, quick};
 use memberlist_tests::keys::{fingerprint, held, key, keyring, keys};
 use memberlist_tests::wait::until_async;
@@ -192,4 +192,24 @@ pub(crate) async fn a_restart_during_a_rotation_forgets_no_failed_member(setup: 
     agree(&[&a, &b]).await;
     keys(&a).rotate_to(key(2)).await.unwrap();
     assert!(!directory.path().join("a.rotation").exists());
+}
+
+pub(crate) async fn a_host_with_only_the_join_key_joins_after_rotations(setup: Setup) {
+    let cluster = Cluster::new(setup);
+    let with_join_key =
+        |config: &mut Config| config.encryption = Some(Encryption::from_join_key(key(1)));
+    let mut nodes = cluster.joined_with(2, with_join_key).await;
+    for new in 2..=3 {
+        keys(&nodes[0]).rotate_to(key(new)).await.unwrap();
+    }
+
+    let mut config = quick("new");
+    with_join_key(&mut config);
+    let new = cluster.start(Builder::new(config)).await;
+    new.join(nodes[1].addr()).await.unwrap();
+    nodes.push(new);
+    let all: Vec<_> = nodes.iter().collect();
+    let have_the_key = || all.iter().all(|node| held(node) == [fingerprint(3), fingerprint(1)]);
+    until("the new member has the key", have_the_key).await;
+    agree(&all).await;
 }

@@ -1,0 +1,273 @@
+//! Finds the keys that absent hosts need. An absent host delays the removal of these keys, and
+//! nothing else.
+//!
+//! A new node, or one without a keyring file, lacks the failed members. So all members report
+//! theirs, and seeds must answer too.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::stream::{self, StreamExt};
+use memberlist_protocol::{NodeId, Peer};
+use memberlist_security::Fingerprint;
+use memberlist_transport::Transport;
+
+use super::Keys;
+use super::survey::{Statuses, has_answered};
+use crate::keys::state::summary::{AbsentMember, MAX_NAMES, Summary};
+use crate::keys::{CONCURRENCY, KeyReport, KeysError};
+
+/// The number of old keys that stay for a seed of which no member has a record. The hosts that
+/// could not reach it have started with a primary key, and perhaps one in its grace period.
+const KEYS_OF_UNKNOWN_SEED: usize = 2;
+
+type KeySet = BTreeSet<Fingerprint>;
+
+/// The hosts that keep keys from being removed.
+#[derive(Default)]
+pub(super) struct Needs {
+    members: BTreeMap<NodeId, KeySet>,
+    seeds: Vec<SilentSeed>,
+}
+
+/// A seed at which no live member answers. It needs its keys until it leaves or is given up.
+struct SilentSeed {
+    /// The address, or a host name that does not resolve.
+    label: String,
+    /// The absent members at this address.
+    members: BTreeSet<NodeId>,
+    keys: KeySet,
+}
+
+impl SilentSeed {
+    fn is_named(&self, name: &str) -> bool {
+        self.label == name || self.members.iter().any(|member| member.as_str() == name)
+    }
+}
+
+impl Needs {
+    /// Fails if an absent host needs this key.
+    pub(super) fn check(&self, key: Fingerprint, report: &KeyReport) -> Result<(), KeysError> {
+        let needing = self.members.iter().filter(|(_, keys)| keys.contains(&key));
+        let failed: Vec<_> = needing.map(|(name, _)| name.clone()).collect();
+        let is_further = |seed: &&SilentSeed| {
+            seed.keys.contains(&key) && !seed.members.iter().any(|name| failed.contains(name))
+        };
+        let seeds: Vec<_> =
+            self.seeds.iter().filter(is_further).map(|it| it.label.clone()).collect();
+        if failed.is_empty() && seeds.is_empty() {
+            return Ok(());
+        }
+
+        let report = Box::new(KeyReport { failed, ..report.clone() });
+        Err(KeysError::WouldLockOut { key, seeds, report })
+    }
+
+    /// Returns the names of all these hosts.
+    pub(super) fn hosts(&self) -> Vec<String> {
+        let seeds = self.seeds.iter().map(|seed| seed.label.clone());
+        self.members.keys().map(ToString::to_string).chain(seeds).collect()
+    }
+}
+
+impl<T: Transport> Keys<'_, T> {
+    /// Lets key changes on all members ignore these absent hosts, and returns the keys of every live
+    /// member.
+    ///
+    /// Name a failed member, or an unreachable seed as the error of a rotation names it.
+    ///
+    /// The next rotation makes a key that these hosts never had. They are locked out once the older
+    /// keys are removed, which [`KeyReport::still_admit`] lists. Other absent hosts still keep their
+    /// keys from being removed. A member that returns before the removal counts again.
+    ///
+    /// A host with a [join key](crate::Encryption::join_keys) is never locked out in this way.
+    ///
+    /// # Errors
+    /// - [`KeysError::NotFailed`] if a name is not that of a [failed](KeyReport::failed) member or
+    ///   an unreachable seed. Nothing changes then.
+    /// - [`KeysError::Left`] if this node has left the cluster.
+    pub async fn give_up(&self, names: &[impl AsRef<str>]) -> Result<KeyReport, KeysError> {
+        self.check_present()?;
+        let mut report = self.list_saved().await;
+        let statuses = self.survey(&mut report).await;
+        let needs = self.needs(&report, &statuses).await;
+
+        let mut members = BTreeSet::new();
+        let mut seeds = Vec::new();
+        for name in names.iter().map(AsRef::as_ref) {
+            let member = report.failed.iter().find(|failed| failed.as_str() == name);
+            let seed = needs.seeds.iter().find(|seed| seed.is_named(name));
+            if member.is_none() && seed.is_none() {
+                return Err(KeysError::NotFailed(name.to_owned()));
+            }
+            members.extend(member.cloned());
+            if let Some(seed) = seed {
+                members.extend(seed.members.iter().cloned());
+                seeds.extend(NodeId::new(&seed.label).ok());
+            }
+        }
+
+        self.local.state().retire_seeds(&seeds);
+        self.local.save().await;
+        let answered = report.members_where(has_answered);
+        let members = Vec::from_iter(members);
+        if members.is_empty() {
+            self.exchange_histories(answered.iter()).await;
+        }
+        for gone in members.chunks(MAX_NAMES) {
+            let extend = |own: &mut Summary| own.gone = gone.to_vec();
+            self.exchange_extended_histories(answered.iter(), extend).await;
+            self.local.absent_members(gone).await;
+            self.local.note_given_up(gone).await;
+        }
+        Ok(self.surveyed(report).await)
+    }
+
+    /// Checks that the removal of a key locks out no absent host.
+    ///
+    /// Returns `false` if a member has joined or returned since the report, so that the keys must
+    /// be listed again.
+    pub(super) async fn may_remove(
+        &self,
+        key: Fingerprint,
+        report: &KeyReport,
+    ) -> Result<bool, KeysError> {
+        if self.forced || self.local.state().was_never_activated(key) {
+            return Ok(true);
+        }
+
+        let (report, needs) = self.survey_needs(report.clone(), "remove").await?;
+        if self.live().keys().any(|name| !report.answers.contains_key(name)) {
+            return Ok(false);
+        }
+        needs.check(key, &report)?;
+        Ok(true)
+    }
+
+    /// Surveys the members of a report, all of which must answer.
+    pub(super) async fn survey_needs(
+        &self,
+        mut report: KeyReport,
+        step: &'static str,
+    ) -> Result<(KeyReport, Needs), KeysError> {
+        let statuses = self.survey(&mut report).await;
+        for (name, status) in &statuses {
+            if let (Some(answer), Err(failure)) = (report.answers.get_mut(name), status) {
+                answer.result = Err(failure.clone());
+            }
+        }
+
+        let report = report.complete(step)?;
+        let needs = self.needs(&report, &statuses).await;
+        Ok((report, needs))
+    }
+
+    async fn needs(&self, report: &KeyReport, statuses: &Statuses) -> Needs {
+        // A node that has not reached its cluster must find out that hosts are absent.
+        if report.has_common_join_key && self.has_reached_cluster(report) {
+            return Needs::default();
+        }
+        let (seeds, unresolved) = self.seeds_without_member().await;
+        if report.failed.is_empty() && seeds.is_empty() && unresolved.is_empty() {
+            return Needs::default();
+        }
+
+        let answered = report.members_where(has_answered);
+        let extend = |own: &mut Summary| own.asks_for_absent = true;
+        let mut summaries = self.exchange_extended_histories(answered.iter(), extend).await;
+        let own = self.local.absent_members(&[]).await;
+        summaries.entry(self.shared.context.own.clone()).or_default().absent = own.needs;
+
+        let mut records: Vec<_> = summaries.values().flat_map(|it| &it.absent).collect();
+        records.retain(|it| !own.gone.contains(&it.name) && !answered.contains(&it.name));
+        let mut silent = self.silent_seeds(seeds, &records, report).await;
+        silent.extend(unresolved.into_iter().filter_map(|name| self.unknown_seed(name, report)));
+        Needs { members: keys_of_failed(report, statuses, &summaries), seeds: silent }
+    }
+
+    pub(super) fn has_reached_cluster(&self, report: &KeyReport) -> bool {
+        report.answers.len() > 1 || self.local.plan.has_exchanged()
+    }
+
+    /// Returns the addresses of seeds that no live member has, and the seeds that do not resolve.
+    async fn seeds_without_member(&self) -> (Vec<Peer>, Vec<String>) {
+        let (mut seeds, unresolved) = match self.node.upgrade() {
+            Some(node) => node.resolve_seeds().await,
+            None => Default::default(),
+        };
+        self.local.note_left_seeds(&seeds).await;
+
+        let known = self.local.roster.all().await;
+        // A name such as `localhost` also has addresses of an IP version that the cluster does not use.
+        seeds.retain(|seed| known.iter().any(|it| it.addr.is_ipv4() == seed.addr.is_ipv4()));
+        seeds.retain(|seed| !known.iter().any(|it| it.addr == seed.addr && it.state.is_live()));
+        (seeds, unresolved)
+    }
+
+    /// Returns those of these seeds that need keys.
+    async fn silent_seeds(
+        &self,
+        seeds: Vec<Peer>,
+        records: &[&AbsentMember],
+        report: &KeyReport,
+    ) -> Vec<SilentSeed> {
+        let mut silent = Vec::new();
+        let mut unknown = Vec::new();
+        for seed in seeds {
+            let label = seed.addr.to_string();
+            let there: Vec<_> = records.iter().filter(|it| it.addr == Some(seed.addr)).collect();
+            if there.is_empty() {
+                unknown.extend(self.unknown_seed(label, report).map(|silent| (seed, silent)));
+                continue;
+            }
+            let members = there.iter().map(|member| member.name.clone()).collect();
+            let keys = there.iter().flat_map(|member| member.keys.clone()).collect();
+            silent.push(SilentSeed { label, members, keys });
+        }
+
+        // A live member may answer at a second address, such as that of a load balancer.
+        let ask = |(seed, silent): (Peer, SilentSeed)| async move {
+            match self.status_of(&seed).await {
+                Ok(Some(status)) if !report.answers.contains_key(&status.name) => Some(silent),
+                Ok(_) => None,
+                Err(_) => Some(silent),
+            }
+        };
+        let answers: Vec<_> = stream::iter(unknown).map(ask).buffered(CONCURRENCY).collect().await;
+        silent.extend(answers.into_iter().flatten());
+        silent
+    }
+
+    /// Returns the needs of a seed of which no member has a record, unless the seed is retired.
+    fn unknown_seed(&self, label: String, report: &KeyReport) -> Option<SilentSeed> {
+        let state = self.local.state();
+        if state.retired_seeds().iter().any(|retired| retired.as_str() == label) {
+            return None;
+        }
+
+        let keys = match state.replaced_keys().get(..KEYS_OF_UNKNOWN_SEED) {
+            Some(oldest) => oldest.iter().copied().collect(),
+            None => report.keys().into_keys().collect(),
+        };
+        Some(SilentSeed { label, members: BTreeSet::new(), keys })
+    }
+}
+
+/// Returns the keys that each failed member needs, by the records of all members that list it.
+fn keys_of_failed(
+    report: &KeyReport,
+    statuses: &Statuses,
+    summaries: &BTreeMap<NodeId, Summary>,
+) -> BTreeMap<NodeId, KeySet> {
+    let all_keys: KeySet = report.keys().into_keys().collect();
+    let mut needs = BTreeMap::<_, KeySet>::new();
+    for status in statuses.values().flatten().flatten() {
+        let records = summaries.get(&status.name).map_or(&[][..], |summary| &summary.absent);
+        for name in status.failed.iter().filter(|name| report.failed.contains(name)) {
+            // An earlier release has no records of keys.
+            let record = records.iter().find(|record| record.name == *name);
+            let keys = record.map_or(&all_keys, |record| &record.keys);
+            needs.entry(name.clone()).or_default().extend(keys);
+        }
+    }
+    needs
+}
