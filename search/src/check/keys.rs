@@ -21,7 +21,10 @@ pub(crate) struct Command {
     by: Rc<Process>,
     kind: KeyCommand,
     key: Fingerprint,
-    /// Whether the command may lock members out: it is forced, or its process is not established.
+    /// The keys of the process when the command began.
+    held: Vec<Fingerprint>,
+    /// Whether the command may lock members out: it is forced, gives them up, or its process is not
+    /// established.
     may_lock_out: bool,
     began: Duration,
     began_in_whole_cluster: bool,
@@ -36,11 +39,14 @@ impl Command {
         key: Fingerprint,
         is_forced: bool,
     ) -> Self {
+        let held = by.node().and_then(|node| Some(node.keys()?.local())).unwrap_or_default();
+        let is_risky = is_forced || kind == KeyCommand::GiveUp || !by.is_established.get();
         Self {
+            held: held.iter().map(|held| held.fingerprint).collect(),
             by: Rc::clone(by),
             kind,
             key,
-            may_lock_out: kind != KeyCommand::Install && (is_forced || !by.is_established.get()),
+            may_lock_out: kind != KeyCommand::Install && is_risky,
             began: world.now(),
             began_in_whole_cluster: world.checks.history.borrow().is_whole,
             ended: None,
@@ -56,12 +62,14 @@ pub(crate) struct Commands {
     seen: RefCell<BTreeSet<Fingerprint>>,
     /// The keys that a command has removed from all live members, each with the process that ran the command.
     removed: RefCell<BTreeMap<Fingerprint, Rc<Process>>>,
+    /// For each process by its id, the keys that it had when it gave up members.
+    exposed: RefCell<BTreeMap<usize, BTreeSet<Fingerprint>>>,
 }
 
 impl Commands {
     /// Returns the number of the command.
     pub(crate) fn begin(&self, command: Command) -> usize {
-        if command.kind != KeyCommand::Remove {
+        if !matches!(command.kind, KeyCommand::Remove | KeyCommand::RemoveHeld) {
             self.removed.borrow_mut().remove(&command.key);
         }
         let mut commands = self.commands.borrow_mut();
@@ -82,12 +90,22 @@ impl Commands {
         let overlaps = |other: &&Command| other.ended.is_none_or(|at| at >= command.began);
         let was_alone = commands.iter().filter(overlaps).count() == 1;
         match result.filter(|_| was_alone) {
-            Some(Ok(report)) if report.is_complete() => self.note_removal(command),
-            Some(Err(error)) if command.kind == KeyCommand::RotateTo => {
+            Some(Ok(report)) if report.is_complete() => self.note_removal(world, command),
+            Some(Err(error))
+                if matches!(command.kind, KeyCommand::RotateTo | KeyCommand::Rotate) =>
+            {
                 check_failure(world, command, &error)
             }
             _ => {}
         }
+    }
+
+    pub(crate) fn note_exposed(&self, by: &Process, keys: &[Fingerprint]) {
+        self.exposed.borrow_mut().entry(by.id).or_default().extend(keys);
+    }
+
+    pub(crate) fn exposed_at(&self, process: &Process) -> BTreeSet<Fingerprint> {
+        self.exposed.borrow().get(&process.id).cloned().unwrap_or_default()
     }
 
     pub(super) fn check_all_ended(&self, world: &World) {
@@ -99,11 +117,16 @@ impl Commands {
         }
     }
 
-    fn note_removal(&self, command: &Command) {
+    fn note_removal(&self, world: &World, command: &Command) {
+        let settings = &world.scenario.settings;
+        let join_keys = command.by.node().and_then(|node| Some(node.keys()?.join_keys()));
         let is_removed = |key: &&Fingerprint| match command.kind {
-            KeyCommand::Remove => **key == command.key,
+            _ if join_keys.iter().flatten().any(|join_key| join_key == *key) => false,
+            KeyCommand::Remove | KeyCommand::RemoveHeld => **key == command.key,
+            // A member that is cut off may have a key that the rotation has never seen.
+            KeyCommand::RotateTo if settings.generates_keys => command.held.contains(key),
             KeyCommand::RotateTo => **key != command.key,
-            KeyCommand::Install | KeyCommand::Activate => false,
+            _ => false,
         };
         let seen = self.seen.borrow();
         let removed = seen.iter().filter(is_removed).map(|key| (*key, Rc::clone(&command.by)));
@@ -122,10 +145,25 @@ fn check_failure(world: &World, command: &Command, error: &KeysError) {
         && !world.scenario.has_faults(&(since..=world.now()))
         && world.stopped_since(since).iter().all(|it| it.has_left())
         && !running.iter().any(|it| world.has_twin(it, since));
-    if is_undisturbed && !is_blocked {
+    // The command may meet a step of the schedule, or the end of a grace period.
+    let has_met_step = world.scenario.settings.generates_keys && *error == KeysError::Unsettled;
+    if is_undisturbed && !is_blocked && !has_met_step {
         let by = &*command.by;
         let detail = format!("the rotation of {by} failed: {error}");
         report(world, Promise::RotationSucceeds, command.began, &detail);
+    }
+}
+
+/// A rotation that has begun after `give_up` must end with a key that the given-up members never had.
+pub(crate) fn check_new_key(
+    world: &World,
+    by: &Process,
+    new: Fingerprint,
+    exposed: &BTreeSet<Fingerprint>,
+) {
+    if exposed.contains(&new) {
+        let detail = format!("the rotation of {by} has ended with key {new}");
+        report(world, Promise::GivenUpLacksNewKey, world.now(), &detail);
     }
 }
 
@@ -133,10 +171,12 @@ pub(super) fn check(sample: &Sample<'_>) {
     if !sample.world.scenario.settings.has_keys {
         return;
     }
-    let Commands { commands, seen, removed } = &sample.world.checks.keys;
+    let Commands { commands, seen, removed, .. } = &sample.world.checks.keys;
     seen.borrow_mut().extend(sample.views.iter().flat_map(|view| &view.keys));
     establish(sample);
-    if !commands.borrow().iter().any(|command| command.may_lock_out) {
+    // No command locks out a host with the join key.
+    let has_join_key = sample.world.scenario.settings.has_join_key;
+    if has_join_key || !commands.borrow().iter().any(|command| command.may_lock_out) {
         check_lockouts(sample);
     }
     for (key, remover) in removed.borrow().iter() {
@@ -178,7 +218,8 @@ fn check_lockouts(sample: &Sample<'_>) {
     for (one, other) in sample.pairs().filter(|(one, other)| !one.shares_keys(other)) {
         let pair = (&*one.process, &*other.process);
         let can_return = sample.world.is_seed(pair.1) && sample.link(one, other) >= Reach::Full;
-        if can_return && pair.0.is_established.get() && pair.1.is_established.get() {
+        let are_established = pair.0.is_established.get() && pair.1.is_established.get();
+        if can_return && (are_established || sample.world.scenario.settings.has_join_key) {
             let limit = |since| sample.limits.merge(sample.round_trip(since)) + MINUTE;
             let detail = || {
                 format!(

@@ -14,6 +14,7 @@ pub(crate) mod keys;
 mod limits;
 mod members;
 mod sample;
+mod schedule;
 pub(crate) mod state;
 
 use std::cell::RefCell;
@@ -58,6 +59,9 @@ pub(crate) enum Promise {
     RemovedKeyStaysAway,
     KeyCommandEnds,
     RotationSucceeds,
+    GivenUpLacksNewKey,
+    KeyIsReplacedOnTime,
+    DueStepIsTaken,
     WrongViewIsUnhealthy,
     FaultlessIsHealthy,
     IdleTasks,
@@ -86,6 +90,7 @@ pub(crate) struct Checks {
     pub(crate) calls: calls::Ledger,
     pub(crate) broadcasts: broadcasts::Ledger,
     pub(crate) keys: keys::Commands,
+    primaries: schedule::Primaries,
 }
 
 impl Checks {
@@ -99,6 +104,7 @@ impl Checks {
             calls: calls::Ledger::default(),
             broadcasts: broadcasts::Ledger::default(),
             keys: keys::Commands::default(),
+            primaries: schedule::Primaries::default(),
         }
     }
 
@@ -150,6 +156,7 @@ pub(crate) async fn watch(world: Rc<World>) {
         calls::check(&sample);
         broadcasts::check(&sample);
         keys::check(&sample);
+        schedule::check(&sample);
         health::check(&sample);
         sample.finish();
     }

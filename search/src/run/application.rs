@@ -52,6 +52,10 @@ async fn log_events(world: Rc<World>, process: Rc<Process>, mut events: Subscrip
                 world.log(format_args!("{process}: loses its name to {}", owner.addr));
                 continue;
             }
+            Event::PrimaryKeyChanged(key) => {
+                world.log(format_args!("{process}: encrypts with key {key}"));
+                continue;
+            }
             Event::HealthChanged(_) | Event::Refuted { .. } | Event::Forgotten(_) => {
                 world.log(format_args!("{process}: {event:?}"));
                 continue;

@@ -4,6 +4,8 @@ use std::fmt::Display;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
+use memberlist::security::Fingerprint;
+
 /// How much of a run goes to the standard output. The digest always covers everything.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub(crate) enum Detail {
@@ -18,6 +20,8 @@ pub(crate) enum Detail {
 pub(super) struct Journal {
     hasher: DefaultHasher,
     printed: Detail,
+    /// The fingerprints of keys in the order of their appearance.
+    keys: Vec<String>,
 }
 
 impl Journal {
@@ -26,11 +30,25 @@ impl Journal {
     }
 
     pub(super) fn add(&mut self, detail: Detail, at: Duration, text: impl Display) {
-        let line = format!("{:9.3} {text}", at.as_secs_f64());
+        let line = format!("{:9.3} {}", at.as_secs_f64(), self.name_keys(&text.to_string()));
         line.hash(&mut self.hasher);
         if detail <= self.printed {
             crate::print(line);
         }
+    }
+
+    /// Replaces each fingerprint by `k0`, `k1` and so on, since generated keys differ in each run.
+    fn name_keys(&mut self, text: &str) -> String {
+        let mut named = text.to_owned();
+        let words = text.split(|it: char| !it.is_ascii_alphanumeric());
+        for word in words.filter(|word| word.parse::<Fingerprint>().is_ok()) {
+            let number = self.keys.iter().position(|key| key == word).unwrap_or(self.keys.len());
+            if number == self.keys.len() {
+                self.keys.push(word.to_owned());
+            }
+            named = named.replace(word, &format!("k{number}"));
+        }
+        named
     }
 
     /// Returns a hash of all lines, and of the digest of the traffic.

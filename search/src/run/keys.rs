@@ -1,37 +1,75 @@
 //! The operator's part in encryption: keyring files for new processes, and key commands.
-//!
-//! All keys are numbered, because generated keys would differ from run to run.
 
 use std::rc::Rc;
 use std::time::Duration;
 
-use memberlist::security::SecretKey;
-use memberlist::{Encryption, KeyReport, KeysError};
+use memberlist::security::{Fingerprint, Keyring, SecretKey};
+use memberlist::{Encryption, KeyReport, Keys, KeysError};
 
-use super::World;
+use super::pool::ProcessTransport;
 use super::process::Process;
+use super::{Plant, World};
 use crate::check::keys::Command;
-use crate::scenario::KeyCommand;
+use crate::scenario::{Action, KeyCommand};
+
+/// The time that a member needs to get the new key after its return, with a lost seed check.
+const RETURN_TIME: Duration = Duration::from_secs(15);
 
 pub(super) fn key(number: u8) -> SecretKey {
     SecretKey::from_bytes(&[number; 32]).expect("32 bytes are a key")
 }
 
 impl World {
-    /// Returns the keys of a new process. It keeps the files of an earlier process that did not leave.
-    ///
-    /// Any other process gets a copy of a current keyring, as the manual asks. The oldest process has one.
+    /// Returns the keys of a new process, and its schedule.
     pub(super) fn encryption(
         &self,
         slot: usize,
         name: &str,
         earlier: Option<&Process>,
     ) -> Encryption {
+        let settings = &self.scenario.settings;
+        if self.plant == Some(Plant::NoKeyringFile) && slot == 1 {
+            return Encryption::new(Keyring::new(key(0)));
+        }
+
+        let mut encryption = if settings.has_join_key {
+            Encryption::from_join_key(key(0))
+        } else {
+            self.keyring_file(slot, name, earlier)
+        };
+        encryption.rotate_every = settings.rotate_every;
+        encryption
+    }
+
+    /// Returns whether the keyring file of a stopped process must still admit its successor.
+    ///
+    /// After a leave, that holds within the grace period of a schedule, if nothing else interferes.
+    pub(super) fn keeps_keys(&self, earlier: &Process) -> bool {
+        if !earlier.has_left() {
+            return true;
+        }
+        let Some((left_at, _)) = earlier.stopped.get() else { return true };
+        let Some(grace) = self.scenario.settings.grace_period() else { return false };
+
+        let period = left_at..=self.now() + RETURN_TIME;
+        let is_disturbing = |action: &Action| !matches!(action, Action::Calls(_));
+        let disturbances = self.scenario.during(&period).filter(|it| is_disturbing(&it.action));
+        // The leave itself is one.
+        let is_undisturbed = disturbances.count() == 1;
+        let has_seed = self.running().iter().any(|it| self.is_seed(it) && it.is_established.get());
+        is_undisturbed && has_seed && *period.end() - left_at < grace
+    }
+
+    /// Returns the keyring file of an earlier process, if that [keeps its keys](Self::keeps_keys).
+    ///
+    /// Any other process gets a copy of a current keyring, as the manual asks. The oldest process has one.
+    fn keyring_file(&self, slot: usize, name: &str, earlier: Option<&Process>) -> Encryption {
         let file = |slot: usize, name: &str| self.keyrings.path().join(format!("{slot}-{name}"));
         let processes = self.processes();
         let oldest = processes.iter().find(|it| it.is_running()).or(processes.last());
         let source = oldest.filter(|it| it.slot != slot || it.name != name);
-        if let Some(source) = source.filter(|_| earlier.is_none_or(Process::has_left)) {
+        let needs_copy = earlier.is_none_or(|earlier| !self.keeps_keys(earlier));
+        if let (Some(source), true) = (source, needs_copy) {
             std::fs::copy(file(source.slot, &source.name), file(slot, name))
                 .expect("the keyring file can be copied");
         }
@@ -63,21 +101,60 @@ pub(super) async fn command(
     let Some(node) = process.node() else { return };
     let keys = node.keys().expect("the cluster has keys");
     let keys = if is_forced { keys.forced() } else { keys };
-    let name = key(number).fingerprint();
+    let held: Vec<_> = keys.local().iter().map(|held| held.fingerprint).collect();
+    let name = match command {
+        KeyCommand::ActivateHeld | KeyCommand::RemoveHeld => held[usize::from(number) % held.len()],
+        KeyCommand::Rotate | KeyCommand::GiveUp => held[0],
+        _ => key(number).fingerprint(),
+    };
     world.log(format_args!("{process} begins {command:?} of key {name}, forced: {is_forced}"));
     let record = Command::new(&world, &process, command, name, is_forced);
     let mut open =
         OpenCommand { world: &world, number: world.checks.keys.begin(record), result: None };
+
     let result = match command {
         KeyCommand::Install => Ok(keys.install(key(number)).await),
-        KeyCommand::Activate => keys.activate(name).await,
-        KeyCommand::Remove => keys.remove(name).await,
+        KeyCommand::Activate | KeyCommand::ActivateHeld => keys.activate(name).await,
+        KeyCommand::Remove | KeyCommand::RemoveHeld => keys.remove(name).await,
         KeyCommand::RotateTo => keys.rotate_to(key(number)).await,
+        KeyCommand::Rotate => {
+            let keys = keys.with_grace(Duration::from_secs(20) * number.into());
+            rotate(&world, &process, keys).await
+        }
+        KeyCommand::GiveUp => give_up(&world, &process, keys, &held).await,
     };
-    if world.plant == Some(super::Plant::LateReturn) {
+    if world.plant == Some(Plant::LateReturn) {
         tokio::time::sleep(Duration::from_secs(1_000)).await;
     }
     let outcome = result.as_ref().map(KeyReport::is_complete).map_err(ToString::to_string);
     world.log(format_args!("{process} ends {command:?} of key {name}; complete: {outcome:?}"));
     open.result = Some(result);
+}
+
+async fn rotate(
+    world: &World,
+    process: &Process,
+    keys: Keys<'_, ProcessTransport>,
+) -> Result<KeyReport, KeysError> {
+    let exposed = world.checks.keys.exposed_at(process);
+    let (mut new, report) = keys.rotate().await?;
+    if world.plant == Some(Plant::ReusedKey) {
+        new = key(0).fingerprint();
+    }
+    crate::check::keys::check_new_key(world, process, new, &exposed);
+    Ok(report)
+}
+
+async fn give_up(
+    world: &World,
+    process: &Process,
+    keys: Keys<'_, ProcessTransport>,
+    held: &[Fingerprint],
+) -> Result<KeyReport, KeysError> {
+    let failed = keys.list().await.failed;
+    let report = keys.give_up(&failed).await?;
+    if !failed.is_empty() {
+        world.checks.keys.note_exposed(process, held);
+    }
+    Ok(report)
 }

@@ -70,6 +70,17 @@ impl Scenario {
     pub(crate) fn draw(seed: u64) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
         let settings = Settings::draw(&mut rng);
+        Self::draw_steps(seed, settings, rng)
+    }
+
+    /// Draws a scenario with few members and many key steps.
+    pub(crate) fn draw_for_keys(seed: u64) -> Self {
+        let mut rng = StdRng::seed_from_u64(seed);
+        let settings = Settings::draw_for_keys(&mut rng);
+        Self::draw_steps(seed, settings, rng)
+    }
+
+    fn draw_steps(seed: u64, settings: Settings, rng: StdRng) -> Self {
         let next_slot = settings.members;
         let mut draw = Draw {
             rng,
@@ -107,6 +118,10 @@ struct Draw<'a> {
 
 impl Draw<'_> {
     fn classes(&mut self) -> Vec<Class> {
+        if self.settings.generates_keys {
+            return self.classes_for_keys();
+        }
+
         let mut classes = Vec::new();
         for _ in 0..self.pick([0, 0, 1, 1, 2, 2, 3]) {
             classes.push(pick(&mut self.rng, FAULTS));
@@ -124,6 +139,22 @@ impl Draw<'_> {
         });
         if classes.is_empty() {
             classes.push(Class::Restart);
+        }
+        classes
+    }
+
+    fn classes_for_keys(&mut self) -> Vec<Class> {
+        use Class::{Join, Keys, Messages, Partition, Restart, Stop};
+        let mut classes = vec![Restart, Messages];
+        // Some schedules run without any command.
+        let is_unattended = self.settings.rotate_every.is_some() && self.rng.random_bool(0.4);
+        if !is_unattended {
+            classes.extend([Keys; 5]);
+        }
+        for class in [Partition, Partition, Restart, Stop, Join, pick(&mut self.rng, FAULTS)] {
+            if self.rng.random_bool(0.5) {
+                classes.push(class);
+            }
         }
         classes
     }
@@ -151,6 +182,7 @@ impl Draw<'_> {
             Class::Messages | Class::Requests => Action::Calls(self.calls(class, &mut lasts)),
             Class::Broadcasts => self.broadcasts(&mut lasts),
             Class::BusyCut => return self.add_busy_cut(at),
+            Class::Keys if self.settings.generates_keys => self.any_key_step(),
             Class::Keys => self.keys(),
         };
         let is_instant = matches!(
@@ -372,6 +404,30 @@ impl Draw<'_> {
             *lasts = Duration::ZERO;
         }
         Action::Broadcast { slots, bytes: self.pick([16, 16, 100, 900]), times }
+    }
+
+    fn any_key_step(&mut self) -> Action {
+        use KeyCommand::{ActivateHeld, GiveUp, Install, RemoveHeld, Rotate, RotateTo};
+        let mut command = self.pick([
+            Install,
+            ActivateHeld,
+            RemoveHeld,
+            RotateTo,
+            Rotate,
+            Rotate,
+            Rotate,
+            GiveUp,
+        ]);
+        if command == GiveUp && !self.may_force {
+            command = Rotate;
+        }
+        let key = match command {
+            // Each such step has a key of its own.
+            Install | RotateTo => 10 + self.steps.len() as u8,
+            _ => self.pick([0, 0, 1, 2]),
+        };
+        let is_forced = !matches!(command, Install | GiveUp) && self.rng.random_bool(0.15);
+        Action::Keys { slot: self.slot(), command, key, is_forced: is_forced && self.may_force }
     }
 
     fn keys(&mut self) -> Action {

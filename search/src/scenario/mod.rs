@@ -150,6 +150,13 @@ pub(crate) enum KeyCommand {
     Activate,
     Remove,
     RotateTo,
+    /// Activates the key at this position in the process's keyring, which may be a generated one.
+    ActivateHeld,
+    RemoveHeld,
+    /// Rotates to a generated key, with a grace period of the key's number times 20 s.
+    Rotate,
+    /// Gives up all failed members.
+    GiveUp,
 }
 
 impl Scenario {
