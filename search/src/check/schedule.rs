@@ -13,17 +13,37 @@ use super::sample::Sample;
 /// The longest backoff of a blocked step without a schedule.
 const SLOW_RETRY: Duration = Duration::from_secs(600);
 
-/// When each key was first seen as a primary key. The age that a node reports could be wrong.
+/// For each process by its id and each key: when a member first encrypted with the key.
+///
+/// The age that a node reports could be wrong. So the checks pass these times from member to
+/// member themselves. A restart loses them, since the wall clock stands still in virtual time.
 #[derive(Default)]
-pub(super) struct Primaries(RefCell<BTreeMap<Fingerprint, Duration>>);
+pub(super) struct Primaries(RefCell<BTreeMap<(usize, Fingerprint), Duration>>);
+
+impl Primaries {
+    fn update(&self, sample: &Sample<'_>) {
+        let mut activations = self.0.borrow_mut();
+        for view in &sample.views {
+            activations.entry((view.process.id, view.keys[0])).or_insert(sample.now);
+        }
+        for (one, other) in sample.pairs() {
+            if one.keys[0] == other.keys[0] && one.lists(other) && other.lists(one) {
+                let theirs = activations[&(other.process.id, other.keys[0])];
+                let own = activations.entry((one.process.id, one.keys[0])).or_insert(theirs);
+                *own = theirs.min(*own);
+            }
+        }
+    }
+}
 
 pub(super) fn check(sample: &Sample<'_>) {
     let world = sample.world;
     let settings = &world.scenario.settings;
-    let mut primaries = world.checks.primaries.0.borrow_mut();
-    for primary in sample.views.iter().filter_map(|view| view.keys.first()) {
-        primaries.entry(*primary).or_insert(sample.now);
+    if !settings.has_keys {
+        return;
     }
+    let primaries = &world.checks.primaries;
+    primaries.update(sample);
 
     // A single node may not have reached any member since its start.
     let is_whole = world.checks.history.borrow().is_whole && sample.views.len() > 1;
@@ -41,7 +61,7 @@ pub(super) fn check(sample: &Sample<'_>) {
         let Some(keys) = view.node.keys() else { continue };
         let process = &*view.process;
 
-        let age = sample.now - primaries[&view.keys[0]];
+        let age = sample.now - primaries.0.borrow()[&(process.id, view.keys[0])];
         if settings.rotate_every.is_some_and(|interval| age > interval) {
             let detail = || format!("{process} encrypts with a key that is {age:?} old");
             sample.report_after(Promise::KeyIsReplacedOnTime, (process, process), limit, detail);

@@ -72,6 +72,15 @@ impl World {
         if let (Some(source), true) = (source, needs_copy) {
             std::fs::copy(file(source.slot, &source.name), file(slot, name))
                 .expect("the keyring file can be copied");
+            // No running member could send the primary key to a member that returns.
+            let successors = |slot, name| file(slot, &format!("{name}.rotation"));
+            if !source.is_running() && successors(source.slot, source.name.as_str()).exists() {
+                std::fs::copy(
+                    successors(source.slot, source.name.as_str()),
+                    successors(slot, name),
+                )
+                .expect("the file of the successors can be copied");
+            }
         }
         let first_keys = if processes.is_empty() { vec![key(0)] } else { Vec::new() };
         Encryption::from_file(file(slot, name), first_keys).expect("the keyring file is valid")

@@ -321,7 +321,7 @@ impl<T: Transport> Keys<'_, T> {
 fn describe(error: KeysError) -> String {
     match error {
         KeysError::WouldLockOut { key, seeds, report } => format!(
-            "the removal of key {key} would lock out {}; bring them back, or run `keys give-up NAME` for a host that is gone \
+            "the removal of key {key} would lock out {}; bring them back, or run `keys give-up` with the name or seed address of a host that is gone \
              for good",
             report::locked_out(&seeds, &report)
         ),

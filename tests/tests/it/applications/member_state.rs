@@ -163,8 +163,7 @@ async fn a_partition_holds_changes_back_until_it_heals() {
 #[tokio::test(start_paused = true)]
 async fn state_arrives_in_the_mixed_format_without_packets() {
     let cluster = Cluster::in_memory(1);
-    let mut link = LinkConfig::default();
-    link.packets_ok = false;
+    let link = LinkConfig { packets_ok: false, ..LinkConfig::default() };
     cluster.network().set_default_link(link);
     let mut nodes = Vec::new();
     for number in 0..4 {

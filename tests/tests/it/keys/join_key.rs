@@ -248,7 +248,9 @@ impl Turnover {
         } else {
             *self.cluster.members.keys().nth(2).unwrap()
         };
-        if (self.replaced + self.replaced / 20) % 2 == 0 {
+        // The shift after 20 hosts lets the seeds crash too.
+        let crashes = self.replaced % 2 == self.replaced / 20 % 2;
+        if crashes {
             self.cluster.network().vanish(addr(old));
             self.cluster.crash(old).await;
         } else {
