@@ -35,7 +35,8 @@ struct State {
 
 impl Plan {
     pub(super) fn new(rng: StdRng) -> Self {
-        let (at, delay) = (Instant::now() + MAX_DELAY, MAX_DELAY);
+        let delay = MAX_DELAY;
+        let at = Instant::now() + delay;
         let state = State { at, delay, peer: None, forwards: 0, has_exchanged: false, rng };
         Self { state: Mutex::new(state), changed: Notify::new() }
     }

@@ -171,9 +171,10 @@ impl<T: Transport> Keys<'_, T> {
             if !is_expired {
                 continue;
             }
-            match needs.check(key, &listed) {
-                Ok(()) => drop(removable.insert(key)),
-                Err(error) => blocked = Err(describe(error)),
+            if let Err(error) = needs.check(key, &listed) {
+                blocked = Err(describe(error));
+            } else {
+                removable.insert(key);
             }
         }
 

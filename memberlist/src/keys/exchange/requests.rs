@@ -66,7 +66,7 @@ pub(crate) async fn serve(
     peer: &Peer,
     body: &[u8],
 ) -> Result<(), ChannelError> {
-    let Some(keys) = keys.filter(|_| channel.opened_with().is_some()) else {
+    let Some((keys, _)) = keys.zip(channel.opened_with()) else {
         let text = "key requests are accepted over encrypted streams only";
         return channel.send_error(text).await;
     };
@@ -148,15 +148,15 @@ mod tests {
 
     #[test]
     fn log_lines_about_key_changes_are_limited() {
-        let (lines, peer) = (
-            Arc::<AtomicU64>::default(),
-            Peer::from(std::net::SocketAddr::from(([10, 0, 0, 1], 1))),
-        );
+        let lines = Arc::<AtomicU64>::default();
+        let peer = Peer::from(std::net::SocketAddr::from(([10, 0, 0, 1], 1)));
         let key = SecretKey::generate(memberlist_security::KeySize::Bits128).unwrap();
         let request = KeyRequest::Install(key.clone());
         let keys = &LocalKeys::testing("a", &crate::Encryption::new(Keyring::new(key)));
         tracing::subscriber::with_default(Count(Arc::clone(&lines)), || {
-            (0..1000).for_each(|_| note_change(keys, &peer, &request, &Ok(Vec::new())));
+            for _ in 0..1000 {
+                note_change(keys, &peer, &request, &Ok(Vec::new()));
+            }
         });
         assert_eq!(lines.load(Ordering::Relaxed), KEY_LINES);
     }

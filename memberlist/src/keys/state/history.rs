@@ -259,7 +259,8 @@ mod tests {
 
     #[test]
     fn an_outdated_history_undoes_neither_a_removal_nor_an_installation() {
-        let (mut current, mut outdated) = (history(), history());
+        let mut current = history();
+        let mut outdated = history();
         for is_removal in [true, false, true, false] {
             match is_removal {
                 true => current.advance(key(1), Fate::Removed, Duration::ZERO),
