@@ -308,9 +308,12 @@ pub(crate) async fn a_joiner_can_wait_for_the_state_of_its_seed(setup: Setup) {
     #[derive(Clone, Default)]
     struct Joiner(Blocking, Arc<Mutex<Vec<Bytes>>>);
     impl Delegate for Joiner {
-        fn merge_remote_state(&self, state: Bytes, _: bool) {
+        fn merge_remote_state(&self, state: Bytes, join: bool) {
             self.0.block();
-            self.1.lock().unwrap().push(state);
+            // On a busy machine, a periodic exchange can deliver the state again.
+            if join {
+                self.1.lock().unwrap().push(state);
+            }
         }
     }
     let cluster = Cluster::new(setup);
