@@ -126,8 +126,7 @@ pub struct KeyReport {
     /// they return. An operator must then give them the current keyring.
     pub absent: Vec<NodeId>,
     /// The members that any live member lists as failed. Each one keeps the keys of its last contact from being
-    /// removed. An activation leaves
-    /// this list and the next one empty.
+    /// removed. An activation leaves this list and the next one empty.
     pub failed: Vec<NodeId>,
     /// The members that have no keyring file, or cannot write it. A restart undoes their changes. Members of earlier
     /// releases do not report this.
@@ -284,7 +283,7 @@ pub enum KeysError {
         /// The answers of all members.
         report: Box<KeyReport>,
     },
-    /// The name is that of no failed member and no unreachable seed, so no host was given up.
+    /// No failed member or unreachable seed has this name, so no host was given up.
     #[error("{} is not a failed member or an unreachable seed; the error of the rotation names them", Shown(.0))]
     NotFailed(String),
     /// This node has only a key that the cluster has removed, so it is locked out. Nothing has changed.

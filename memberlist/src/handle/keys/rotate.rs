@@ -184,7 +184,7 @@ impl<T: Transport> Keys<'_, T> {
         self.local.absent_members(&[]).await;
 
         let mut has_begun = false;
-        // A list has the key that was last in use before the earlier ones.
+        // A list has the most recently used key first, and the records must begin with the oldest.
         let listed =
             report.answers.values().flat_map(|answer| answer.result.iter().flatten().rev());
         for old in listed.map(|held| held.fingerprint).filter(|key| *key != new) {

@@ -128,7 +128,7 @@ impl<T: Transport> Keys<'_, T> {
         self.check_present().is_ok() && self.local.state().due_in().is_zero()
     }
 
-    /// Returns whether the step is not this node's after all.
+    /// Returns whether another member takes the step, or the step is no longer due.
     ///
     /// Usually the nearest member with a lower name is due too, so it is asked alone.
     async fn leaves_step_to_others(&self) -> bool {

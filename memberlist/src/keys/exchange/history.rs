@@ -6,7 +6,7 @@ use memberlist_protocol::wire::topics::KEY_HISTORY;
 use memberlist_security::Fingerprint;
 use memberlist_transport::{ReadWrite, Transport};
 
-use super::{exchange, is_unknown_topic};
+use super::{exchange, is_unknown_topic, reject_plaintext};
 use crate::keys::KeyFailure;
 use crate::keys::local::LocalKeys;
 use crate::keys::state::summary::Summary;
@@ -47,7 +47,7 @@ pub(crate) async fn serve(
     body: &[u8],
 ) -> Result<(), ChannelError> {
     let Some((keys, key)) = keys.zip(channel.opened_with()) else {
-        return channel.send_error("key requests are accepted over encrypted streams only").await;
+        return reject_plaintext(channel).await;
     };
     let theirs = Summary::parse(&String::from_utf8_lossy(body));
     keys.merge(&theirs, key).await;

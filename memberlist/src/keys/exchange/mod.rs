@@ -20,6 +20,11 @@ fn is_unknown_topic(failure: &KeyFailure, topic: u16) -> bool {
     matches!(failure, KeyFailure::Refused(text) if Refused::parse(text) == Refused::UnknownTopic(topic))
 }
 
+/// Rejects a request about keys that has arrived without encryption, or at a node without keys.
+async fn reject_plaintext(channel: &mut Channel<impl ReadWrite>) -> Result<(), ChannelError> {
+    channel.send_error("key requests are accepted over encrypted streams only").await
+}
+
 /// Sends one request, and returns the status and the body of its answer.
 async fn exchange(
     channel: &mut Channel<impl ReadWrite>,

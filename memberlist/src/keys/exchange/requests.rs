@@ -7,7 +7,7 @@ use memberlist_protocol::{ExchangeError, Peer, Shown};
 use memberlist_security::{Fingerprint, SecretKey};
 use memberlist_transport::{ReadWrite, Transport};
 
-use super::exchange;
+use super::{exchange, reject_plaintext};
 use crate::keys::local::LocalKeys;
 use crate::keys::state::Origin;
 use crate::keys::{HeldKey, KeyFailure, KeyRequest};
@@ -67,8 +67,7 @@ pub(crate) async fn serve(
     body: &[u8],
 ) -> Result<(), ChannelError> {
     let Some((keys, _)) = keys.zip(channel.opened_with()) else {
-        let text = "key requests are accepted over encrypted streams only";
-        return channel.send_error(text).await;
+        return reject_plaintext(channel).await;
     };
     let Some(answering) = Answering::new(body, random_nonce()?) else {
         let text = "a key request must begin with a greeting";

@@ -7,7 +7,7 @@ use memberlist_protocol::wire::stream::StreamError;
 use memberlist_security::Fingerprint;
 use memberlist_transport::{ReadWrite, Transport};
 
-use super::{exchange, is_unknown_topic};
+use super::{exchange, is_unknown_topic, reject_plaintext};
 use crate::command::{Command, Newcomer};
 use crate::keys::local::LocalKeys;
 use crate::keys::mismatches::Mismatch;
@@ -63,7 +63,7 @@ pub(crate) async fn serve(
     body: &[u8],
 ) -> Result<(), ChannelError> {
     let Some((keys, key)) = keys.zip(channel.opened_with()) else {
-        return channel.send_error("key requests are accepted over encrypted streams only").await;
+        return reject_plaintext(channel).await;
     };
     let question = Question::decode(body)
         .ok_or(StreamError::Malformed("invalid request for the key status"))?;
