@@ -6,3 +6,4 @@ pub mod cluster;
 pub mod ours;
 pub mod packets;
 pub mod page;
+mod plot;

@@ -13,10 +13,10 @@ use std::time::Duration;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use memberlist::TransportKind;
 use memberlist_bench::bare::Bare;
+use memberlist_bench::cluster::Plan;
 use memberlist_bench::cluster::programs::Library;
 use memberlist_bench::cluster::report::Report;
 use memberlist_bench::cluster::scenario::{Part, Scenario};
-use memberlist_bench::cluster::{Plan, plot};
 use memberlist_bench::ours::{Ours, use_ca};
 use memberlist_bench::page::{self, Page, Slice};
 use memberlist_bench_fleet::serve;
@@ -325,7 +325,7 @@ impl Outputs {
             let json = serde_json::to_string_pretty(report).map_err(|error| error.to_string())?;
             write_file(path, json)
         });
-        let plot = self.plot.as_ref().map_or(Ok(()), |path| write_file(path, plot::draw(report)?));
+        let plot = self.plot.as_ref().map_or(Ok(()), |path| write_file(path, report.plot()?));
         json.and(plot)
     }
 }

@@ -16,6 +16,7 @@ use memberlist::testing::NodeLayers;
 use memberlist::{Config, Encryption};
 use memberlist_bench_fleet::KEY;
 use memberlist_bench_fleet::packets::{PACKET_BYTES, PacketTimes};
+use memberlist_bench_fleet::table::{Spread, Table};
 
 use crate::cluster::programs::{Library, Programs};
 use crate::cluster::worker::Program;
@@ -56,10 +57,9 @@ pub fn compare(rounds: u16) -> Result<String, String> {
         let round = Round::measure(peer.as_ref().ok())?;
         ours.push(round.ours);
         theirs.extend(round.theirs);
-        ratios.push(round.replay_cost);
+        ratios.push(Some(round.replay_cost));
     }
-    ratios.sort_by(f64::total_cmp);
-    let cost = crate::cluster::report::median(&ratios).unwrap_or(f64::NAN);
+    let cost = Spread::of(&ratios).median;
     Ok(format!(
         "{}\nTime with replay protection, relative to without: {cost:.3}\n",
         table(&ours, &theirs, peer.err())
@@ -71,9 +71,8 @@ type Figure = fn(&PacketTimes) -> f64;
 
 fn table(ours: &[PacketTimes], theirs: &[PacketTimes], absent: Option<String>) -> String {
     let median = |times: &[PacketTimes], of: Figure| {
-        let mut all: Vec<f64> = times.iter().map(of).collect();
-        all.sort_by(f64::total_cmp);
-        crate::cluster::report::median(&all)
+        let all: Vec<_> = times.iter().map(|times| Some(of(times))).collect();
+        Spread::of(&all).finite_median()
     };
     let rows: [(&str, Figure); 4] = [
         ("messages in the packet", |times| times.messages as f64),
@@ -81,8 +80,7 @@ fn table(ours: &[PacketTimes], theirs: &[PacketTimes], absent: Option<String>) -
         ("encode and seal, ns", |times| times.seal_ns),
         ("open and decode, ns", |times| times.open_ns),
     ];
-    let mut text = format!("| {:<24} | {:>8} | {:>8} | ratio |\n", "median", "ours", "al8n");
-    text.push_str("|---|---:|---:|---:|\n");
+    let mut table = Table::new(["ours", "al8n", "ratio"]);
     for (what, of) in rows {
         let figures = [ours, theirs].map(|times| median(times, of));
         let shown =
@@ -91,8 +89,9 @@ fn table(ours: &[PacketTimes], theirs: &[PacketTimes], absent: Option<String>) -
             [Some(ours), Some(theirs)] => format!("{:.2}", ours / theirs),
             _ => "-".into(),
         };
-        let _ = writeln!(text, "| {what:<24} | {:>8} | {:>8} | {ratio:>5} |", shown[0], shown[1]);
+        table.add_row(what, shown.into_iter().chain([ratio]));
     }
+    let mut text = format!("{table:#}\n");
     if let Some(why) = absent {
         let _ = writeln!(text, "\nal8n: NOT MEASURED, {why}");
     }

@@ -29,7 +29,7 @@ fn a_complete_scenario_is_measured_and_saved() {
     for part in ["4 nodes, plain", "4 nodes, encrypted", "mass join", "killed: last detection"] {
         assert!(tables.contains(part), "{part} is missing in:\n{tables}");
     }
-    assert!(!tables.contains("never"), "{tables}");
+    assert!(!tables.contains("not finished"), "{tables}");
     let report = std::fs::read_to_string(json).expect("the report");
     let report: serde_json::Value = serde_json::from_str(&report).expect("JSON");
     let run = &report["cases"][0]["runs"][0];

@@ -11,6 +11,7 @@ mod nodes;
 mod observations;
 pub mod packets;
 pub mod protocol;
+pub mod table;
 
 use std::future::Future;
 use std::io::{BufRead, Write};

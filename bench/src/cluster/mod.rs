@@ -2,7 +2,6 @@
 
 pub mod limits;
 pub mod loss;
-pub mod plot;
 pub mod programs;
 pub mod report;
 pub mod scenario;

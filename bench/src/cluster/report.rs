@@ -1,15 +1,20 @@
-//! The results, as tables and as JSON.
+//! The results, as tables, as a plot and as JSON.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::process::Command as Process;
 
+use memberlist_bench_fleet::table::Unit::{
+    self, Bytes, BytesPerSecond, Count, PerSecond, PercentOfCore, Seconds,
+};
+use memberlist_bench_fleet::table::{Spread, Table, quantity, with_range};
 use serde::{Deserialize, Serialize};
 
 use super::Plan;
 use super::programs::Library;
 use super::scenario::{Detection, Idle, Part, Run, Step};
 use super::worker::Traffic;
+use crate::plot::{self, Plot};
 
 /// All results of a comparison.
 #[derive(Debug, Serialize)]
@@ -89,47 +94,50 @@ fn output_of(program: &mut Process) -> String {
     text.unwrap_or_default()
 }
 
+/// Returns the figures of a run. `None` stands for a figure that was requested and not reached.
+type Figures = fn(&Run) -> Vec<Option<f64>>;
+
 /// A row of the table. It shows the median of a figure of all runs. Less is better.
 struct Row {
     what: &'static str,
-    unit: &'static str,
-    decimals: usize,
-    /// Returns the figures of a run. `None` stands for a figure that was requested and not reached.
-    of: fn(&Run) -> Vec<Option<f64>>,
+    unit: Unit,
+    of: Figures,
+    is_plotted: bool,
 }
 
 const ROWS: &[Row] = &[
-    row("mass join", "s", 2, |run| joined(run, run.join.and_then(|step| step.took_s))),
-    row("mass join: CPU time", "s", 2, |run| joined(run, run.join_processor_s)),
-    row("mass join: memory of a node", "kB", 0, |run| joined(run, run.node_bytes_joined.map(kilo))),
-    row("idle: CPU time of a node", "% of a core", 4, |run| {
-        idle(run, |idle| idle.processor_percent)
-    }),
-    row("idle: datagrams of a node", "1/s", 1, |run| idle(run, |idle| idle.datagrams_per_s)),
-    row("idle: bytes of a node", "B/s", 0, |run| idle(run, |idle| idle.bytes_per_s)),
-    row("idle: memory of a node", "kB", 0, |run| idle(run, |idle| kilo(idle.node_bytes))),
-    row("broadcast to all", "s", 3, |run| step(run, Part::Broadcast, run.broadcast)),
-    row("killed: first detection", "s", 2, |run| killed(run, |kill| &kill.first_s)),
-    row("killed: last detection", "s", 2, |run| killed(run, |kill| &kill.last_s)),
-    row("10 % leave", "s", 2, |run| step(run, Part::Leave, run.leave)),
-    row("all that are gone return", "s", 2, |run| step(run, Part::Restart, run.restart)),
-    row("partition: victims", "nodes", 0, |run| {
+    plotted("mass join", Seconds, |run| joined(run, run.join.and_then(|step| step.took_s))),
+    row("mass join: CPU time", Seconds, |run| joined(run, run.join_processor_s)),
+    plotted("mass join: memory of a node", Bytes, |run| joined(run, run.node_bytes_joined)),
+    plotted("idle: CPU time of a node", PercentOfCore, |run| idle(run, |it| it.processor_percent)),
+    row("idle: datagrams of a node", PerSecond, |run| idle(run, |it| it.datagrams_per_s)),
+    row("idle: bytes of a node", BytesPerSecond, |run| idle(run, |it| it.bytes_per_s)),
+    plotted("idle: memory of a node", Bytes, |run| idle(run, |it| it.node_bytes)),
+    plotted("broadcast to all", Seconds, |run| step(run, Part::Broadcast, run.broadcast)),
+    row("killed: first detection", Seconds, |run| killed(run, |kill| &kill.first_s)),
+    plotted("killed: last detection", Seconds, |run| killed(run, |kill| &kill.last_s)),
+    row("10 % leave", Seconds, |run| step(run, Part::Leave, run.leave)),
+    row("all that are gone return", Seconds, |run| step(run, Part::Restart, run.restart)),
+    row("partition: victims", Count, |run| {
         of_part(run, Part::Partition, run.victims.map(|victims| vec![Some(victims as f64)]))
     }),
-    row("partition: views agree", "s", 2, |run| step(run, Part::Partition, run.partition)),
+    row("partition: views agree", Seconds, |run| step(run, Part::Partition, run.partition)),
 ];
 
-const fn row(
-    what: &'static str,
-    unit: &'static str,
-    decimals: usize,
-    of: fn(&Run) -> Vec<Option<f64>>,
-) -> Row {
-    Row { what, unit, decimals, of }
+const fn row(what: &'static str, unit: Unit, of: Figures) -> Row {
+    Row { what, unit, of, is_plotted: false }
 }
 
-fn kilo(bytes: f64) -> f64 {
-    bytes / 1e3
+const fn plotted(what: &'static str, unit: Unit, of: Figures) -> Row {
+    Row { what, unit, of, is_plotted: true }
+}
+
+impl Row {
+    /// Summarises the runs of a case. Returns `None` if the figure was not requested.
+    fn spread(&self, case: &Case) -> Option<Spread> {
+        let figures: Vec<_> = case.runs.iter().flat_map(self.of).collect();
+        if figures.is_empty() { None } else { Some(Spread::of(&figures)) }
+    }
 }
 
 /// Returns a figure of the mass join, which every run has. It is `None` if the views were never complete.
@@ -159,24 +167,6 @@ fn killed(run: &Run, of: fn(&Detection) -> &Vec<Option<f64>>) -> Vec<Option<f64>
     of_part(run, Part::Kill, run.kill.as_ref().map(|kill| of(kill).clone()))
 }
 
-/// Returns the figures in order. Those that were not reached are the largest.
-fn sorted(row: &Row, case: &Case) -> Vec<f64> {
-    let all = case.runs.iter().flat_map(|run| (row.of)(run));
-    let mut figures: Vec<f64> = all.map(|figure| figure.unwrap_or(f64::INFINITY)).collect();
-    figures.sort_by(f64::total_cmp);
-    figures
-}
-
-/// Returns the median of figures in order, or `None` without figures.
-pub(crate) fn median(sorted: &[f64]) -> Option<f64> {
-    let middle = sorted.len() / 2;
-    match sorted.len() % 2 {
-        _ if sorted.is_empty() => None,
-        1 => Some(sorted[middle]),
-        _ => Some((sorted[middle - 1] + sorted[middle]) / 2.0),
-    }
-}
-
 impl Report {
     /// Returns the tables in Markdown: one for each size, with a column for each library. The versions follow.
     pub fn tables(&self) -> String {
@@ -204,51 +194,76 @@ impl Report {
         let same_size = |a: &Case, b: &Case| (a.nodes, a.encrypted) == (b.nodes, b.encrypted);
         for of_size in self.cases.chunk_by(same_size) {
             if let Some(case) = of_size.first() {
-                let secured = if case.encrypted { "encrypted" } else { "plain" };
-                let _ = writeln!(text, "\n{} nodes, {secured}\n", case.nodes);
-                self.table(&mut text, of_size);
+                let _ = writeln!(text, "\n{} nodes, {}\n", case.nodes, secured(case.encrypted));
+                let _ = writeln!(text, "{:#}\n", table(of_size));
             }
         }
         text
     }
 
-    fn table(&self, text: &mut String, cases: &[Case]) {
-        let has_peers = cases.iter().any(|case| case.library.is_peer());
-        let has_net = cases.iter().any(|case| case.library == Library::Net);
-        let ratio = has_peers && has_net;
-        let _ = write!(text, "| {:<31} | {:<11} |", "median (least to most)", "");
-        for case in cases {
-            let _ = write!(text, " {:>22} |", case.library);
+    /// Draws the medians by the number of nodes, in SVG.
+    ///
+    /// # Errors
+    /// Fails if the image cannot be drawn.
+    pub fn plot(&self) -> Result<String, String> {
+        let mut plots = Vec::new();
+        for &encrypted in &self.plan.encrypted {
+            let rows = ROWS.iter().filter(|row| row.is_plotted);
+            plots.extend(rows.map(|row| self.plot_of(row, encrypted)));
         }
-        text.push_str(if ratio { " net : best peer |\n|---|---|" } else { "\n|---|---|" });
-        text.push_str(&"---:|".repeat(cases.len() + usize::from(ratio)));
-        text.push('\n');
-        for row in ROWS {
-            let figures: Vec<_> = cases.iter().map(|case| sorted(row, case)).collect();
-            if figures.iter().all(Vec::is_empty) {
-                continue;
-            }
-            let _ = write!(text, "| {:<31} | {:<11} |", row.what, row.unit);
-            for figures in &figures {
-                let _ = write!(text, " {:>22} |", cell(row, figures));
-            }
-            if ratio {
-                let _ = write!(text, " {:>15} |", versus(cases, &figures));
-            }
-            text.push('\n');
-        }
-        let mut count = |what: &str, of: fn(&Run) -> usize| {
-            let _ = write!(text, "| {what:<31} | {:<11} |", "");
-            for case in cases {
-                let _ = write!(text, " {:>22} |", case.runs.iter().map(of).sum::<usize>());
-            }
-            text.push_str(if ratio { "                 |\n" } else { "\n" });
-        };
-        count("failed joins and leave messages", failures);
-        count("running nodes declared dead", |run| run.false_deaths);
-        count("runs that ended with an error", |run| usize::from(run.error.is_some()));
-        text.push('\n');
+        plot::draw(&plots)
     }
+
+    fn plot_of(&self, row: &Row, encrypted: bool) -> Plot {
+        let line = |library: &Library| {
+            let is_own = |case: &&Case| case.library == *library && case.encrypted == encrypted;
+            let point = |case: &Case| Some((case.nodes, row.spread(case)?));
+            (library.to_string(), self.cases.iter().filter(is_own).filter_map(point).collect())
+        };
+        let (unit, divisor) = match row.unit {
+            Bytes => ("kB", 1e3),
+            PercentOfCore => ("% of a core", 1.0),
+            _ => ("seconds", 1.0),
+        };
+        let measured = self.plan.libraries.iter().filter(|it| !self.absent.contains_key(it));
+        let title = format!("{}, {}", row.what, secured(encrypted));
+        Plot { title, unit, divisor, lines: measured.map(line).collect() }
+    }
+}
+
+fn secured(encrypted: bool) -> &'static str {
+    if encrypted { "encrypted" } else { "plain" }
+}
+
+/// Returns the table of one size. A cell has the median and the range of the runs.
+fn table(cases: &[Case]) -> Table {
+    let mut columns: Vec<_> = cases.iter().map(|case| case.library.to_string()).collect();
+    let has_peers = cases.iter().any(|case| case.library.is_peer());
+    let has_ratio = has_peers && cases.iter().any(|case| case.library == Library::Net);
+    if has_ratio {
+        columns.push("net : best peer".into());
+    }
+    let mut table = Table::new(columns);
+
+    for row in ROWS {
+        if cases.iter().all(|case| row.spread(case).is_none()) {
+            continue;
+        }
+        let cell = |case| row.spread(case).map_or("-".into(), |it| with_range(row.unit, it));
+        let mut cells: Vec<_> = cases.iter().map(cell).collect();
+        if has_ratio {
+            cells.push(ratio(row, cases).map_or("-".into(), |ratio| format!("{ratio:.2}")));
+        }
+        table.add_row(row.what, cells);
+    }
+
+    let mut add_count = |what: &str, of: fn(&Run) -> usize| {
+        table.add_row(what, cases.iter().map(|case| case.runs.iter().map(of).sum::<usize>()));
+    };
+    add_count("failed joins and leave messages", failures);
+    add_count("running nodes declared dead", |run| run.false_deaths);
+    add_count("runs that ended with an error", |run| usize::from(run.error.is_some()));
+    table
 }
 
 /// Returns the number of joins and leave messages that the library reported as failed.
@@ -256,46 +271,25 @@ pub(crate) fn failures(run: &Run) -> usize {
     [run.join, run.leave, run.restart].into_iter().flatten().map(|step| step.failed).sum()
 }
 
-fn cell(row: &Row, figures: &[f64]) -> String {
-    let shown = |figure: f64| match figure.is_finite() {
-        true => format!("{figure:.*}", row.decimals),
-        false => "never".into(),
-    };
-    match (median(figures), figures) {
-        (Some(median), [least, .., most]) => {
-            format!("{} ({} to {})", shown(median), shown(*least), shown(*most))
-        }
-        (Some(median), _) => shown(median),
-        (None, _) => "-".into(),
-    }
-}
-
 /// Returns the median of this library over UDP and TCP, divided by the best median of the other libraries.
-fn versus(cases: &[Case], figures: &[Vec<f64>]) -> String {
-    let medians = || cases.iter().zip(figures.iter().map(|figures| median(figures)));
-    let ours = medians().find(|(case, _)| case.library == Library::Net).and_then(|(_, m)| m);
-    let peers = medians().filter(|(case, _)| case.library.is_peer()).filter_map(|(_, m)| m);
-    match (ours, peers.min_by(f64::total_cmp)) {
-        // A figure of zero is below the resolution of its measurement.
-        (Some(ours), Some(best))
-            if ours.is_finite() && best.is_finite() && best > 0.0 && ours > 0.0 =>
-        {
-            format!("{:.2}", ours / best)
-        }
-        _ => "-".into(),
-    }
+fn ratio(row: &Row, cases: &[Case]) -> Option<f64> {
+    let median = |case: &Case| row.spread(case)?.finite_median();
+    let ours = median(cases.iter().find(|case| case.library == Library::Net)?)?;
+    let peers = cases.iter().filter(|case| case.library.is_peer());
+    let best = peers.filter_map(median).min_by(f64::total_cmp)?;
+    // A figure of zero is below the resolution of its measurement.
+    if ours > 0.0 && best > 0.0 { Some(ours / best) } else { None }
 }
 
 /// Describes one run in one line.
 pub fn line(library: Library, nodes: usize, encrypted: bool, run: &Run) -> String {
-    let secured = if encrypted { "encrypted" } else { "plain" };
-    let mut text = format!("{library:<8} {nodes:>5} {secured:<9} seed {:<3}", run.seed);
+    let mut text =
+        format!("{library:<8} {nodes:>5} {:<9} seed {:<3}", secured(encrypted), run.seed);
     for row in ROWS {
-        let figures: Vec<_> =
-            (row.of)(run).into_iter().map(|f| f.unwrap_or(f64::INFINITY)).collect();
-        if let Some(worst) = figures.iter().copied().max_by(f64::total_cmp) {
-            let unit = if worst.is_finite() { row.unit } else { "" };
-            let _ = write!(text, "  {} {} {unit}", row.what, cell(row, &[worst]));
+        let figures = (row.of)(run);
+        if !figures.is_empty() {
+            let _ =
+                write!(text, "  {} {}", row.what, quantity(row.unit, Spread::of(&figures).most));
         }
     }
     let (failed, dead) = (failures(run), run.false_deaths);
@@ -362,9 +356,9 @@ mod tests {
         ]);
         let tables = report.tables();
         let join = tables.lines().find(|line| line.contains("mass join ")).expect("a row");
-        assert!(join.contains("1.00 (0.50 to 2.00)"), "{join}");
-        assert!(join.contains("4.00 (3.00 to never)"), "{join}");
-        assert!(join.contains("never (3.00 to never)"), "{join}");
+        assert!(join.contains("1.00 s (0.500 to 2.00)"), "{join}");
+        assert!(join.contains("4.00 s (3.00 to not finished)"), "{join}");
+        assert!(join.contains("not finished (at best 3.00 s)"), "{join}");
         assert!(join.ends_with("0.25 |"), "{join}");
         assert!(tables.starts_with("go: NOT MEASURED, go is not installed"), "{tables}");
         assert!(!tables.contains("broadcast"), "a part that was not requested has no row");
@@ -372,7 +366,10 @@ mod tests {
         broken.runs.push(Run { not_reached: vec![Part::Idle], ..Run::default() });
         for what in ["mass join", "mass join: CPU time", "idle: bytes of a node"] {
             let row = ROWS.iter().find(|row| row.what == what).expect("a row");
-            assert!(sorted(row, &broken).contains(&f64::INFINITY), "{what} was not reached");
+            assert!(
+                row.spread(&broken).is_some_and(|it| it.most.is_infinite()),
+                "{what} was not reached"
+            );
         }
         assert!(serde_json::to_string(&report).is_ok_and(|json| json.contains("\"took_s\":null")));
     }

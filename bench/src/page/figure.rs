@@ -1,20 +1,9 @@
 //! The rows and the columns of the page's tables.
 
+use memberlist_bench_fleet::table::Unit;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::programs::Library;
-
-/// The unit in which a figure is stored.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Unit {
-    Seconds,
-    Bytes,
-    BytesPerSecond,
-    PerSecond,
-    PercentOfCore,
-    Factor,
-    Count,
-}
 
 /// The direction in which a figure is better.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

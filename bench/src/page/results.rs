@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use clap::ValueEnum;
+use memberlist_bench_fleet::table::Spread;
 use serde::{Deserialize, Serialize};
 
 use super::figure::{Better, Column, Figure};
 use super::settings::{RUNS, Settings};
-use crate::cluster::report::{Machine, median};
+use crate::cluster::report::Machine;
 
 /// The measurements for one table of the page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
@@ -63,14 +64,6 @@ pub(super) struct Series {
     pub(super) runs: Vec<Option<f64>>,
 }
 
-/// The median and the range of a series. A run without a value counts as infinite.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Spread {
-    pub(super) least: f64,
-    pub(super) median: f64,
-    pub(super) most: f64,
-}
-
 impl Results {
     pub(super) fn new(machine: Machine, settings: Settings) -> Self {
         let versions = BTreeMap::new();
@@ -115,22 +108,5 @@ impl Results {
 impl Series {
     pub(super) fn spread(&self) -> Spread {
         Spread::of(&self.runs)
-    }
-}
-
-impl Spread {
-    pub(super) fn of(values: &[Option<f64>]) -> Self {
-        let mut sorted: Vec<_> = values.iter().map(|it| it.unwrap_or(f64::INFINITY)).collect();
-        sorted.sort_by(f64::total_cmp);
-        Self {
-            least: sorted.first().copied().unwrap_or(f64::INFINITY),
-            median: median(&sorted).unwrap_or(f64::INFINITY),
-            most: sorted.last().copied().unwrap_or(f64::INFINITY),
-        }
-    }
-
-    /// Returns the median, unless it is infinite.
-    pub(super) fn finite_median(self) -> Option<f64> {
-        Some(self.median).filter(|median| median.is_finite())
     }
 }

@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use memberlist_bench_fleet::table::{Table, Unit, number, quantity};
+
 use crate::cluster::ENTRY_BYTES;
 use crate::run::{Figure, Library, Outcome, Part};
 use crate::{KEYS, SCALE_FACTOR};
@@ -158,12 +160,12 @@ impl Report {
     }
 
     fn cells(&self, row: &Row) -> Vec<String> {
-        let mut cells = vec![row.title.clone()];
+        let mut cells = Vec::new();
         for (_, outcome) in &self.columns {
             let value = outcome.median(row.figure);
             cells.push(value.map_or("no result".into(), |value| with_unit(row.figure, value)));
         }
-        cells.push(self.ratio(row).map(three_digits).unwrap_or_default());
+        cells.push(self.ratio(row).map(|ratio| number(Unit::Factor, ratio)).unwrap_or_default());
         cells.push(match row.target {
             Some(Target::ShareOfChitchat(most)) => format!("{most} × `{}`", Library::Chitchat1s),
             Some(Target::MultipleOf(_, most)) => format!("{most} × the row above"),
@@ -184,16 +186,16 @@ impl Report {
 
 impl fmt::Display for Report {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let stored = bytes(self.stored_bytes());
+        let stored = quantity(Unit::Bytes, self.stored_bytes());
         writeln!(out, "## {} members\n", self.members)?;
         writeln!(out, "Each member has {KEYS} keys, so each node stores {stored}.\n")?;
-        let libraries: String =
-            self.columns.iter().map(|(library, _)| format!(" `{library}` |")).collect();
-        writeln!(out, "| |{libraries} ratio | target, at most | result |")?;
-        writeln!(out, "|---|{}--:|---|---|", "--:|".repeat(self.columns.len()))?;
+        let libraries = self.columns.iter().map(|(library, _)| format!("`{library}`"));
+        let verdict = ["ratio", "target, at most", "result"].map(String::from);
+        let mut table = Table::new(libraries.chain(verdict));
         for row in self.rows() {
-            writeln!(out, "| {} |", self.cells(&row).join(" | "))?;
+            table.add_row(&row.title, self.cells(&row));
         }
+        writeln!(out, "{table:#}")?;
         for (library, outcome) in &self.columns {
             for note in &outcome.notes {
                 write!(out, "\n- {note}.")?;
@@ -211,23 +213,11 @@ impl fmt::Display for Report {
 
 fn with_unit(figure: Figure, value: f64) -> String {
     match figure {
-        Figure::IdleTraffic | Figure::IdleTrafficWithoutState => format!("{}/s", bytes(value)),
-        Figure::IdleCpu => format!("{} % of a core", three_digits(value * 100.0)),
-        Figure::Heap | Figure::StateHeap | Figure::ScaleHeap(_) => bytes(value),
-        _ if value < 1.0 => format!("{} ms", three_digits(value * 1e3)),
-        _ => format!("{} s", three_digits(value)),
+        Figure::IdleTraffic | Figure::IdleTrafficWithoutState => {
+            quantity(Unit::BytesPerSecond, value)
+        }
+        Figure::IdleCpu => quantity(Unit::PercentOfCore, value * 100.0),
+        Figure::Heap | Figure::StateHeap | Figure::ScaleHeap(_) => quantity(Unit::Bytes, value),
+        _ => quantity(Unit::Seconds, value),
     }
-}
-
-fn bytes(value: f64) -> String {
-    match value {
-        1e6.. => format!("{} MB", three_digits(value / 1e6)),
-        1e3.. => format!("{} kB", three_digits(value / 1e3)),
-        _ => format!("{value:.0} B"),
-    }
-}
-
-fn three_digits(value: f64) -> String {
-    let decimals = if value == 0.0 { 0.0 } else { 2.0 - value.abs().log10().floor() };
-    format!("{value:.*}", decimals.clamp(0.0, 4.0) as usize)
 }

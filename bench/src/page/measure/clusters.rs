@@ -6,6 +6,8 @@
 use std::thread::{scope, sleep};
 use std::time::Duration;
 
+use memberlist_bench_fleet::table::Spread;
+
 use super::join_all;
 use crate::cluster::limits::Limits;
 use crate::cluster::loss::in_own_network;
@@ -16,7 +18,7 @@ use crate::cluster::scenario::{Detection, Idle, Part, Run, Scenario, Step};
 use crate::cluster::worker::{Program, Usage, Worker};
 use crate::page::figure::Figure;
 use crate::page::log;
-use crate::page::results::{Results, Spread};
+use crate::page::results::Results;
 use crate::page::settings::{RUNS, Settings};
 
 type Values = Vec<(Figure, Option<f64>)>;

@@ -5,13 +5,14 @@ use std::process::Command;
 use std::thread::{scope, sleep};
 use std::time::Duration;
 
+use memberlist_bench_fleet::table::Spread;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{join_all, output_of};
 use crate::cluster::programs::Programs;
 use crate::page::figure::{Column, Figure};
-use crate::page::results::{Results, Spread};
+use crate::page::results::Results;
 use crate::page::settings::{RUNS, Settings};
 
 /// The time between the starts of clusters that run side by side. It must exceed the time to fill a cluster, which takes

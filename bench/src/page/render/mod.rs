@@ -8,15 +8,16 @@ mod words;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use memberlist_simulator::report::plot::{Axis, Chart, Series, svg};
+use memberlist_bench_fleet::table::grouped;
 
 use self::table::{Row, table};
-use self::words::{capitalized, grouped, list, wrapped};
+use self::words::{capitalized, list, wrapped};
 use super::PLOT_FILE;
-use super::figure::Figure;
+use super::figure::{Column, Figure};
 use super::results::{AllResults, Results, Slice};
 use super::settings::Settings;
 use crate::cluster::report::Machine;
+use crate::plot::{self, Plot};
 
 /// Returns the page in Markdown. `all` must have every slice.
 pub(super) fn page(all: &AllResults) -> String {
@@ -136,21 +137,14 @@ fn introduction(slice: Slice, settings: &Settings) -> String {
 pub(super) fn plot(joins: &Results) -> Result<String, String> {
     let rows = Row::all(joins);
     let columns: BTreeSet<_> = joins.series.iter().map(|series| series.column).collect();
-    let chart = |(figure, unit, divisor): (Figure, &str, f64)| {
-        let line = |column| {
-            let point = |row: &Row| {
-                Some((row.nodes? as f64, row.cells.get(&column)?.finite_median()? / divisor))
-            };
+    let plot = |figure: Figure, unit, divisor| {
+        let line = |column: &Column| {
+            let point = |row: &Row| Some((row.nodes?, *row.cells.get(column)?));
             let points = rows.iter().filter(|row| row.figure == figure).filter_map(point);
-            Series::measured(column.name(), points.collect())
+            (column.name().to_owned(), points.collect())
         };
-        Chart {
-            title: capitalized(figure.title()),
-            x: Axis::logarithmic("nodes"),
-            y: Axis::logarithmic(unit),
-            series: columns.iter().copied().map(line).collect(),
-        }
+        let lines = columns.iter().map(line).collect();
+        Plot { title: capitalized(figure.title()), unit, divisor, lines }
     };
-    let charts = [(Figure::Join, "seconds", 1.0), (Figure::JoinMemory, "kB", 1e3)].map(chart);
-    svg(&charts).map_err(|error| error.to_string())
+    plot::draw(&[plot(Figure::Join, "seconds", 1.0), plot(Figure::JoinMemory, "kB", 1e3)])
 }

@@ -1,7 +1,9 @@
 //! The summary at the top of the page. All its figures and comparisons are computed.
 
+use memberlist_bench_fleet::table::grouped;
+
 use super::table::Row;
-use super::words::{capitalized, grouped, list};
+use super::words::{capitalized, list};
 use crate::page::figure::{Column, Figure};
 use crate::page::results::{AllResults, Slice};
 

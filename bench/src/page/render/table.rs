@@ -2,9 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::words::{grouped, list, quantity, with_range};
+use memberlist_bench_fleet::table::{Spread, Table, grouped, quantity, with_range};
+
+use super::words::list;
 use crate::page::figure::{Better, Column, Figure};
-use crate::page::results::{Results, Spread};
+use crate::page::results::Results;
 
 /// One figure at one size of the cluster.
 pub(super) struct Row {
@@ -74,19 +76,16 @@ pub(super) fn table(results: &Results) -> String {
     let columns: BTreeSet<_> = results.series.iter().map(|series| series.column).collect();
     let (zeros, rows): (Vec<_>, Vec<_>) = Row::all(results).into_iter().partition(Row::is_zero);
     let has_sizes = rows.iter().any(|row| row.nodes != rows[0].nodes);
-    let mut lines = Vec::new();
-    let names: Vec<_> = columns.iter().map(|column| column.name()).collect();
-    lines.push(format!("| | {} |", names.join(" | ")));
-    lines.push(format!("|---|{}", "--:|".repeat(columns.len())));
+    let mut table = Table::new(columns.iter().map(|column| column.name()));
     for row in &rows {
         let cell = |column| match row.cells.get(column) {
             Some(spread) => with_range(row.figure.unit(), *spread),
             None => "–".into(),
         };
-        let cells: Vec<_> = columns.iter().map(cell).collect();
         let title = if has_sizes { row.title_with_size() } else { row.figure.title().into() };
-        lines.push(format!("| {title} | {} |", cells.join(" | ")));
+        table.add_row(&title, columns.iter().map(cell));
     }
+    let mut lines = vec![table.to_string()];
 
     let title = |zero: &Row| match rows.iter().any(|row| row.figure == zero.figure) {
         true => zero.title_with_size(),

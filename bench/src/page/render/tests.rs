@@ -2,11 +2,8 @@
 
 use clap::ValueEnum;
 
-use super::words::{quantity, with_range};
 use super::*;
 use crate::page::figure::Column::{self, Al8n, Bare, Chitchat1s, Go, Kinship, Net, Ours, Quic};
-use crate::page::figure::Unit;
-use crate::page::results::Spread;
 
 pub(in crate::page) fn empty() -> Results {
     let machine = Machine {
@@ -136,18 +133,4 @@ fn the_page_names_the_slices_of_each_host() {
     all.get_mut(&Slice::Idle).unwrap().machine.cores = 8;
     assert_contains(&flowing(&all), "The measurements of `idle` used commit abc1234 on 8 cores");
     assert_contains(&flowing(&all), "The measurements of `life-cycle`, `join`, ");
-}
-
-#[test]
-fn numbers_have_three_digits_and_a_unit() {
-    assert_eq!(quantity(Unit::Seconds, 1.923e-6), "1.92 µs");
-    assert_eq!(quantity(Unit::Seconds, 9.999), "10.0 s");
-    assert_eq!(quantity(Unit::Bytes, 9.126e9), "9.13 GB");
-    assert_eq!(quantity(Unit::PerSecond, 112_804.0), "113,000/s");
-    assert_eq!(quantity(Unit::PercentOfCore, 0.028), "0.0280 % of a core");
-    assert_eq!(quantity(Unit::Count, 9872.0), "9,872");
-    let cell = |runs: [Option<f64>; 3]| with_range(Unit::Seconds, Spread::of(&runs));
-    assert_eq!(cell([Some(1.2), Some(0.9), Some(0.5)]), "900 ms (500 to 1,200)");
-    assert_eq!(cell([Some(4.0), None, Some(3.0)]), "4.00 s (3.00 to not finished)");
-    assert_eq!(cell([None, None, Some(3.0)]), "not finished (at best 3.00 s)");
 }
