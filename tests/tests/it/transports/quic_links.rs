@@ -1,10 +1,10 @@
-//! QUIC on links with outages and long round trips, in virtual time.
+//! QUIC on links with outages, loss and long round trips, in virtual time.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use memberlist::memory::LinkConfig;
-use memberlist::quic::{QuicConfig, QuicStream, QuicTransport};
+use memberlist::quic::{CongestionControl, QuicConfig, QuicStream, QuicTransport};
 use memberlist::transport::{Destination, OpenError};
 use memberlist::{Builder, Config, Event, Transport};
 use memberlist_tests::cluster::addr;
@@ -15,7 +15,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -30,10 +30,31 @@ fn set_round_trip(cluster: &Cluster, round_trip: Duration) {
     cluster.network().set_default_link(link);
 }
 
+fn lossy_wan() -> LinkConfig {
+    LinkConfig { delay: Duration::from_millis(75), loss: 0.01, ..LinkConfig::default() }
+}
+
 fn bind(cluster: &Cluster, number: usize) -> QuicTransport {
+    bind_with(cluster, number, CongestionControl::default())
+}
+
+fn bind_with(cluster: &Cluster, number: usize, algorithm: CongestionControl) -> QuicTransport {
     let host = cluster.network().bind(addr(number)).unwrap();
     let process = host.memory_process().unwrap();
-    QuicTransport::bind(QuicConfig::in_memory(host, process).unwrap()).unwrap()
+    let mut config = QuicConfig::in_memory(host, process).unwrap();
+    config.congestion_control = algorithm;
+    QuicTransport::bind(config).unwrap()
+}
+
+/// Opens a stream between the first two addresses, and returns its two ends.
+async fn connect(a: &QuicTransport, b: &QuicTransport) -> (QuicStream, QuicStream) {
+    a.set_cluster_keys(Arc::new(FirstKey));
+    b.set_cluster_keys(Arc::new(FirstKey));
+    let mut near = a.open_stream(&addr(1).into(), SECOND).await.unwrap();
+    near.write_u8(0).await.unwrap();
+    let (mut far, _) = b.accept_stream().await.unwrap();
+    far.read_u8().await.unwrap();
+    (near, far)
 }
 
 /// Starts a node with WAN settings that accepts all messages and answers all requests.
@@ -99,7 +120,7 @@ async fn requests_in_both_directions_survive_a_short_outage() {
 
 /// Writes more than a congestion window, and reads as much.
 async fn exchange_bytes(stream: &mut QuicStream) {
-    let mut bytes = vec![7; 200_000];
+    let mut bytes = vec![7; 500_000];
     stream.write_all(&bytes).await.unwrap();
     stream.read_exact(&mut bytes).await.unwrap();
 }
@@ -107,15 +128,15 @@ async fn exchange_bytes(stream: &mut QuicStream) {
 /// No packets are sent, so no dial replaces the connection. Both ends also repeat their data at the same moments.
 #[tokio::test(start_paused = true)]
 async fn a_connection_that_is_busy_in_both_directions_resumes_after_an_outage() {
+    resumes_after_an_outage(CongestionControl::Cubic).await;
+    resumes_after_an_outage(CongestionControl::Bbr).await;
+}
+
+async fn resumes_after_an_outage(algorithm: CongestionControl) {
     for seconds in 4..=10 {
         let cluster = cluster();
-        let [a, b] = [0, 1].map(|number| bind(&cluster, number));
-        a.set_cluster_keys(Arc::new(FirstKey));
-        b.set_cluster_keys(Arc::new(FirstKey));
-        let mut near = a.open_stream(&addr(1).into(), SECOND).await.unwrap();
-        near.write_u8(0).await.unwrap();
-        let (mut far, _) = b.accept_stream().await.unwrap();
-        far.read_u8().await.unwrap();
+        let [a, b] = [0, 1].map(|number| bind_with(&cluster, number, algorithm));
+        let (mut near, mut far) = connect(&a, &b).await;
         // Both ends measure the same round trip.
         for _ in 0..100 {
             a.send_packet(&addr(1).into(), b"ping").await.unwrap();
@@ -129,8 +150,31 @@ async fn a_connection_that_is_busy_in_both_directions_resumes_after_an_outage() 
 
         // The delay of loss probes doubles, so the first one after the outage leaves within twice its length.
         let resumed = timeout((2 * seconds + 2) * SECOND, both).await;
-        assert!(resumed.is_ok(), "outage of {seconds} s");
+        assert!(resumed.is_ok(), "{algorithm:?}, outage of {seconds} s");
     }
+}
+
+/// Returns the time that 4 MB take at a round trip of 150 ms and 1 % loss.
+async fn transfer_time(algorithm: CongestionControl) -> Duration {
+    let cluster = cluster();
+    set_round_trip(&cluster, Duration::from_millis(150));
+    let [a, b] = [0, 1].map(|number| bind_with(&cluster, number, algorithm));
+    let (mut near, mut far) = connect(&a, &b).await;
+    cluster.network().set_default_link(lossy_wan());
+
+    let sent = vec![7; 4_000_000];
+    let mut received = vec![0; sent.len()];
+    let began = Instant::now();
+    tokio::try_join!(near.write_all(&sent), far.read_exact(&mut received)).unwrap();
+    began.elapsed()
+}
+
+/// quinn's BBR makes random choices that no seed controls, so the limits are wide.
+#[tokio::test(start_paused = true)]
+async fn bbr_keeps_its_throughput_despite_random_loss() {
+    let cubic = transfer_time(CongestionControl::Cubic).await;
+    let bbr = transfer_time(CongestionControl::Bbr).await;
+    assert!(bbr < 6 * SECOND && cubic > 2 * bbr, "BBR took {bbr:?}, and CUBIC {cubic:?}");
 }
 
 #[tokio::test(start_paused = true)]
