@@ -8,7 +8,6 @@
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use memberlist::TransportKind;
@@ -17,7 +16,7 @@ use memberlist_bench::cluster::Plan;
 use memberlist_bench::cluster::programs::Library;
 use memberlist_bench::cluster::report::Report;
 use memberlist_bench::cluster::scenario::{Part, Scenario};
-use memberlist_bench::ours::{Ours, use_ca};
+use memberlist_bench::ours::{Options, Ours, use_ca};
 use memberlist_bench::page::{self, Page, Slice};
 use memberlist_bench_fleet::serve;
 
@@ -58,9 +57,8 @@ enum Command {
     Fleet {
         /// The transport
         library: Library,
-        /// The setting `crash_window`
-        #[arg(long)]
-        crash_window_ms: Option<u64>,
+        #[command(flatten)]
+        options: Options,
         /// The certificate and the key of the CA, as PEM. Default: a new one
         #[arg(long, num_args = 2, allow_hyphen_values = true)]
         ca: Vec<String>,
@@ -69,7 +67,8 @@ enum Command {
 
 #[derive(Args, Debug)]
 struct PageFlags {
-    /// Try the measurements with tiny clusters and without Go, al8n and kinship. All files go to target/performance-trial
+    /// Try the measurements with tiny clusters. Only `lan` and `distance` then run Go, and no slice runs al8n or kinship.
+    /// All files go to target/performance-trial
     #[arg(long)]
     trial: bool,
 }
@@ -212,18 +211,17 @@ fn main() -> ExitCode {
         Command::Simulate { members, seconds, seed } => {
             ended(page::print_simulation(members, seconds, seed))
         }
-        Command::Fleet { library, crash_window_ms, ca } => {
+        Command::Fleet { library, options, ca } => {
             if let [cert, key] = &ca[..]
                 && let Err(error) = use_ca(cert, key)
             {
                 return ended(Err(error));
             }
-            let window = crash_window_ms.map(Duration::from_millis);
             match library {
-                Library::Quic => serve(Ours::new(TransportKind::Quic, window)),
-                Library::Tcp => serve(Ours::new(TransportKind::Tcp, window)),
+                Library::Quic => serve(Ours::new(TransportKind::Quic, options)),
+                Library::Tcp => serve(Ours::new(TransportKind::Tcp, options)),
                 Library::Bare => serve(Bare::default()),
-                _ => serve(Ours::new(TransportKind::Net, window)),
+                _ => serve(Ours::new(TransportKind::Net, options)),
             }
         }
     }

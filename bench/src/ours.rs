@@ -6,17 +6,19 @@ use std::time::Duration;
 
 use memberlist::any_transport::BindError;
 use memberlist::protocol::NodeState;
-use memberlist::quic::{ClusterCa, TlsConfig};
+use memberlist::quic::{ClusterCa, CongestionControl, QuicConfig, QuicTransport, TlsConfig};
 use memberlist::security::{Keyring, SecretKey};
 use memberlist::{
-    AnyTransport, Builder, Config, Encryption, Event, Memberlist, Messages, Subscription,
-    TransportConfig, TransportKind,
+    AnyTransport, Builder, Config, Encryption, Event, IncomingRequests, Memberlist, Messages,
+    Subscription, TransportConfig, TransportKind,
 };
-use memberlist_bench_fleet::protocol::Hello;
+use memberlist_bench_fleet::protocol::{CallKind, Hello};
 use memberlist_bench_fleet::{Implementation, KEY, Node, Observer, Spec};
 
 /// The longest time to send a leave message.
 const LEAVE_LIMIT: Duration = Duration::from_secs(30);
+/// The timeout of a request. The limit of a command ends a request earlier.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
 
 static CA: OnceLock<ClusterCa> = OnceLock::new();
 
@@ -47,17 +49,51 @@ pub fn bind(config: &TransportConfig, has_tls: bool) -> Result<AnyTransport, Bin
     }
 }
 
+/// The settings of this library's nodes.
+#[derive(Clone, Copy, Debug, Default, clap::Args)]
+pub struct Options {
+    /// The setting `crash_window`
+    #[arg(long)]
+    crash_window_ms: Option<u64>,
+    /// Run QUIC with the key alone
+    #[arg(long)]
+    without_certificates: bool,
+    /// Use the congestion control BBR for QUIC
+    #[arg(long)]
+    bbr: bool,
+}
+
 /// This library over a transport. TCP has TLS.
 #[derive(Debug)]
 pub struct Ours {
     kind: TransportKind,
-    crash_window: Option<Duration>,
+    options: Options,
 }
 
 impl Ours {
-    /// Creates nodes with this `crash_window`, or the default one.
-    pub fn new(kind: TransportKind, crash_window: Option<Duration>) -> Self {
-        Self { kind, crash_window }
+    /// Creates nodes with this transport.
+    pub fn new(kind: TransportKind, options: Options) -> Self {
+        Self { kind, options }
+    }
+
+    fn bind(&self, spec: &Spec) -> Result<AnyTransport, BindError> {
+        if self.kind != TransportKind::Quic {
+            let mut config = TransportConfig::new(self.kind, spec.bind);
+            config.advertise_addr = spec.advertise;
+            return bind(&config, self.kind == TransportKind::Tcp);
+        }
+
+        let mut config = if self.options.without_certificates {
+            QuicConfig::without_certificates(spec.bind)?
+        } else {
+            QuicConfig::new(spec.bind, tls())
+        };
+        config.advertise_addr = spec.advertise;
+        config.shows_crashes = true;
+        if self.options.bbr {
+            config.congestion_control = CongestionControl::Bbr;
+        }
+        Ok(QuicTransport::bind(config)?.into())
     }
 }
 
@@ -69,21 +105,20 @@ impl Implementation for Ours {
     }
 
     async fn start(&self, spec: Spec, observer: Observer) -> Result<Self::Node, String> {
-        let mut config = Config::lan(spec.name);
-        if let Some(window) = self.crash_window {
-            config.protocol.crash_window = window;
+        let transport = self.bind(&spec).map_err(|error| error.to_string())?;
+        let mut config = if spec.wan { Config::wan(spec.name) } else { Config::lan(spec.name) };
+        if let Some(window_ms) = self.options.crash_window_ms {
+            config.protocol.crash_window = Duration::from_millis(window_ms);
         }
         if spec.encrypted {
             let key = SecretKey::from_bytes(&KEY[..16]).map_err(|error| error.to_string())?;
             config.encryption = Some(Encryption::new(Keyring::new(key)));
         }
         let (builder, messages) = Builder::new(config).messages();
-        let mut settings = TransportConfig::new(self.kind, spec.bind);
-        settings.shows_crashes = true;
-        let transport = bind(&settings, self.kind != TransportKind::Net);
-        let started = builder.start(transport.map_err(|error| error.to_string())?).await;
-        let node = started.map_err(|error| error.to_string())?;
+        let (builder, requests) = builder.requests();
+        let node = builder.start(transport).await.map_err(|error| error.to_string())?;
         tokio::spawn(observe(node.subscribe(), messages, observer));
+        tokio::spawn(respond(requests));
         Ok(OurNode(node))
     }
 }
@@ -115,6 +150,12 @@ async fn observe(mut events: Subscription, mut messages: Messages, observer: Obs
     }
 }
 
+async fn respond(mut requests: IncomingRequests) {
+    while let Some(request) = requests.next().await {
+        request.respond("done");
+    }
+}
+
 impl Node for OurNode {
     fn addr(&self) -> SocketAddr {
         self.0.addr()
@@ -130,6 +171,18 @@ impl Node for OurNode {
 
     async fn broadcast(&self, payload: Vec<u8>) -> Result<(), String> {
         self.0.broadcast(payload).await.map_err(|error| error.to_string())
+    }
+
+    async fn call(&self, kind: CallKind, to: &str, payload: Vec<u8>) -> Result<(), String> {
+        match kind {
+            CallKind::Message => {
+                self.0.send_reliable(to, payload).await.map_err(|error| error.to_string())
+            }
+            CallKind::Request => {
+                let response = self.0.request(to, payload, REQUEST_TIMEOUT).await;
+                response.map(drop).map_err(|error| error.to_string())
+            }
+        }
     }
 
     async fn leave(&self) -> Result<(), String> {

@@ -8,11 +8,10 @@ import (
 	"io"
 	"log"
 	"maps"
-	"net"
+	"net/netip"
 	"os"
 	"runtime/debug"
 	"slices"
-	"strconv"
 	"sync"
 	"time"
 
@@ -24,6 +23,9 @@ import (
 type fleet struct {
 	slots        []slot
 	encrypted    bool
+	wan          bool
+	hosts        []host
+	arrivals     arrivals
 	observations observations
 	broadcasts   uint64
 }
@@ -33,6 +35,12 @@ type slot struct {
 	node  *memberlist.Memberlist
 	relay *relay
 	port  int
+}
+
+// host has the addresses of a node that does not share 127.0.0.1 with the others.
+type host struct {
+	Bind      netip.AddrPort
+	Advertise netip.AddrPort
 }
 
 type fleetCommand struct {
@@ -45,6 +53,11 @@ type fleetCommand struct {
 	Bytes     int
 	Boundary  int
 	QuietMs   int `json:"quiet_ms"`
+	Hosts     []host
+	Wan       bool
+	Kind      string
+	From      int
+	To        []int
 }
 
 type fleetAnswer struct {
@@ -54,6 +67,7 @@ type fleetAnswer struct {
 	Missing     int        `json:"missing"`
 	FirstMs     []*float64 `json:"first_ms"`
 	LastMs      []*float64 `json:"last_ms"`
+	CallsMs     []*float64 `json:"calls_ms,omitempty"`
 	FalseDeaths int        `json:"false_deaths"`
 	Ports       []int      `json:"ports,omitempty"`
 	Victims     int        `json:"victims"`
@@ -141,6 +155,7 @@ func (f *fleet) execute(command fleetCommand) (fleetAnswer, error) {
 		if count < 2 || len(f.slots) > 0 {
 			return fleetAnswer{}, errors.New("create: once, and at least two nodes")
 		}
+		f.hosts, f.wan = command.Hosts, command.Wan
 		return f.create(count, command.Encrypted)
 	case "join":
 		for number := 1; number < len(f.slots); number++ {
@@ -150,6 +165,8 @@ func (f *fleet) execute(command fleetCommand) (fleetAnswer, error) {
 		return f.join(numbers, command.InFlight, pause, time.Now(), deadline)
 	case "broadcast":
 		return f.broadcast(command.Bytes, deadline)
+	case "call":
+		return f.call(command, deadline)
 	case "split":
 		return f.split(command.Boundary), nil
 	case "heal":
@@ -183,13 +200,21 @@ func (f *fleet) create(count int, encrypted bool) (fleetAnswer, error) {
 func (f *fleet) start(number int) error {
 	slot := &f.slots[number]
 	config := memberlist.DefaultLANConfig()
+	if f.wan {
+		config = memberlist.DefaultWANConfig()
+	}
 	config.Name = fleetName(number)
 	config.BindAddr, config.BindPort, config.AdvertisePort = "127.0.0.1", slot.port, slot.port
+	if number < len(f.hosts) {
+		bind, advertise := f.hosts[number].Bind, f.hosts[number].Advertise
+		config.BindAddr, config.BindPort = bind.Addr().String(), int(bind.Port())
+		config.AdvertiseAddr, config.AdvertisePort = advertise.Addr().String(), int(advertise.Port())
+	}
 	config.Logger = log.New(io.Discard, "", 0)
 	if f.encrypted {
 		config.SecretKey = fleetKey
 	}
-	slot.relay = &relay{number: number, observations: &f.observations, seen: map[string]bool{}}
+	slot.relay = &relay{number: number, observations: &f.observations, arrivals: &f.arrivals, seen: map[string]bool{}}
 	config.Events, config.Delegate = slot.relay, slot.relay
 	slot.relay.queue.RetransmitMult = config.RetransmitMult
 	slot.relay.queue.NumNodes = slot.relay.memberCount
@@ -205,7 +230,7 @@ func (f *fleet) start(number int) error {
 }
 
 func (f *fleet) join(numbers []int, inFlight int, pause time.Duration, began, deadline time.Time) (fleetAnswer, error) {
-	seed := net.JoinHostPort("127.0.0.1", strconv.Itoa(f.slots[0].port))
+	seed := f.slots[0].node.LocalNode().Address()
 	done := make(chan int)
 	go func() {
 		done <- atOnce(numbers, inFlight, func(number int) error {

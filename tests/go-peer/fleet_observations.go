@@ -126,6 +126,7 @@ func ends(times map[int]time.Time, began time.Time) (first, last *float64) {
 type relay struct {
 	number       int
 	observations *observations
+	arrivals     *arrivals
 	queue        memberlist.TransmitLimitedQueue
 
 	lock sync.Mutex
@@ -163,6 +164,9 @@ func (r *relay) memberCount() int {
 }
 
 func (r *relay) NotifyMsg(message []byte) {
+	if r.arrivals.record(message) {
+		return
+	}
 	// The library reuses its buffer.
 	if r.send(append([]byte{}, message...)) {
 		r.observations.received(r.number, len(message))

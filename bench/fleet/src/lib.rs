@@ -21,7 +21,7 @@ use std::sync::Arc;
 
 pub use self::nodes::Fleet;
 pub use self::observations::Observations;
-use self::protocol::{Answer, Command, Hello};
+use self::protocol::{Answer, CallKind, Command, Hello};
 
 /// The key of encrypted clusters. Libraries with AES-128 use the first 16 bytes, others all of them.
 pub const KEY: [u8; 32] = *b"a key that everybody may know, 1";
@@ -35,6 +35,8 @@ pub trait Implementation: Send + Sync + 'static {
     fn hello(&self) -> Hello;
 
     /// Starts a node without other members, with the library's settings for a LAN.
+    ///
+    /// Only the libraries of the slices `lan` and `distance` need to support `advertise` and `wan`.
     fn start(
         &self,
         spec: Spec,
@@ -56,6 +58,16 @@ pub trait Node: Send + Sync + 'static {
     /// Sends a message to all other members.
     fn broadcast(&self, payload: Vec<u8>) -> impl Future<Output = Result<(), String>> + Send;
 
+    /// Makes a direct call to a member, and waits for its receipt or its response.
+    fn call(
+        &self,
+        kind: CallKind,
+        _to: &str,
+        _payload: Vec<u8>,
+    ) -> impl Future<Output = Result<(), String>> + Send {
+        async move { Err(format!("this program does not support calls of the kind {kind:?}")) }
+    }
+
     /// Sends a leave message.
     fn leave(&self) -> impl Future<Output = Result<(), String>> + Send;
 
@@ -68,8 +80,12 @@ pub trait Node: Send + Sync + 'static {
 pub struct Spec {
     /// The name.
     pub name: String,
-    /// The loopback address to bind. Port 0 selects a free port.
+    /// The address to bind. Port 0 selects a free port.
     pub bind: SocketAddr,
+    /// The address at which other nodes reach this node. `None` for the bound address.
+    pub advertise: Option<SocketAddr>,
+    /// Whether the node has the library's settings for a WAN.
+    pub wan: bool,
     /// Whether the cluster has [`KEY`].
     pub encrypted: bool,
 }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-use crate::protocol::{Answer, Command};
+use crate::protocol::{Answer, Calls, Command, Host};
 use crate::{Implementation, Node, Observations, Observer, Spec};
 
 /// The interval between checks whether a command is complete.
@@ -19,6 +19,9 @@ const LOOK_EVERY: Duration = Duration::from_millis(2);
 pub struct Fleet<I: Implementation> {
     implementation: I,
     encrypted: bool,
+    wan: bool,
+    /// The addresses of each node. It is empty if the nodes share 127.0.0.1.
+    hosts: Vec<Host>,
     /// The number of the first node of this process.
     first: usize,
     /// The number of nodes in all processes, if there are several.
@@ -50,6 +53,8 @@ impl<I: Implementation> Fleet<I> {
         Self {
             implementation,
             encrypted: false,
+            wan: false,
+            hosts: Vec::new(),
             first: 0,
             total: None,
             slots,
@@ -62,8 +67,10 @@ impl<I: Implementation> Fleet<I> {
     pub async fn execute(&mut self, command: Command) -> Answer {
         let limit = |limit_ms| Duration::from_millis(limit_ms);
         let done = match command {
-            Command::Create { nodes, encrypted, first } => {
+            Command::Create { nodes, encrypted, first, hosts, wan } => {
                 self.first = first;
+                self.hosts = hosts;
+                self.wan = wan;
                 self.create(nodes, encrypted).await
             }
             Command::Join { in_flight, limit_ms, pause_ms, seed, total } => {
@@ -73,6 +80,7 @@ impl<I: Implementation> Fleet<I> {
                 self.join(all, seed, in_flight, limit(pause_ms), limit(limit_ms)).await
             }
             Command::Broadcast { bytes, limit_ms } => self.broadcast(bytes, limit(limit_ms)).await,
+            Command::Call(calls) => self.call(calls).await,
             Command::Kill { nodes, limit_ms } => self.kill(&nodes, limit(limit_ms)).await,
             Command::Leave { nodes, limit_ms } => self.leave(&nodes, limit(limit_ms)).await,
             Command::Restart { in_flight, limit_ms } => {
@@ -106,7 +114,14 @@ impl<I: Implementation> Fleet<I> {
     }
 
     async fn start(&self, number: usize, bind: SocketAddr) -> Result<Arc<I::Node>, String> {
-        let spec = Spec { name: name(self.first + number), bind, encrypted: self.encrypted };
+        let host = self.hosts.get(number);
+        let spec = Spec {
+            name: name(self.first + number),
+            bind: host.map_or(bind, |host| host.bind),
+            advertise: host.map(|host| host.advertise),
+            wan: self.wan,
+            encrypted: self.encrypted,
+        };
         let observer = Observer { number, observations: Arc::clone(&self.observations) };
         let started = self.implementation.start(spec, observer).await;
         started.map(Arc::new).map_err(|error| format!("{}: {error}", name(number)))
@@ -175,6 +190,34 @@ impl<I: Implementation> Fleet<I> {
         let missing = others.saturating_sub(have);
         let took_ms = last.filter(|_| missing == 0).map(|last| millis(last - began));
         Ok(Answer { took_ms, missing, ..Answer::default() })
+    }
+
+    async fn call(&self, calls: Calls) -> Result<Answer, String> {
+        let Calls { kind, from, to, bytes, limit_ms } = calls;
+        let caller = self.running(&[from]).pop().ok_or("call: the caller does not run")?;
+        let payload = payload(bytes, 0);
+
+        let began = Instant::now();
+        let mut tasks = JoinSet::new();
+        for receiver in to {
+            let caller = Arc::clone(&caller);
+            let payload = payload.clone();
+            let call = async move {
+                caller.call(kind, &name(receiver), payload).await?;
+                Ok::<_, String>(millis(began.elapsed()))
+            };
+            tasks.spawn(tokio::time::timeout(Duration::from_millis(limit_ms), call));
+        }
+
+        let mut calls_ms = Vec::new();
+        let mut errors = Vec::new();
+        for ended in tasks.join_all().await {
+            let result = ended.unwrap_or_else(|_| Err("the call has reached the limit".into()));
+            calls_ms.push(result.as_ref().ok().copied());
+            errors.extend(result.err());
+        }
+        print_first(&errors);
+        Ok(Answer { calls_ms, ..Answer::default() })
     }
 
     async fn kill(&mut self, numbers: &[usize], limit: Duration) -> Result<Answer, String> {
@@ -322,6 +365,12 @@ where
             errors.push(error);
         }
     }
+    print_first(&errors);
+    errors.len()
+}
+
+/// Writes the number of errors and the first one to standard error.
+fn print_first(errors: &[String]) {
     if let Some(error) = errors.first() {
         // Standard output is for answers. If standard error is closed, the error cannot be reported.
         let _ = std::io::Write::write_fmt(
@@ -329,5 +378,4 @@ where
             format_args!("{} failed: {error}\n", errors.len()),
         );
     }
-    errors.len()
 }

@@ -29,6 +29,12 @@ pub enum Command {
         /// The number of the first node, if further nodes run in other processes.
         #[serde(default)]
         first: usize,
+        /// The addresses of each node. Without them, nodes bind free ports of 127.0.0.1.
+        #[serde(default)]
+        hosts: Vec<Host>,
+        /// Whether the nodes have the library's settings for a WAN, instead of those for a LAN.
+        #[serde(default)]
+        wan: bool,
     },
     /// All other nodes join the seed. Complete when every node lists all nodes.
     Join {
@@ -53,6 +59,9 @@ pub enum Command {
         /// The limit.
         limit_ms: u64,
     },
+    /// One node makes direct calls, all at the same time. Complete when each call has returned. If the library has no
+    /// receipts, a call is complete when its payload arrives.
+    Call(Calls),
     /// End nodes without a leave message. Complete when every other node has declared each of them dead.
     Kill {
         /// The numbers of the nodes.
@@ -89,6 +98,47 @@ pub enum Command {
     },
 }
 
+impl Command {
+    /// Returns the command that starts nodes on free ports of 127.0.0.1, with LAN settings.
+    pub fn create_on_loopback(nodes: usize, encrypted: bool, first: usize) -> Self {
+        Self::Create { nodes, encrypted, first, hosts: Vec::new(), wan: false }
+    }
+}
+
+/// The addresses of a node that has a host of its own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Host {
+    /// The address to bind.
+    pub bind: SocketAddr,
+    /// The address at which other nodes reach the node.
+    pub advertise: SocketAddr,
+}
+
+/// The direct calls of one command.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Calls {
+    /// The kind of all calls.
+    pub kind: CallKind,
+    /// The number of the calling node.
+    pub from: usize,
+    /// For each call, the number of its receiver.
+    pub to: Vec<usize>,
+    /// The length of each payload.
+    pub bytes: usize,
+    /// The limit.
+    pub limit_ms: u64,
+}
+
+/// The kind of a direct call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum CallKind {
+    /// A reliable message.
+    Message,
+    /// A request, which gets a short response.
+    Request,
+}
+
 /// The answer to a command. Fields that do not belong to the command are empty.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -109,6 +159,8 @@ pub struct Answer {
     pub first_ms: Vec<Option<f64>>,
     /// For each killed node: the time until the last other node declared it dead. `None` if one did not.
     pub last_ms: Vec<Option<f64>>,
+    /// The time of each direct call, in any order. `None` if the call failed or reached the limit.
+    pub calls_ms: Vec<Option<f64>>,
     /// How often a running node was declared dead, since the start of the program.
     pub false_deaths: usize,
     /// The ports of all nodes, before a partition.

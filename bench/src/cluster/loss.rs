@@ -49,21 +49,31 @@ pub fn partition(process: u32, sides: [&[u16]; 2], length: Duration) -> Result<(
     load_rules(process, "delete table inet partition\n")
 }
 
-fn load_rules(process: u32, rules: &str) -> Result<(), String> {
+/// Returns the argument of `nsenter` for the network of a process. Fails for the network of the benchmark itself.
+pub(super) fn network_of(process: u32) -> Result<String, String> {
     let network = format!("/proc/{process}/ns/net");
     let id = |path: &str| std::fs::read_link(path).map_err(|error| format!("{path}: {error}"));
     if id(&network)? == id("/proc/self/ns/net")? {
         return Err("the program has no network of its own".into());
     }
+    Ok(format!("--net={network}"))
+}
+
+pub(super) fn load_rules(process: u32, rules: &str) -> Result<(), String> {
+    configure(process, ["nft", "-f", "-"], rules)
+}
+
+/// Runs a tool in the network of a process, with a script as its standard input.
+pub(super) fn configure(process: u32, tool: [&str; 3], script: &str) -> Result<(), String> {
     let say = |error: std::io::Error| format!("nsenter: {error}");
-    let mut nft = Process::new("nsenter");
-    nft.arg(format!("--net={network}")).args(["nft", "-f", "-"]).stdin(Stdio::piped());
-    let mut nft = nft.spawn().map_err(say)?;
-    if let Some(mut input) = nft.stdin.take() {
-        input.write_all(rules.as_bytes()).map_err(say)?;
+    let mut command = Process::new("nsenter");
+    command.arg(network_of(process)?).args(tool).stdin(Stdio::piped());
+    let mut child = command.spawn().map_err(say)?;
+    if let Some(mut input) = child.stdin.take() {
+        input.write_all(script.as_bytes()).map_err(say)?;
     }
-    match nft.wait().map_err(say)?.success() {
-        true => Ok(()),
-        false => Err("nft rejected the rules".into()),
+    if !child.wait().map_err(say)?.success() {
+        return Err(format!("{} rejected this script:\n{script}", tool[0]));
     }
+    Ok(())
 }

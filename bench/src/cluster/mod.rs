@@ -2,6 +2,7 @@
 
 pub mod limits;
 pub mod loss;
+pub mod network;
 pub mod programs;
 pub mod report;
 pub mod scenario;

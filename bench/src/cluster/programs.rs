@@ -124,6 +124,14 @@ impl Programs {
         self.rust_peer("bench/peers/state/Cargo.toml", "memberlist-bench-state")
     }
 
+    /// Builds the relay of the WAN.
+    ///
+    /// # Errors
+    /// Fails if the build fails.
+    pub fn relay(&self) -> Result<PathBuf, String> {
+        self.rust_peer("bench/peers/relay/Cargo.toml", "memberlist-bench-relay")
+    }
+
     fn rust_peer(&self, manifest: &str, name: &str) -> Result<PathBuf, String> {
         let mut build = cargo();
         build.args(["build", "--release", "--locked", "--bin", name]);

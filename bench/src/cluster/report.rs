@@ -55,6 +55,9 @@ pub struct Machine {
     pub cores: usize,
     /// The kernel.
     pub kernel: String,
+    /// The congestion control of the kernel's TCP.
+    #[serde(default)]
+    pub congestion_control: String,
     /// The commit of this workspace, with a mark if it was changed.
     pub commit: String,
     /// The compiler.
@@ -70,10 +73,13 @@ impl Machine {
         let name = cpuinfo.lines().find(|line| line.starts_with("model name"));
         let name = name.and_then(|line| line.split(": ").nth(1)).unwrap_or_default();
         let kernel = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
+        let congestion_control =
+            std::fs::read_to_string("/proc/sys/net/ipv4/tcp_congestion_control");
         Self {
             processor: name.into(),
             cores: std::thread::available_parallelism().map_or(0, usize::from),
             kernel: kernel.trim().into(),
+            congestion_control: congestion_control.unwrap_or_default().trim().into(),
             commit: commit(),
             rustc: output_of(Process::new("rustc").arg("--version")),
             go: output_of(Process::new("go").arg("version")),

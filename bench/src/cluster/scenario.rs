@@ -13,7 +13,7 @@ use super::programs::Library;
 use super::worker::{Usage, Worker};
 
 /// The time after the limit in which a library may still complete its joins and leave messages.
-pub(super) const HANG_PATIENCE: Duration = Duration::from_secs(120);
+pub(crate) const HANG_PATIENCE: Duration = Duration::from_secs(120);
 /// The length of the partition. Suspicions from its start expire shortly before its end.
 const PARTITION: Duration = Duration::from_secs(15);
 /// After the partition, views count as agreed if no node dies for this time.
@@ -180,7 +180,7 @@ impl Scenario {
         let limit_ms = self.limit_s * 1000;
         let empty = worker.usage()?;
         show_part("create");
-        self.ask(worker, Command::Create { nodes, encrypted, first: 0 })?;
+        self.ask(worker, Command::create_on_loopback(nodes, encrypted, 0))?;
         let created = worker.usage()?;
         show_part("join");
         let (in_flight, pause_ms) = (self.in_flight, self.join_pause_ms);
@@ -301,7 +301,7 @@ impl Scenario {
     }
 }
 
-pub(super) fn bytes_a_node(empty: &Usage, now: &Usage, nodes: usize) -> f64 {
+pub(crate) fn bytes_a_node(empty: &Usage, now: &Usage, nodes: usize) -> f64 {
     now.resident.saturating_sub(empty.resident) as f64 / nodes as f64
 }
 

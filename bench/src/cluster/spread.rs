@@ -37,7 +37,7 @@ impl Scenario {
         let (mut first, mut seed) = (0, None);
         for (at, worker) in workers.iter_mut().enumerate() {
             let share = nodes * (at + 1) / self.processes - first;
-            let create = Command::Create { nodes: share, encrypted, first };
+            let create = Command::create_on_loopback(share, encrypted, first);
             seed = seed.or(worker.ask(&create, patience)?.seed);
             first += share;
         }

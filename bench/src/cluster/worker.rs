@@ -11,6 +11,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::loss;
+use super::network::WAN_DEVICE;
 
 /// How to start the program of a library.
 #[derive(Clone, Debug)]
@@ -48,7 +49,7 @@ pub struct Usage {
     pub resident: u64,
     /// Datagrams that left a UDP socket in the network of the process.
     pub datagrams: u64,
-    /// Bytes on the loopback device, with all headers, including those of TCP.
+    /// Bytes on the loopback device and on the device of a WAN, with all headers, including those of TCP.
     pub bytes: u64,
 }
 
@@ -110,6 +111,11 @@ impl Worker {
     /// Fails like [`lose_packets`](Self::lose_packets).
     pub fn partition(&self, sides: [&[u16]; 2], length: Duration) -> Result<(), String> {
         loss::partition(self.child.id(), sides, length)
+    }
+
+    /// Returns the id of the process.
+    pub fn process(&self) -> u32 {
+        self.child.id()
     }
 
     /// Returns the resources that the process has used so far.
@@ -192,6 +198,7 @@ fn read<T: DeserializeOwned>(output: &Receiver<String>, patience: Duration) -> R
 
 fn is_invalid(answer: &Answer) -> bool {
     let times = answer.first_ms.iter().chain(&answer.last_ms).chain([&answer.took_ms]);
+    let times = times.chain(&answer.calls_ms);
     let is_time = |time: f64| time.is_finite() && time >= 0.0;
     times.flatten().any(|time| !is_time(*time)) || answer.took_ms.is_some() && answer.missing > 0
 }
@@ -206,11 +213,16 @@ fn parse(stat: &str, status: &str, snmp: &str, dev: &str) -> Option<Usage> {
     let mut udp = snmp.lines().filter_map(|line| line.strip_prefix("Udp:"));
     let column = udp.next()?.split_whitespace().position(|name| name == "OutDatagrams")?;
     let datagrams = udp.next()?.split_whitespace().nth(column)?.parse().ok()?;
-    let loopback = dev.lines().find_map(|line| line.trim_start().strip_prefix("lo:"))?;
-    // The first eight columns are for received data, the others for sent data.
-    let bytes = loopback.split_whitespace().nth(8)?.parse().ok()?;
+    let bytes = sent_bytes(dev, "lo")? + sent_bytes(dev, WAN_DEVICE).unwrap_or_default();
     let cpu_time = Duration::from_millis(ticks * 10);
     Some(Usage { cpu_time, resident: resident_kib * 1024, datagrams, bytes })
+}
+
+fn sent_bytes(dev: &str, device: &str) -> Option<u64> {
+    let mut devices = dev.lines().filter_map(|line| line.trim_start().split_once(':'));
+    let (_, columns) = devices.find(|(name, _)| *name == device)?;
+    // The first eight columns are for received data, the others for sent data.
+    columns.split_whitespace().nth(8)?.parse().ok()
 }
 
 #[cfg(test)]
@@ -249,7 +261,7 @@ mod tests {
         assert!(is_invalid(&Answer { took_ms: odd, ..Answer::default() }));
         assert!(is_invalid(&Answer { took_ms: done, missing: 1, ..Answer::default() }));
         assert!(!is_invalid(&Answer { took_ms: done, ..Answer::default() }));
-        let create = Command::Create { nodes: 2, encrypted: false, first: 0 };
+        let create = Command::create_on_loopback(2, false, 0);
         let error = worker.ask(&create, Duration::from_millis(50)).expect_err("no answer");
         assert!(error.contains("has not answered"), "{error}");
     }

@@ -52,6 +52,7 @@ figures! {
     Broadcast: Seconds, Less, "time of a broadcast";
     FirstDetection: Seconds, Less, "first detection of a killed node";
     LastDetection: Seconds, Less, "last detection of a killed node";
+    LostHost: Seconds, Less, "last detection of a lost host";
     Leave: Seconds, Less, "time for a tenth of the nodes to leave";
     Restart: Seconds, Less, "time for the stopped nodes to return";
 
@@ -61,6 +62,13 @@ figures! {
     SteadyCpu: PercentOfCore, Less, "CPU use of an idle node";
     FirstMemory: Bytes, Less, "memory of a node after the first minute";
     SteadyMemory: Bytes, Less, "memory of a node in the steady state";
+
+    FirstMessage: Seconds, Less, "first message to a member";
+    FirstRequest: Seconds, Less, "first request to a member";
+    MessageAfterPause: Seconds, Less, "message after a pause";
+    MessageBurst: Seconds, Less, "1,000 messages at once";
+    RequestBurst: Seconds, Less, "1,000 requests at once";
+    LargeMessage: Seconds, Less, "message of 4 MB";
 
     Heal: Seconds, Less, "time until the member lists agree after a partition";
     Victims: Count, Less, "nodes that their own side declared dead";
@@ -111,6 +119,7 @@ pub(super) enum Column {
     Tcp,
     Tls,
     Quic,
+    QuicBbr,
     /// This library in a measurement without a transport.
     Ours,
     Go,
@@ -128,6 +137,7 @@ impl Column {
             Self::Tcp => "TCP",
             Self::Tls => "TCP with TLS",
             Self::Quic => "QUIC",
+            Self::QuicBbr => "QUIC with BBR",
             Self::Ours => "this library",
             Self::Go => "Go memberlist",
             Self::Al8n => "the memberlist crate",

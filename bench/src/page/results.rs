@@ -14,6 +14,10 @@ use crate::cluster::report::Machine;
 /// The measurements for one table of the page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub enum Slice {
+    /// 40 nodes with a key, over a WAN with delay and loss
+    Distance,
+    /// 100 nodes with a key, on a LAN
+    Lan,
     /// The join, a broadcast, kills, leaves and restarts among 100 nodes
     LifeCycle,
     /// 100 idle nodes, in the first minute and in the steady state

@@ -7,9 +7,9 @@ pub(super) const RUNS: u64 = 3;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Settings {
-    /// A trial omits the libraries that need a build of their own, except for chitchat.
+    /// A trial omits the libraries that need a build of their own, except for chitchat, and for Go in `lan` and `distance`.
     pub(super) is_trial: bool,
-    /// The nodes of the life cycle and of the idle clusters.
+    /// The nodes of the life cycle, of the idle clusters and of the LAN.
     pub(super) nodes: usize,
     /// The time after which a step counts as not finished.
     pub(super) limit_s: u64,
@@ -21,6 +21,14 @@ pub(super) struct Settings {
     pub(super) steady_from_s: u64,
     /// The length of the second idle window.
     pub(super) steady_window_s: u64,
+    #[serde(default)]
+    pub(super) wan_nodes: usize,
+    /// The length of the idle window on the WAN.
+    #[serde(default)]
+    pub(super) wan_window_s: u64,
+    /// The time without direct calls before a further message.
+    #[serde(default)]
+    pub(super) pause_s: u64,
     pub(super) join_nodes: Vec<usize>,
     pub(super) partition_nodes: usize,
     pub(super) simulated_members: Vec<usize>,
@@ -44,6 +52,10 @@ impl Settings {
             steady_from_s: 90,
             // 100 nodes have a push/pull interval of 90 s. A shorter window could miss all push/pulls.
             steady_window_s: 90,
+            wan_nodes: 40,
+            // With WAN settings, 40 nodes have a push/pull interval of 120 s.
+            wan_window_s: 120,
+            pause_s: 30,
             join_nodes: vec![50, 100, 200, 1000, 2000],
             partition_nodes: 50,
             simulated_members: vec![1000, 10_000],
@@ -63,6 +75,9 @@ impl Settings {
             first_window_s: 2,
             steady_from_s: 3,
             steady_window_s: 2,
+            wan_nodes: 8,
+            wan_window_s: 5,
+            pause_s: 1,
             join_nodes: vec![4, 8],
             partition_nodes: 6,
             simulated_members: vec![20, 100],

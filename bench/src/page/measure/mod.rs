@@ -1,6 +1,7 @@
 //! The measurements of the slices.
 
 mod clusters;
+mod encrypted;
 mod simulation;
 mod state;
 mod transports;
@@ -11,6 +12,7 @@ use std::thread::ScopedJoinHandle;
 pub use self::simulation::print_simulation;
 use super::figure::{Column, Figure};
 use super::results::{Results, Slice};
+use crate::cluster::network::Network;
 use crate::cluster::programs::{Library, Programs};
 use crate::packets::Round;
 
@@ -24,12 +26,15 @@ pub fn build_programs() -> Result<(), String> {
         programs.build(library)?;
     }
     programs.member_state()?;
+    programs.relay()?;
     transports::build()
 }
 
 /// Measures a slice with the settings of `results`, and adds its figures there.
 pub(super) fn run(slice: Slice, results: &mut Results) -> Result<(), String> {
     match slice {
+        Slice::Distance => encrypted::measure(Network::Wan, results),
+        Slice::Lan => encrypted::measure(Network::Lan, results),
         Slice::LifeCycle => clusters::life_cycle(results),
         Slice::Idle => clusters::idle(results),
         Slice::Join => clusters::joins(results),

@@ -52,7 +52,7 @@ fn method(all: &AllResults) -> String {
 fn origins(all: &AllResults) -> String {
     let mut hosts = BTreeMap::<_, (Vec<_>, BTreeSet<_>)>::new();
     for (slice, results) in all {
-        let Machine { processor, cores, kernel, commit, rustc, go } = &results.machine;
+        let Machine { processor, cores, kernel, commit, rustc, go, .. } = &results.machine;
         // Both compilers print further words after their version.
         let rustc = rustc.split(' ').nth(1).unwrap_or_default();
         let go = go.split(' ').nth(2).unwrap_or_default().trim_start_matches("go");
@@ -75,6 +75,11 @@ fn origins(all: &AllResults) -> String {
 fn introduction(slice: Slice, settings: &Settings) -> String {
     let Settings { nodes, limit_s, steady_from_s, steady_window_s, simulated_s, .. } = settings;
     match slice {
+        Slice::Distance => "## An encrypted WAN\n\n\
+             All nodes have a key and WAN settings. Go memberlist has no requests and no receipts, so its messages count at \
+             their arrival."
+            .into(),
+        Slice::Lan => "## An encrypted LAN\n\nThe steps are those of the WAN.".into(),
         Slice::LifeCycle => format!(
             "## Life cycle of a cluster\n\n\
              {nodes} nodes join through one seed, 16 at a time, and one node broadcasts 1 KiB. \

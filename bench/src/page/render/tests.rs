@@ -10,6 +10,7 @@ pub(in crate::page) fn empty() -> Results {
         processor: "Abacus".into(),
         cores: 2,
         kernel: "6.1".into(),
+        congestion_control: "bbr".into(),
         commit: "abc1234".into(),
         rustc: "rustc 1.90.0 (1159e78c4 2025-09-14)".into(),
         go: "go version go1.25.1 linux/amd64".into(),
@@ -37,6 +38,8 @@ pub(in crate::page) fn made_up() -> AllResults {
         200,
         &[(Net, 0.5), (Quic, 3.0), (Go, 5.0), (Al8n, 2.0)],
     );
+    add(all, Slice::Distance, Figure::LostHost, 40, &[(Net, 30.0), (Go, 57.0)]);
+    add(all, Slice::Lan, Figure::LostHost, 100, &[(Net, 9.0), (Go, 11.0)]);
     add(all, Slice::LifeCycle, Figure::Failures, 200, &[(Net, 0.0), (Go, 0.0)]);
     add(all, Slice::Idle, Figure::FirstTraffic, 200, &[(Net, 300.0), (Quic, 700.0), (Al8n, 100.0)]);
     add(all, Slice::Idle, Figure::SteadyTraffic, 200, &[(Net, 160.0), (Go, 150.0)]);
@@ -132,5 +135,8 @@ fn the_page_names_the_slices_of_each_host() {
     let mut all = made_up();
     all.get_mut(&Slice::Idle).unwrap().machine.cores = 8;
     assert_contains(&flowing(&all), "The measurements of `idle` used commit abc1234 on 8 cores");
-    assert_contains(&flowing(&all), "The measurements of `life-cycle`, `join`, ");
+    assert_contains(
+        &flowing(&all),
+        "The measurements of `distance`, `lan`, `life-cycle`, `join`, ",
+    );
 }

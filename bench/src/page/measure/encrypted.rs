@@ -1,0 +1,315 @@
+//! The slices `lan` and `distance`: the same steps with encrypted clusters, on two networks.
+//!
+//! The clusters mostly wait, so all of them run side by side, each in its own process and network namespace.
+
+use std::path::PathBuf;
+use std::sync::{Mutex, PoisonError};
+use std::thread::{scope, sleep};
+use std::time::{Duration, Instant};
+
+use memberlist_bench_fleet::protocol::{Answer, CallKind, Calls, Command};
+use memberlist_bench_fleet::table::{Spread, quantity};
+
+use super::join_all;
+use crate::cluster::limits::Limits;
+use crate::cluster::loss::in_own_network;
+use crate::cluster::network::{self, Network};
+use crate::cluster::programs::{Library, Programs};
+use crate::cluster::scenario::{HANG_PATIENCE, bytes_a_node};
+use crate::cluster::worker::{Program, Usage, Worker};
+use crate::page::figure::{Column, Figure};
+use crate::page::log;
+use crate::page::results::Results;
+use crate::page::settings::{RUNS, Settings};
+
+/// The time between the starts of two clusters. It exceeds the usual time of a mass join.
+const STAGGER: Duration = Duration::from_secs(4);
+
+const BROADCASTS: usize = 5;
+const BROADCAST_BYTES: usize = 200;
+/// Gossip ends within this time, so a broadcast that has missed a node by then never reaches it.
+const BROADCAST_LIMIT_MS: u64 = 10_000;
+
+/// The node that sends messages, and the node that sends requests. They differ, so that no first call finds a stream.
+const MESSAGE_SENDER: usize = 1;
+const REQUEST_SENDER: usize = 2;
+const FIRST_RECEIVER: usize = 3;
+/// The number of members that get a single call.
+const RECEIVERS: usize = 9;
+const CALL_BYTES: usize = 100;
+const BURST_CALLS: usize = 1000;
+const LARGE_BYTES: usize = 4_000_000;
+
+/// A cluster holds this lock during its bursts, since a burst can use all cores.
+static BURST: Mutex<()> = Mutex::new(());
+
+/// A column, and the program that runs its nodes.
+struct Contender {
+    column: Column,
+    program: Program,
+}
+
+impl Contender {
+    fn all(network: Network, nodes: usize) -> Result<Vec<Self>, String> {
+        const KEY_ALONE: &str = "--without-certificates";
+        // Go is first, because it needs the most time to detect the failures.
+        let mut columns = vec![
+            (Column::Go, Library::Go, vec![]),
+            (Column::Quic, Library::Quic, vec![KEY_ALONE]),
+            (Column::Net, Library::Net, vec![]),
+        ];
+        if network == Network::Wan {
+            columns.push((Column::Tls, Library::Tcp, vec![]));
+            columns.push((Column::QuicBbr, Library::Quic, vec![KEY_ALONE, "--bbr"]));
+        }
+
+        let mut all = Vec::new();
+        for (column, library, flags) in columns {
+            Limits::of_this_process()?.check(nodes, library.files_a_node())?;
+            let mut built = Programs::of_this_workspace().build(library)?;
+            built.args.extend(flags.into_iter().map(String::from));
+            let (path, args) = in_own_network(&built.path, &built.args);
+            all.push(Self { column, program: Program { path, args } });
+        }
+        Ok(all)
+    }
+}
+
+/// The settings that all clusters of a slice share.
+struct Plan {
+    network: Network,
+    nodes: usize,
+    simultaneous_joins: usize,
+    idle_window: Duration,
+    /// The program of the WAN's relay.
+    relay: Option<PathBuf>,
+    settings: Settings,
+}
+
+impl Plan {
+    fn new(network: Network, settings: Settings) -> Result<Self, String> {
+        Ok(match network {
+            Network::Lan => Self {
+                network,
+                nodes: settings.nodes,
+                simultaneous_joins: 16,
+                idle_window: Duration::from_secs(settings.steady_window_s),
+                relay: None,
+                settings,
+            },
+            Network::Wan => Self {
+                network,
+                nodes: settings.wan_nodes,
+                simultaneous_joins: settings.wan_nodes,
+                idle_window: Duration::from_secs(settings.wan_window_s),
+                relay: Some(Programs::of_this_workspace().relay()?),
+                settings,
+            },
+        })
+    }
+
+    fn limit_ms(&self) -> u64 {
+        self.settings.limit_s * 1000
+    }
+}
+
+pub(super) fn measure(network: Network, results: &mut Results) -> Result<(), String> {
+    let plan = &Plan::new(network, results.settings.clone())?;
+    let contenders = Contender::all(network, plan.nodes)?;
+    let clusters = scope(|scope| {
+        let mut threads = Vec::new();
+        for _ in 0..RUNS {
+            for contender in &contenders {
+                let cluster = Cluster::start(contender, plan)?;
+                let name = contender.column.name();
+                let run = move || cluster.run().map_err(|error| format!("{name}: {error}"));
+                threads.push(scope.spawn(run));
+                sleep(STAGGER);
+            }
+        }
+        join_all(threads)
+    })?;
+
+    for Outcome { column, version, values } in clusters {
+        if column.is_peer() {
+            results.versions.insert(column, version);
+        }
+        results.add(column, Some(plan.nodes), values);
+    }
+    Ok(())
+}
+
+/// The figures of one cluster.
+struct Outcome {
+    column: Column,
+    version: String,
+    values: Vec<(Figure, Option<f64>)>,
+}
+
+/// One run of one column.
+struct Cluster<'a> {
+    plan: &'a Plan,
+    worker: Worker,
+    relay: Option<Worker>,
+    outcome: Outcome,
+}
+
+impl<'a> Cluster<'a> {
+    fn start(contender: &Contender, plan: &'a Plan) -> Result<Self, String> {
+        let worker = Worker::start(&contender.program).map_err(|error| {
+            format!("cannot start a program in a network namespace, which needs root: {error}")
+        })?;
+        let relay = plan.relay.as_ref().map(|relay| network::start_wan(&worker, relay));
+        let version = worker.hello.version.clone();
+        let outcome = Outcome { column: contender.column, version, values: Vec::new() };
+        Ok(Self { plan, worker, relay: relay.transpose()?, outcome })
+    }
+
+    fn run(mut self) -> Result<Outcome, String> {
+        let empty = self.worker.usage()?;
+        self.join()?;
+        self.idle(&empty)?;
+        self.broadcasts()?;
+        self.single_calls()?;
+        self.bursts()?;
+        if self.plan.network == Network::Wan {
+            let large = self.call(CallKind::Message, vec![FIRST_RECEIVER], LARGE_BYTES)?;
+            self.add(Figure::LargeMessage, seconds(large.median));
+        }
+        self.failures()?;
+
+        // If the relay has exited, the figures describe an outage.
+        if let Some(relay) = &self.relay {
+            relay.usage().map_err(|error| format!("the relay has failed: {error}"))?;
+        }
+        Ok(self.outcome)
+    }
+
+    fn ask(&mut self, command: &Command) -> Result<Answer, String> {
+        self.worker.ask(command, Duration::from_secs(self.plan.settings.limit_s) + HANG_PATIENCE)
+    }
+
+    fn add(&mut self, figure: Figure, value: Option<f64>) {
+        let shown = quantity(figure.unit(), value.unwrap_or(f64::INFINITY));
+        log(&format!("{:<13} {}: {shown}", self.outcome.column.name(), figure.title()));
+        self.outcome.values.push((figure, value));
+    }
+
+    fn join(&mut self) -> Result<(), String> {
+        let Plan { network, nodes, simultaneous_joins, .. } = *self.plan;
+        let hosts = (0..nodes).map(|node| network.host(node)).collect();
+        let wan = network == Network::Wan;
+        self.ask(&Command::Create { nodes, encrypted: true, first: 0, hosts, wan })?;
+
+        let answer = self.ask(&Command::Join {
+            in_flight: simultaneous_joins,
+            limit_ms: self.plan.limit_ms(),
+            pause_ms: 0,
+            seed: None,
+            total: None,
+        })?;
+        let took_ms = answer.took_ms.ok_or("the views were not complete within the limit")?;
+        self.add(Figure::Join, seconds(took_ms));
+        self.add(Figure::Failures, Some(answer.failed as f64));
+        Ok(())
+    }
+
+    /// Measures the steady state. `empty` is the usage of the process before it had nodes.
+    fn idle(&mut self, empty: &Usage) -> Result<(), String> {
+        sleep(Duration::from_secs(self.plan.settings.steady_from_s));
+        let before = self.worker.usage()?;
+        let began = Instant::now();
+        sleep(self.plan.idle_window);
+        let after = self.worker.usage()?;
+
+        let node_seconds = began.elapsed().as_secs_f64() * self.plan.nodes as f64;
+        self.add(Figure::SteadyTraffic, Some((after.bytes - before.bytes) as f64 / node_seconds));
+        self.add(Figure::SteadyMemory, Some(bytes_a_node(empty, &after, self.plan.nodes)));
+        Ok(())
+    }
+
+    fn broadcasts(&mut self) -> Result<(), String> {
+        let mut times_ms = Vec::new();
+        for number in 0..BROADCASTS {
+            // The programs recognise a broadcast by its length.
+            let bytes = BROADCAST_BYTES + number;
+            let answer = self.ask(&Command::Broadcast { bytes, limit_ms: BROADCAST_LIMIT_MS })?;
+            times_ms.push(answer.took_ms);
+            sleep(Duration::from_secs(2));
+        }
+        self.add(Figure::Broadcast, seconds(Spread::of(&times_ms).median));
+        Ok(())
+    }
+
+    fn has_requests(&self) -> bool {
+        self.outcome.column != Column::Go
+    }
+
+    /// Makes one call for each entry of `to`, all at the same time. Returns their times in milliseconds.
+    fn call(&mut self, kind: CallKind, to: Vec<usize>, bytes: usize) -> Result<Spread, String> {
+        let from = match kind {
+            CallKind::Message => MESSAGE_SENDER,
+            CallKind::Request => REQUEST_SENDER,
+        };
+        let calls = Calls { kind, from, to, bytes, limit_ms: self.plan.limit_ms() };
+        Ok(Spread::of(&self.ask(&Command::Call(calls))?.calls_ms))
+    }
+
+    /// Calls several members, and stores the median. A few of them have a connection already, or lose a packet.
+    fn single_calls(&mut self) -> Result<(), String> {
+        let members = FIRST_RECEIVER..self.plan.nodes;
+        let receivers: Vec<_> = members.take(RECEIVERS).collect();
+        if self.has_requests() {
+            let first = self.call(CallKind::Request, receivers.clone(), CALL_BYTES)?;
+            self.add(Figure::FirstRequest, seconds(first.median));
+        }
+        let first = self.call(CallKind::Message, receivers.clone(), CALL_BYTES)?;
+        self.add(Figure::FirstMessage, seconds(first.median));
+
+        sleep(Duration::from_secs(self.plan.settings.pause_s));
+        let later = self.call(CallKind::Message, receivers, CALL_BYTES)?;
+        self.add(Figure::MessageAfterPause, seconds(later.median));
+        Ok(())
+    }
+
+    fn bursts(&mut self) -> Result<(), String> {
+        let _turn = BURST.lock().unwrap_or_else(PoisonError::into_inner);
+        self.burst(CallKind::Message, Figure::MessageBurst)?;
+        if self.has_requests() {
+            self.burst(CallKind::Request, Figure::RequestBurst)?;
+        }
+        Ok(())
+    }
+
+    fn burst(&mut self, kind: CallKind, figure: Figure) -> Result<(), String> {
+        // After one call, the result does not depend on the time that the cluster has waited for the lock.
+        self.call(kind, vec![FIRST_RECEIVER], CALL_BYTES)?;
+        let burst = self.call(kind, vec![FIRST_RECEIVER; BURST_CALLS], CALL_BYTES)?;
+        self.add(figure, seconds(burst.most));
+        Ok(())
+    }
+
+    /// Kills the last node, and then disconnects the host of the node before it.
+    fn failures(&mut self) -> Result<(), String> {
+        self.kill(self.plan.nodes - 1, Figure::LastDetection)?;
+        sleep(Duration::from_secs(self.plan.settings.settle_s));
+
+        let lost = self.plan.nodes - 2;
+        network::disconnect(&self.worker, self.plan.network.host(lost))?;
+        let answer = self.kill(lost, Figure::LostHost)?;
+        self.add(Figure::FalseDeaths, Some(answer.false_deaths as f64));
+        Ok(())
+    }
+
+    fn kill(&mut self, node: usize, figure: Figure) -> Result<Answer, String> {
+        let limit_ms = self.plan.limit_ms();
+        let answer = self.ask(&Command::Kill { nodes: vec![node], limit_ms })?;
+        self.add(figure, seconds(Spread::of(&answer.last_ms).most));
+        Ok(answer)
+    }
+}
+
+/// Converts milliseconds. Returns `None` for a step that did not finish.
+fn seconds(millis: f64) -> Option<f64> {
+    Some(millis / 1e3).filter(|seconds| seconds.is_finite())
+}
