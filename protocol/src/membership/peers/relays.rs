@@ -7,11 +7,22 @@ use crate::membership::table::members::Record;
 use crate::membership::table::zones::ZoneId;
 use crate::node::{NodeId, NodeState};
 
+/// The number of relays that a probe in a mesh asks even if they need new connections.
+const MIN_RELAYS: usize = 2;
+
 impl Selector<'_> {
     /// Returns up to `count` relays to a member, the best ones first.
-    pub(crate) fn relays(&mut self, target: &NodeId, count: usize) -> Vec<usize> {
+    ///
+    /// With `spares_handshakes`, relays in a mesh that need a new connection only fill the list up to [`MIN_RELAYS`]. A
+    /// handshake costs as many bytes as 25 probes, so the handshakes would dominate the cost of packet loss.
+    pub(crate) fn relays(
+        &mut self,
+        target: &NodeId,
+        count: usize,
+        spares_handshakes: bool,
+    ) -> Vec<usize> {
         match self.has_mesh() {
-            true => self.relays_to(target, count),
+            true => self.relays_to(target, count, spares_handshakes),
             false => self.relays_by_zone(target, count),
         }
     }
@@ -20,7 +31,7 @@ impl Selector<'_> {
     ///
     /// The best ones are partners of both nodes, since both connections exist. Otherwise, one relay is a partner of the
     /// member, which may be reachable over its own connections only. The others are partners of this node.
-    fn relays_to(&mut self, member: &NodeId, k: usize) -> Vec<usize> {
+    fn relays_to(&mut self, member: &NodeId, k: usize, spares_handshakes: bool) -> Vec<usize> {
         let own = self.id.clone();
         let is_relay = |record: &Record| {
             let id = &record.id;
@@ -35,10 +46,14 @@ impl Selector<'_> {
         theirs.shuffle(self.rng);
         let (mut chosen, near): (Vec<usize>, Vec<usize>) =
             near.into_iter().partition(|at| theirs.contains(at));
+        let connected = chosen.len();
         if chosen.is_empty() {
             chosen.extend(theirs.first());
         }
         chosen.extend(near);
+        if spares_handshakes {
+            chosen.truncate(connected.max(MIN_RELAYS));
+        }
         if let Some(third) = self.relay_in_third_zone(member) {
             chosen.retain(|at| *at != third);
             // The first relay keeps its place if there is room for both.

@@ -227,7 +227,7 @@ fn relays_have_a_connection_to_the_member() {
     let mut machine = member_of(0, N, now);
     partners_of(&mut machine, now);
     for member in 1..N {
-        let relays = machine.select(now + secs(60)).relays(&id(member), 3);
+        let relays = machine.select(now + secs(60)).relays(&id(member), 3, false);
         let relays: Vec<String> =
             relays.iter().map(|at| machine.members.at(*at).node.id.to_string()).collect();
         assert_eq!(relays.len(), 3);
@@ -237,7 +237,38 @@ fn relays_have_a_connection_to_the_member() {
         let connected = relays.iter().filter(|relay| mesh[member].contains(*relay)).count();
         assert_eq!(connected, common, "relays to n{member}: {relays:?}");
         assert!(mesh[member].contains(&relays[0]));
+
+        let fewer = machine.select(now + secs(60)).relays(&id(member), 3, true);
+        assert_eq!(fewer.len(), common.max(2), "relays to n{member}");
     }
+}
+
+/// Returns the number of relays that each probe of a member has asked, in the order of the pings.
+fn relay_counts(net: &Net, member: usize) -> Vec<usize> {
+    let mut pings: Vec<(usize, usize)> = Vec::new();
+    for (from, sent) in &net.log {
+        let kinds = sent.kinds();
+        if kinds.contains(&MessageKind::Ping) && sent.to_name() == name(member) {
+            pings.push((*from, 0));
+        } else if kinds.contains(&MessageKind::IndirectPing) {
+            pings.iter_mut().rfind(|(sender, _)| sender == from).unwrap().1 += 1;
+        }
+    }
+    pings.into_iter().map(|(_, relays)| relays).filter(|relays| *relays > 0).collect()
+}
+
+#[test]
+fn only_the_first_probes_of_a_silent_member_ask_fewer_relays() {
+    let mut first_counts = Vec::new();
+    for member in 0..6 {
+        let mut net = settled(40, 1);
+        net.crash(member);
+        net.run(secs(10));
+        let counts = relay_counts(&net, member);
+        assert_eq!(counts.last(), Some(&3), "n{member}: {counts:?}");
+        first_counts.push(counts[0]);
+    }
+    assert_eq!(first_counts.iter().min(), Some(&2));
 }
 
 #[test]

@@ -101,7 +101,7 @@ fn relays_are_near_the_probed_member_or_in_different_zones() {
     let mut net = Net::zoned(30, ZONES, quiet(), 5);
     let mut zones = |target: usize| {
         let machine = &mut net.hosts[0].machine;
-        let relays = machine.select(net.now).relays(&id(target), 3);
+        let relays = machine.select(net.now).relays(&id(target), 3, false);
         let mut zones: Vec<String> = relays
             .iter()
             .map(|at| machine.members.at(*at).node.zone().unwrap().to_owned())

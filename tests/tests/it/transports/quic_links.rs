@@ -1,15 +1,18 @@
 //! QUIC on links with outages, loss and long round trips, in virtual time.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use futures::future::try_join_all;
 use memberlist::memory::LinkConfig;
 use memberlist::quic::{CongestionControl, QuicConfig, QuicStream, QuicTransport};
 use memberlist::transport::{Destination, OpenError};
 use memberlist::{Builder, Config, Event, Transport};
 use memberlist_tests::cluster::addr;
 use memberlist_tests::keys::FirstKey;
-use memberlist_tests::transport::Inner;
+use memberlist_tests::transport::{Fate, Hooks, Inner, TestTransport};
 use memberlist_tests::{Cluster, Setup, TestNode};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -230,4 +233,44 @@ async fn members_stay_and_join_with_round_trips_of_up_to_three_seconds() {
             assert!(!matches!(event, Event::Left(_)), "{millis} ms: {event:?}");
         }
     }
+}
+
+/// Counts the bytes of all datagrams, with their IPv4 and UDP headers.
+#[derive(Default)]
+struct SentBytes(AtomicUsize);
+
+impl Hooks for SentBytes {
+    fn packet_fate(&self, _from: SocketAddr, _to: SocketAddr, bytes: usize) -> Fate {
+        self.0.fetch_add(bytes + 28, Ordering::Relaxed);
+        Fate::Sent
+    }
+}
+
+/// Each lost ping causes an indirect probe. With a handshake for most of these probes, a node would send about 300 B/s.
+#[tokio::test(start_paused = true)]
+async fn an_idle_cluster_sends_few_bytes_despite_loss() {
+    const MEMBERS: usize = 40;
+    const SECONDS: u32 = 240;
+    let cluster = cluster();
+    cluster.network().set_max_packet_bytes(1472);
+    cluster.network().set_default_link(lossy_wan());
+    let sent = Arc::new(SentBytes::default());
+
+    let mut nodes = Vec::new();
+    for number in 0..MEMBERS {
+        let host = cluster.network().bind(addr(number)).unwrap();
+        let process = host.memory_process().unwrap();
+        let host = TestTransport::new(Inner::Memory(host), sent.clone());
+        let transport = QuicTransport::bind(QuicConfig::in_memory(host, process).unwrap()).unwrap();
+        let builder = Builder::new(Config::wan(format!("n{number}")));
+        nodes.push(cluster.start_over(Inner::Quic(transport), builder).await);
+    }
+    try_join_all(nodes[1..].iter().map(|node| node.join(addr(0)))).await.unwrap();
+    sleep(100 * SECOND).await;
+
+    sent.0.store(0, Ordering::Relaxed);
+    sleep(SECONDS * SECOND).await;
+    let rate = sent.0.load(Ordering::Relaxed) / MEMBERS / SECONDS as usize;
+    assert!(nodes.iter().all(|node| node.member_count() == MEMBERS));
+    assert!(rate <= 260, "each node sends {rate} B/s");
 }
