@@ -95,11 +95,11 @@ pub use events::placement::Placement;
 pub use events::placement_watch::PlacementWatch;
 pub use events::state_watch::{StateChange, StateWatch};
 pub use events::subscription::Subscription;
-pub use exchange::reliable::MessageId;
-pub use exchange::reliable::inbox::Messages;
 #[cfg(any(test, feature = "fuzzing"))]
 #[doc(hidden)]
-pub use exchange::request::multiplex::fuzzing;
+pub use exchange::multiplex::fuzzing;
+pub use exchange::reliable::MessageId;
+pub use exchange::reliable::inbox::Messages;
 pub use exchange::request::{IncomingRequest, IncomingRequests, RequestError};
 pub use handle::Memberlist;
 pub use handle::builder::Builder;

@@ -28,6 +28,8 @@ const OWN_CAPABILITIES: u8 = 1 << Capability::KeepsExtensions as u8
     | 1 << Capability::SharesState as u8
     | 1 << Capability::YieldsName as u8
     | 1 << Capability::MultiplexesRequests as u8;
+/// The second byte of these capabilities. A node works without them, so a full field omits this byte.
+const OPTIONAL_CAPABILITIES: u8 = 1 << (Capability::MultiplexesMessages as u8 - 8);
 /// The bit among the capabilities by which a node marks itself as not steady. A full field has no room for another type.
 const UNSTEADY_BIT: usize = 7;
 /// The type whose value is the list of former addresses, the latest first.
@@ -59,6 +61,8 @@ pub enum Capability {
     YieldsName = 5,
     /// The node serves many requests of the application on one stream.
     MultiplexesRequests = 6,
+    /// The node also accepts reliable messages on a stream of requests, and answers there under the sender's latest key.
+    MultiplexesMessages = 8,
 }
 
 /// The extensions of a member's record, in ascending order of their types.
@@ -114,7 +118,8 @@ impl Extensions {
     /// Returns the extensions that this release announces, with up to [`MAX_FORMER_ADDRS`] former addresses of the
     /// node. An empty `zone` stands for none.
     ///
-    /// If space is short, all former addresses but the latest are left out, and then the session.
+    /// If space is short, the second byte of the capabilities is left out. All former addresses but the latest follow,
+    /// and then the session.
     pub(crate) fn own(
         former: &[SocketAddr],
         shows_crashes: bool,
@@ -122,19 +127,24 @@ impl Extensions {
         run: RunId,
         session: Option<SessionId>,
     ) -> Self {
-        let set = [OWN_CAPABILITIES
+        let first_byte = OWN_CAPABILITIES
             | u8::from(shows_crashes) << Capability::ShowsCrashes as u8
-            | u8::from(session.is_some()) << Capability::ChecksStamps as u8];
+            | u8::from(session.is_some()) << Capability::ChecksStamps as u8;
         let with = |count: usize, run: &[u8]| {
             let mut addrs = Vec::new();
-            former.iter().take(count).for_each(|addr| write_addr(&mut addrs, *addr));
-            let entries = [
-                (CAPABILITIES, &set[..]),
-                (FORMER_ADDRS, &addrs),
-                (ZONE, zone.as_bytes()),
-                (RUN, run),
-            ];
-            Self::new(entries.into_iter().filter(|(_, value)| !value.is_empty())).ok()
+            for addr in former.iter().take(count) {
+                write_addr(&mut addrs, *addr);
+            }
+            let with_set = |set: &[u8]| {
+                let entries = [
+                    (CAPABILITIES, set),
+                    (FORMER_ADDRS, &addrs),
+                    (ZONE, zone.as_bytes()),
+                    (RUN, run),
+                ];
+                Self::new(entries.into_iter().filter(|(_, value)| !value.is_empty())).ok()
+            };
+            with_set(&[first_byte, OPTIONAL_CAPABILITIES]).or_else(|| with_set(&[first_byte]))
         };
         let with_session = match session.map(SessionId::to_bytes) {
             None => run.0.to_vec(),
@@ -378,11 +388,11 @@ mod tests {
         );
         assert_eq!(
             Extensions::own(&[], false, "", RUN_ID, None).as_bytes(),
-            [1, 1, 115, 4, 4, 9, 8, 7, 6]
+            [1, 2, 115, 1, 4, 4, 9, 8, 7, 6]
         );
         assert_eq!(
             Extensions::own(&[], true, "", RUN_ID, None).as_bytes(),
-            [1, 1, 119, 4, 4, 9, 8, 7, 6]
+            [1, 2, 119, 1, 4, 4, 9, 8, 7, 6]
         );
         assert!(!Extensions::default().has_capability(Capability::KeepsExtensions));
     }
@@ -421,6 +431,19 @@ mod tests {
             let zone = "z".repeat(MAX_ZONE_BYTES);
             let full = Extensions::own(&former, true, &zone, RUN_ID, Some(session));
             assert_eq!((full.run_id(), full.session()), (Some(RUN_ID), None));
+        }
+    }
+
+    #[test]
+    fn the_second_byte_of_the_capabilities_displaces_nothing() {
+        let former = ["[2001:db8::1]:80".parse().unwrap()];
+        let session = SessionId::first(RUN_ID, 5);
+        for (zone_bytes, has_room) in [(30, true), (31, false)] {
+            let zone = "z".repeat(zone_bytes);
+            let extensions = Extensions::own(&former, true, &zone, RUN_ID, Some(session));
+            assert_eq!(extensions.as_bytes().len(), MAX_EXTENSION_BYTES);
+            assert_eq!(extensions.session(), Some(session));
+            assert_eq!(extensions.has_capability(Capability::MultiplexesMessages), has_room);
         }
     }
 

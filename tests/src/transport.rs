@@ -315,10 +315,6 @@ impl Transport for TestTransport {
         dispatch!(&self.inner, |inner| inner.release_connections(except));
     }
 
-    fn streams_need_connections(&self) -> bool {
-        dispatch!(&self.inner, |inner| inner.streams_need_connections())
-    }
-
     fn max_packet_bytes(&self, to: &Destination) -> usize {
         dispatch!(&self.inner, |inner| inner.max_packet_bytes(to))
     }

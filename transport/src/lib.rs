@@ -301,7 +301,10 @@ pub trait Transport: Send + Sync + 'static {
 
     /// Returns whether a new stream costs more than a message on an open one, as it does over TCP and QUIC.
     ///
-    /// Then a node keeps the stream of a reliable message open for further messages. The default is `false`.
+    /// The default is `false`.
+    #[deprecated(
+        note = "nodes keep their streams open on every transport, and no longer call this method"
+    )]
     fn streams_need_connections(&self) -> bool {
         false
     }

@@ -267,6 +267,7 @@ impl Transport for AnyTransport {
         dispatch!(self, |inner| inner.release_connections(except));
     }
 
+    #[allow(deprecated, reason = "programs of earlier releases may still call it")]
     fn streams_need_connections(&self) -> bool {
         dispatch!(self, |inner| inner.streams_need_connections())
     }

@@ -72,8 +72,9 @@ pub struct Config {
     /// rejected stream, for at most 2 s or a third of `stream_timeout`, whichever is shorter. A stream above both limits
     /// waits up to 50 ms for another one to end. If none ends, the stream is closed and counted.
     ///
-    /// Streams with reliable messages have a limit of the same size for themselves, since they can wait for the
-    /// application. Streams with requests have a third such limit, and each carries many requests.
+    /// The streams of reliable messages and requests have a limit of the same size for themselves, since they can wait for
+    /// the application. Each carries many calls of one member. Streams with one call, from Go nodes and older releases, have
+    /// a third such limit.
     pub max_inbound_streams: usize,
     /// The bytes of stream messages that are held at the same time, over all streams. Default: 64 MiB.
     ///
@@ -87,7 +88,8 @@ pub struct Config {
     /// If there is no room, one stream at a time may exceed the limit, in the order of arrival. The node ends a stream
     /// that gets no room within `stream_timeout`. It also ends a stream that exceeds the limit for half of
     /// `stream_timeout` while others wait. Both cases are counted in
-    /// [`Drops::streams`](crate::Drops::streams). A request waits for room until its own timeout.
+    /// [`Drops::streams`](crate::Drops::streams). A reliable message waits for room at its sender, and so does a
+    /// request until its own timeout.
     pub max_buffered_stream_bytes: usize,
     /// The number of user messages that are queued for the application. Default: 1,024.
     ///

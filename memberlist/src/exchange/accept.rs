@@ -9,8 +9,8 @@
 //! | the next 2 × `max_inbound_streams` | The node reads up to 72 KiB of the request, and answers `busy` with a retry delay. It still answers pings, since it would be suspected otherwise. |
 //! | any further ones | The stream waits up to 50 ms for another one to end. If none ends, the stream is closed. |
 //!
-//! Streams of reliable messages have a limit of their own, and so have multiplexed streams of requests. So neither takes
-//! streams from the other or from the protocol. For a push/pull, the state machine chooses the retry delay, and the
+//! Multiplexed streams have a limit of their own, and so have streams with one message or request. So neither takes
+//! streams from the protocol. For a push/pull, the state machine chooses the retry delay, and the
 //! members that the `busy` answer names.
 //!
 //! A push/pull in the native format waits in the queue for up to a thirtieth of `stream_timeout`, and then gets `busy`. Go nodes
@@ -33,8 +33,8 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tracing::{Instrument, debug_span};
 
-use super::request::multiplex::server::Rejection;
-use super::request::reject_wrong_node;
+use super::call::reject_wrong_node;
+use super::multiplex::server::Rejection;
 use super::shared::Shared;
 use super::{Server, idle, push_pull};
 use crate::layers::LayerError;
@@ -72,7 +72,7 @@ enum Opening {
     Idle(Bytes),
     /// A reliable message or a request of the application. It needs one of the slots for messages.
     Message(StreamItem),
-    /// The opening of a multiplexed stream of requests, which has slots of its own.
+    /// The opening of a multiplexed stream, which has slots of its own.
     Multiplex(Bytes),
     Protocol(StreamItem),
     /// The request is longer than this node reads above the limit.
@@ -95,11 +95,14 @@ impl Opening {
         }
     }
 
-    /// Returns whether the peer may have sent more than this node has read. A message follows its head at once.
+    /// Returns whether the peer may have sent more than this node has read. A message follows its head at once, and
+    /// calls follow the opening of a multiplexed stream.
     fn has_more(&self) -> bool {
         matches!(
             self,
-            Self::TooLong | Self::Message(StreamItem::Request { topic: topics::RELIABLE, .. })
+            Self::TooLong
+                | Self::Multiplex(_)
+                | Self::Message(StreamItem::Request { topic: topics::RELIABLE, .. })
         )
     }
 }
@@ -112,7 +115,7 @@ pub(crate) async fn accept_streams<T: Transport>(
 ) {
     let server = Arc::new(server);
     let has_room = |serving: &JoinSet<()>| {
-        let of_application = server.slots.used() + server.requests.slots.used();
+        let of_application = server.slots.used() + server.calls.slots.used();
         serving.len().saturating_sub(of_application) < max_streams
     };
     let mut serving = JoinSet::new();
@@ -178,7 +181,9 @@ async fn serve<T: Transport>(
     let mut is_served = treatment == Treatment::Serve;
     let slot = (is_served && matches!(opening, Opening::Message(_))).then(|| server.slots.take());
     is_served &= !matches!(slot, Some(None));
-    let has_unread_bytes = !is_served && opening.has_more();
+    // A multiplexed stream reaches `finish` only if it is rejected.
+    let is_read = is_served && !matches!(opening, Opening::Multiplex(_));
+    let has_unread_bytes = !is_read && opening.has_more();
     if !is_served && matches!(opening, Opening::Failed(_)) {
         context.drops.streams.add_one();
     }
@@ -186,7 +191,7 @@ async fn serve<T: Transport>(
         Opening::Idle(name) if is_served => {
             return idle::accept(&*transport, channel, &server.shared, &peer, &name).await;
         }
-        Opening::Multiplex(body) if is_served => match server.requests.admit(&body, &peer) {
+        Opening::Multiplex(body) if is_served => match server.calls.admit(&body, &peer) {
             Ok(admitted) => return admitted.serve(channel).await,
             Err(Rejection::Busy) => answer_busy(&mut channel, context).await.map(|()| None),
             Err(Rejection::WrongNode) => reject_wrong_node(&mut channel).await,
@@ -248,13 +253,12 @@ async fn finish(
     outcome: Result<Option<DropReason>, ChannelError>,
     has_unread_bytes: bool,
 ) -> Result<(), ChannelError> {
+    if let Ok(Some(reason)) = outcome {
+        shared.commands.count_drop(reason).await;
+    }
     let finished = match &outcome {
-        Ok(Some(reason)) => {
-            shared.commands.count_drop(*reason).await;
-            channel.finish().await
-        }
-        Ok(None) if has_unread_bytes => channel.finish_refused().await,
-        Ok(None) => channel.finish().await,
+        Ok(_) if has_unread_bytes => channel.finish_refused().await,
+        Ok(_) => channel.finish().await,
         Err(ChannelError::Content(error)) => {
             shared.commands.count_drop(error.reason()).await;
             // As in Go, the peer gets the reason.

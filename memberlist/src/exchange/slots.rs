@@ -1,6 +1,5 @@
 //! A limit on inbound streams with reliable messages or requests.
 
-use memberlist_protocol::DropReason;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// Limits the streams with messages. They can wait for a slow application, so they do not use the protocol's streams.
@@ -27,11 +26,4 @@ impl MessageSlots {
     pub(crate) fn allow_reuse(&self) -> bool {
         self.used() <= self.total / 2
     }
-}
-
-/// The state of a stream after a message.
-pub(crate) enum Outcome {
-    Kept,
-    /// The stream ends. A rejected message has a reason.
-    Ended(Option<DropReason>),
 }

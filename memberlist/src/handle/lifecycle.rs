@@ -143,8 +143,7 @@ impl<T: Transport> Memberlist<T> {
     pub async fn shutdown(&self) {
         // An error means that the node is shut down already.
         let _ = self.commands().ask(Command::Shutdown).await;
-        self.inner.lanes.clear();
-        self.inner.request_streams.clear();
+        self.inner.call_streams.clear();
         self.inner.transport.close().await;
     }
 

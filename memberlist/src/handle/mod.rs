@@ -33,10 +33,10 @@ use tokio::sync::{Mutex, Notify, Semaphore, mpsc};
 use crate::command::{Command, Commands};
 use crate::config::Config;
 use crate::error::Closed;
-use crate::exchange::request::multiplex::pool::RequestStreams;
+use crate::exchange::multiplex::pool::CallStreams;
 use crate::exchange::shared::Shared;
+use crate::exchange::turns::Turns;
 use crate::seeds::resolve::Resolver;
-use crate::stream::lanes::Lanes;
 
 macro_rules! handle {
     ($($default:tt)*) => {
@@ -92,8 +92,8 @@ pub(crate) struct Inner<T: Transport> {
     /// The only strong sender of commands. The node ends when it is dropped.
     pub(crate) alive: mpsc::Sender<Box<Command>>,
     pub(crate) config: Config,
-    pub(crate) lanes: Lanes<T::Stream>,
-    pub(crate) request_streams: RequestStreams,
+    pub(crate) turns: Turns,
+    pub(crate) call_streams: CallStreams,
     pub(crate) join_permits: Semaphore,
     /// The caller whose broadcast is next holds this lock. So a broadcast cannot overtake an earlier one that waits for
     /// room.

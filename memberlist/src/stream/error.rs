@@ -54,6 +54,16 @@ pub(crate) enum ChannelError {
 }
 
 impl ChannelError {
+    /// Returns whether the two nodes do not accept each other, so that another stream would fail too.
+    pub(crate) fn is_rejection(&self) -> bool {
+        match self {
+            Self::Refused(_) | Self::Layer(_) => true,
+            Self::Content(error) => !matches!(error, StreamError::Truncated),
+            Self::Io(error) => HandshakeRejection::is_cause_of(error),
+            _ => false,
+        }
+    }
+
     pub(crate) fn into_exchange_error(self, peer: Peer) -> ExchangeError {
         match self {
             Self::Io(ref error) if HandshakeRejection::is_cause_of(error) => {

@@ -138,6 +138,14 @@ impl Share {
         }
     }
 
+    /// Moves up to this number of bytes of the common memory into a share of their own.
+    pub(crate) fn split_off(&mut self, bytes: usize) -> Self {
+        let bytes = bytes.min(self.bytes);
+        self.bytes -= bytes;
+        let common = self.common.as_mut().and_then(|permit| permit.split(kibibytes(bytes)));
+        Self { bytes, common, excess: None }
+    }
+
     /// Returns a reference to the right to exceed the limit, which is valid as long as this share has the right.
     pub(crate) fn excess(&self) -> Weak<Excess> {
         self.excess.as_ref().map(Arc::downgrade).unwrap_or_default()

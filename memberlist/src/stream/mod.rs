@@ -1,13 +1,12 @@
 //! Streams and their messages. This module has no kind of exchange; `exchange` has all of them.
 //!
 //! The node that opens a stream chooses the format, and the peer answers in it; see `docs/WIRE.md`. [`open`] starts a
-//! stream, and [`channel`] sends and receives its messages. [`lanes`] keeps streams for further exchanges.
+//! stream, and [`channel`] sends and receives its messages.
 
 pub(crate) mod challenge;
 pub(crate) mod channel;
 pub(crate) mod context;
 pub(crate) mod error;
-pub(crate) mod lanes;
 pub(crate) mod memory;
 pub(crate) mod open;
 pub(crate) mod refused;

@@ -54,6 +54,7 @@ pub(crate) enum Promise {
     CallEndsInTime,
     CallEndsAtDeath,
     CallSucceeds,
+    WarmCallIsFast,
     BroadcastArrives,
     NoLockout,
     RemovedKeyStaysAway,

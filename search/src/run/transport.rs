@@ -54,12 +54,11 @@ pub(crate) struct Metered {
     inner: MemoryTransport,
     meter: Arc<Meter>,
     has_mesh: bool,
-    keeps_streams: bool,
 }
 
 impl Metered {
     pub(super) fn new(inner: MemoryTransport, meter: Arc<Meter>, settings: &Settings) -> Self {
-        Self { inner, meter, has_mesh: settings.has_mesh, keeps_streams: settings.keeps_streams }
+        Self { inner, meter, has_mesh: settings.has_mesh }
     }
 
     fn metered(&self, inner: MemoryStream) -> MeteredStream {
@@ -107,10 +106,6 @@ impl Transport for Metered {
 
     fn needs_connections(&self) -> bool {
         self.has_mesh
-    }
-
-    fn streams_need_connections(&self) -> bool {
-        self.keeps_streams
     }
 
     fn max_packet_bytes(&self, to: &Destination) -> usize {

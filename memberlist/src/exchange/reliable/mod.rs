@@ -1,11 +1,11 @@
 //! Reliable messages: one user message over a stream, delivered once (`docs/WIRE.md`).
 //!
-//! A *head* precedes the message. It has the names of the sender and the receiver, and an identifier. A stream may
-//! break after the delivery and before the receipt. So the sender retries with the same identifier, and the receiver
-//! remembers the identifiers of delivered messages. Nodes of release 0.1.0 reject the head, and receive the message
-//! without one.
+//! A stream may break after the delivery and before the receipt. So the sender retries with the same identifier, and the
+//! receiver remembers the identifiers of delivered messages.
 //!
-//! If streams cost a connection, both sides keep the stream open for further messages: see [`lanes`](crate::stream::lanes).
+//! Messages share a [multiplexed](super::multiplex) stream. For members of releases up to 0.1.3, [`single`] opens a stream
+//! for each message. There, a *head* with the identifier and the names of both nodes precedes the message. Nodes of release
+//! 0.1.0 reject the head, and receive the message without one.
 //!
 //! In Go's format, a message has no receipt. It counts as delivered when the peer has read it and closes the stream.
 
@@ -14,6 +14,7 @@ mod id;
 pub(crate) mod inbox;
 mod send;
 mod serve;
+mod single;
 pub(crate) mod state;
 #[cfg(test)]
 mod tests;
@@ -23,32 +24,22 @@ use memberlist_protocol::NodeId;
 use memberlist_protocol::wire::stream::StreamError;
 
 pub use id::MessageId;
-pub(crate) use send::send_reliable;
-pub(super) use serve::{serve, serve_without_head};
+pub(super) use serve::{deliver, serve, serve_without_head};
 
-/// Bit 0 of a head's flags: the sender waits for an answer before it sends the message.
+/// Bit 0 of a head's flags: the sender waits for an answer before it sends the message. Bit 1 asks to reuse the stream,
+/// which this node neither asks for nor grants.
 const WAITS: u8 = 1;
-/// Bit 1 of a head's flags: the sender wants to reuse the stream.
-const REUSES: u8 = 2;
-/// The body of a receipt if the receiver waits for another head.
-const KEPT: &[u8] = &[1];
 
-/// Status of an answer: the application has the message.
-const TAKEN: u8 = 0;
-/// Status of an answer: the receiver is ready for the message.
+/// Status of an answer to a head: the receiver is ready for the message.
 const GO_ON: u8 = 2;
-/// Status of an answer: the message is for another node.
-const WRONG_NODE: u8 = 3;
-/// Status of an answer: the application no longer accepts messages.
-const NO_APPLICATION: u8 = 4;
+/// Status of a receipt on a multiplexed stream: the receiver has no room for another waiting message.
+pub(super) const NO_ROOM: u8 = 7;
 
 /// The head that precedes a message.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Head {
     /// Whether the sender waits for an answer before it sends the message.
     waits: bool,
-    /// Whether the sender wants to reuse the stream.
-    reuses: bool,
     id: MessageId,
     from: NodeId,
     /// The receiver. Another node that now has the address must reject the message.
@@ -57,7 +48,7 @@ struct Head {
 
 impl Head {
     fn encode(&self) -> Bytes {
-        let mut body = vec![(u8::from(self.waits) * WAITS) | (u8::from(self.reuses) * REUSES)];
+        let mut body = vec![u8::from(self.waits) * WAITS];
         body.extend_from_slice(&self.id.0);
         self.from.write(&mut body);
         self.to.write(&mut body);
@@ -69,9 +60,9 @@ impl Head {
         let read = || {
             let (&flags, rest) = body.split_first()?;
             let (id, mut rest) = rest.split_first_chunk()?;
-            let (from, to) = (NodeId::read(&mut rest)?, NodeId::read(&mut rest)?);
-            let [waits, reuses] = [WAITS, REUSES].map(|flag| flags & flag != 0);
-            Some(Self { waits, reuses, id: MessageId(*id), from, to })
+            let from = NodeId::read(&mut rest)?;
+            let to = NodeId::read(&mut rest)?;
+            Some(Self { waits: flags & WAITS != 0, id: MessageId(*id), from, to })
         };
         read().ok_or(StreamError::Malformed("the head of a reliable message"))
     }

@@ -5,70 +5,77 @@ use memberlist_protocol::wire::Dialect;
 use memberlist_protocol::wire::stream::{StreamError, StreamItem};
 use memberlist_protocol::{DropReason, Peer};
 use memberlist_transport::ReadWrite;
-use tokio::sync::mpsc::error::SendError;
 
 use super::delivered::Source;
 use super::inbox::{Delivery, Inbox};
-use super::{GO_ON, Head, KEPT, NO_APPLICATION, TAKEN, WRONG_NODE};
+use super::{GO_ON, Head, MessageId};
 use crate::delegate::UserMessage;
-use crate::exchange::{Outcome, Shared};
+use crate::exchange::Shared;
+use crate::exchange::call::{ACCEPTED, NO_APPLICATION, reject_wrong_node};
 use crate::stream::channel::Channel;
 use crate::stream::error::ChannelError;
 
-/// Receives the message of a head, and delivers it unless it was delivered before.
+/// Puts a message into the application's queue, unless a copy of it was delivered. Returns the status of the receipt.
+pub(crate) async fn deliver(
+    shared: &Shared,
+    inbox: &Inbox,
+    peer: &Peer,
+    id: MessageId,
+    message: Delivery,
+) -> u8 {
+    let delivered = &shared.reliable.delivered;
+    let mut is_first_copy = false;
+    if let Some(delivery) = delivered.begin(id, Source::of(peer)) {
+        let queued = delivery.get_or_try_init(|| {
+            is_first_copy = true;
+            inbox.send(message.into())
+        });
+        if queued.await.is_err() {
+            return NO_APPLICATION;
+        }
+    }
+
+    if is_first_copy {
+        delivered.finish(id);
+    } else {
+        shared.context.drops.repeated.add_one();
+    }
+    ACCEPTED
+}
+
+/// Receives and delivers the message of a head. Returns the reason if the message was rejected.
 pub(crate) async fn serve(
     channel: &mut Channel<impl ReadWrite>,
     shared: &Shared,
     peer: &Peer,
-    body: Bytes,
-    may_keep: bool,
+    head: &[u8],
     inbox: &Inbox,
-) -> Result<Outcome, ChannelError> {
-    let Shared { context, reliable, .. } = shared;
-    let mut head = Head::decode(&body)?;
-    head.reuses = head.reuses && may_keep && channel.reserve_descriptor();
-    if head.to != context.own {
-        channel.respond(WRONG_NODE, "").await?;
-        return Ok(Outcome::Ended(Some(DropReason::WrongNode)));
+) -> Result<Option<DropReason>, ChannelError> {
+    let head = Head::decode(head)?;
+    if head.to != shared.context.own {
+        return reject_wrong_node(channel).await;
     }
-    if reliable.delivered.contains(head.id) {
-        context.drops.repeated.add_one();
-        return channel.respond(TAKEN, "").await.map(|()| Outcome::Ended(None));
+    if shared.reliable.is_delivered(head.id) {
+        shared.context.drops.repeated.add_one();
+        channel.respond(ACCEPTED, "").await?;
+        return Ok(None);
     }
+
     if head.waits {
         channel.respond(GO_ON, "").await?;
     }
     let StreamItem::User(payload) = channel.receive().await? else {
-        return Err(
-            StreamError::Malformed("no message follows the head of a reliable message").into()
-        );
+        let error = StreamError::Malformed("no message follows the head of a reliable message");
+        return Err(error.into());
     };
+
     let origin = peer.name.clone().unwrap_or(head.from);
     let message = UserMessage { payload, from: peer.addr, origin: Some(origin), reliable: true };
     let message = Delivery { message, _share: channel.take_share() };
-    let delivering = async {
-        let Some(delivery) = reliable.delivered.begin(head.id, Source::of(peer)) else {
-            context.drops.repeated.add_one();
-            return Ok::<(), SendError<_>>(());
-        };
-        let mut is_first = false;
-        let delivered = delivery.get_or_try_init(|| {
-            is_first = true;
-            inbox.send(message.into())
-        });
-        delivered.await?;
-        match is_first {
-            true => reliable.delivered.finish(head.id),
-            false => context.drops.repeated.add_one(),
-        }
-        Ok(())
-    };
-    let receipt = if head.reuses { KEPT } else { &[] };
-    match confirm(channel, delivering, receipt).await? {
-        true if head.reuses => Ok(Outcome::Kept),
-        true => Ok(Outcome::Ended(None)),
-        false => channel.respond(NO_APPLICATION, "").await.map(|()| Outcome::Ended(None)),
-    }
+    let delivering = deliver(shared, inbox, peer, head.id, message);
+    let status = channel.keep_peer_waiting(delivering, false).await?;
+    channel.respond(status.unwrap_or(NO_APPLICATION), "").await?;
+    Ok(None)
 }
 
 /// Delivers a message without a head, as Go nodes and nodes of release 0.1.0 send it.
@@ -81,22 +88,13 @@ pub(crate) async fn serve_without_head(
     let origin = peer.name.clone();
     let message = UserMessage { payload, from: peer.addr, origin, reliable: true };
     let message = Delivery { message, _share: channel.take_share() };
-    match confirm(channel, inbox.send(message.into()), &[]).await? {
-        true => Ok(()),
-        false => channel.send_error("this node's application no longer accepts messages").await,
-    }
-}
+    let Some(Ok(())) = channel.keep_peer_waiting(inbox.send(message.into()), false).await? else {
+        return channel.send_error("this node's application no longer accepts messages").await;
+    };
 
-/// Sends the receipt when the application has the message. Returns whether there is an application.
-async fn confirm<E>(
-    channel: &mut Channel<impl ReadWrite>,
-    delivering: impl Future<Output = Result<(), E>>,
-    receipt: &'static [u8],
-) -> Result<bool, ChannelError> {
-    let is_delivered = matches!(channel.keep_peer_waiting(delivering, false).await?, Some(Ok(())));
-    // In Go's format the end of the stream is the receipt.
-    if is_delivered && channel.dialect() == Dialect::Native {
-        channel.respond(TAKEN, receipt).await?;
+    // In Go's format, the end of the stream is the receipt.
+    if channel.dialect() == Dialect::Native {
+        channel.respond(ACCEPTED, "").await?;
     }
-    Ok(is_delivered)
+    Ok(())
 }

@@ -71,6 +71,11 @@ impl Reliable {
         )
     }
 
+    /// Returns whether the application has received this message.
+    pub(crate) fn is_delivered(&self, id: MessageId) -> bool {
+        self.delivered.contains(id)
+    }
+
     /// Returns the number of messages that had no receipt after `stream_timeout`.
     pub(crate) fn delayed(&self) -> u64 {
         self.delayed.load(Ordering::Relaxed)

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use memberlist_protocol::wire::Dialect;
 use memberlist_protocol::wire::stream::{MessageFrames, StreamItem};
 use memberlist_protocol::wire::topics::RELIABLE as TOPIC;
-use memberlist_protocol::{DropReason, ExchangeError, Peer};
+use memberlist_protocol::{DropReason, ExchangeError, Node, Peer, Versions};
 use memberlist_transport::Transport;
 use memberlist_transport::memory::{MemoryNetwork, MemoryTransport};
 use tokio::io::{DuplexStream, duplex};
@@ -16,12 +16,15 @@ use super::delivered::{Delivered, MAX_REMEMBERED, Source};
 use super::state::{RETRY_HEADS_AFTER, Reliable};
 use super::*;
 use crate::delegate::UserMessage;
+use crate::error::SendError;
+use crate::events::view::tests::member;
+use crate::events::{Event, Notice};
+use crate::exchange::call::{ACCEPTED, Caller, WRONG_NODE};
 use crate::exchange::reliable::inbox::Delivery;
 use crate::exchange::{Server, Shared};
 use crate::stream::channel::{Channel, WAIT};
 use crate::stream::context::StreamContext;
 use crate::stream::error::ChannelError;
-use crate::stream::lanes;
 
 fn id(name: &str) -> NodeId {
     NodeId::new(name).unwrap()
@@ -76,7 +79,7 @@ impl Receiver {
 }
 
 fn head(n: u8) -> Head {
-    Head { waits: true, reuses: false, id: message_id(n), from: id("a"), to: id("b") }
+    Head { waits: true, id: message_id(n), from: id("a"), to: id("b") }
 }
 
 async fn send_head(channel: &mut Channel<DuplexStream>, head: &Head) -> u8 {
@@ -122,9 +125,6 @@ fn each_receiver_gets_its_own_identifier() {
 async fn an_open_stream_accepts_no_message_after_the_shutdown() {
     let b = Receiver::new(16);
     let (mut channel, served) = b.serve(unverified());
-    assert_eq!(send_head(&mut channel, &Head { reuses: true, ..head(1) }).await, GO_ON);
-    send_message(&mut channel).await;
-    assert_eq!(status(&mut channel).await, TAKEN);
     b.shared.reliable.close();
     channel.send(MessageFrames::request(TOPIC, head(2).encode())).await.unwrap();
     assert!(matches!(channel.receive().await, Err(ChannelError::Eof)));
@@ -141,7 +141,7 @@ async fn a_message_whose_receipt_was_lost_is_delivered_once() {
     drop(first);
 
     let (mut second, served) = b.serve(unverified());
-    assert_eq!(send_head(&mut second, &head(1)).await, TAKEN);
+    assert_eq!(send_head(&mut second, &head(1)).await, ACCEPTED);
     served.await.unwrap().unwrap();
     let message = b.next().unwrap();
     assert_eq!((message.origin, message.reliable), (Some(id("a")), true));
@@ -158,7 +158,7 @@ async fn a_copy_of_a_queued_message_gets_the_same_receipt() {
         assert_eq!(send_head(&mut channel, &head(n)).await, GO_ON);
         send_message(&mut channel).await;
         // The first message fills the queue, and the others wait.
-        assert_eq!(status(&mut channel).await, if n == 1 { TAKEN } else { WAIT });
+        assert_eq!(status(&mut channel).await, if n == 1 { ACCEPTED } else { WAIT });
         streams.push((channel, served));
     }
     b.next().unwrap();
@@ -231,9 +231,10 @@ fn a_busy_source_displaces_only_its_own_identifiers() {
 
 // ---- sender
 
+/// A sender named "a", whose member "b" announces no capabilities.
 struct Sender {
-    shared: Shared,
-    transport: MemoryTransport,
+    shared: Arc<Shared>,
+    transport: Arc<MemoryTransport>,
     receiver: MemoryTransport,
 }
 
@@ -241,23 +242,22 @@ impl Sender {
     fn new() -> Self {
         let network = MemoryNetwork::new(1);
         let at = |addr: &str| network.bind(addr.parse().unwrap()).unwrap();
-        let (transport, receiver) = (at("10.0.0.1:7946"), at("10.0.0.2:7946"));
-        Self { shared: Shared::testing("a", ()), transport, receiver }
+        let transport = Arc::new(at("10.0.0.1:7946"));
+        let receiver = at("10.0.0.2:7946");
+
+        let mut member = member("b");
+        let addr = receiver.advertise_addr();
+        member.node = Arc::new(Node::new(id("b"), addr, Bytes::new(), Versions::default()));
+        let shared = Arc::new(Shared::testing("a", ()));
+        shared.hub.publish(Notice::Event(Event::Joined(member)));
+        Self { shared, transport, receiver }
     }
 
-    async fn send(&self) -> Result<(), ExchangeError> {
-        let to = Peer::named("10.0.0.2:7946".parse().unwrap(), id("b"));
-        let lanes = lanes::Lanes::new();
-        send::send(
-            &self.transport,
-            &self.shared,
-            &lanes,
-            &to,
-            Dialect::Native,
-            None,
-            "hello".into(),
-        )
-        .await
+    async fn send(&self) -> Result<(), SendError> {
+        let Self { shared, transport, .. } = self;
+        let caller =
+            Caller { transport, shared, streams: &Default::default(), turns: &Default::default() };
+        caller.send_reliable("b", None, "hello".into()).await
     }
 
     /// Accepts the next stream and returns its first message.
@@ -287,12 +287,12 @@ async fn a_retry_after_a_broken_stream_has_the_same_identifier() {
         drop(channel);
         let (mut channel, item) = a.accept().await;
         assert_eq!(head_in(&item), first);
-        channel.send(answer(TAKEN)).await.unwrap();
+        channel.send(answer(ACCEPTED)).await.unwrap();
         // The next message does not wait for an answer to its head.
         let (mut channel, item) = a.accept().await;
         assert!(!head_in(&item).waits && head_in(&item).id != first.id);
         assert_eq!(channel.receive().await.unwrap(), StreamItem::User("hello".into()));
-        channel.send(answer(TAKEN)).await.unwrap();
+        channel.send(answer(ACCEPTED)).await.unwrap();
     };
     let sending = async { (a.send().await, a.send().await) };
     let (sent, ()) = tokio::join!(sending, receiving);
@@ -328,7 +328,8 @@ async fn a_refused_retry_is_not_repeated_without_its_identifier() {
         copy = receiving => panic!("the message arrived again: {copy:?}"),
         sent = a.send() => sent,
     };
-    assert!(matches!(sent, Err(ExchangeError::Refused { message, .. }) if message == refusal));
+    let peer = Peer::named(a.receiver.advertise_addr(), id("b"));
+    assert_eq!(sent, Err(ExchangeError::Refused { peer, message: refusal.to_owned() }.into()));
     assert_eq!(a.shared.reliable.supported_form(&id("b")), None);
 }
 
@@ -343,7 +344,7 @@ async fn a_peer_without_support_for_heads_gets_only_the_message() {
         for _ in 0..2 {
             let (mut channel, item) = a.accept().await;
             assert_eq!(item, StreamItem::User("hello".into()));
-            channel.send(answer(TAKEN)).await.unwrap();
+            channel.send(answer(ACCEPTED)).await.unwrap();
         }
     };
     let sending = async { (a.send().await, a.send().await) };
@@ -354,59 +355,18 @@ async fn a_peer_without_support_for_heads_gets_only_the_message() {
     assert_eq!(a.shared.reliable.supported_form(&id("b")), None);
 }
 
+/// Members of releases up to 0.1.3 ask for the reuse, and open another stream without it.
 #[tokio::test(start_paused = true)]
-async fn a_stream_is_reused_until_it_is_idle_closed_or_from_another_address() {
-    let lanes = lanes::Lanes::new();
-    let peer = unverified();
-    let [own, moved] = ["10.0.0.2:1", "10.0.0.3:1"].map(|addr| addr.parse().unwrap());
-    let keep = async || {
-        let _turn = lanes.wait_for_turn(&peer).await;
-        let (near, far) = duplex(64);
-        let channel = Channel::dialled(near, context("a"), Dialect::Native, None);
-        lanes.keep(&peer, lanes::Lane::new(channel, own));
-        far
-    };
-    let _far = keep().await;
-    assert!(lanes.take(&peer, own).is_some());
-    let _far = keep().await;
-    assert!(lanes.take(&peer, moved).is_none());
-    drop(keep().await);
-    assert!(lanes.take(&peer, own).is_none());
-
-    let began = Instant::now();
-    let end = tokio::io::AsyncReadExt::read(&mut keep().await, &mut [0]).await;
-    assert_eq!((end.unwrap(), began.elapsed().as_secs()), (0, lanes::MAX_IDLE.as_secs()));
-}
-
-#[tokio::test(start_paused = true)]
-async fn messages_wait_for_a_lane_until_the_peer_fails() {
-    let lanes = lanes::Lanes::<DuplexStream>::new();
-    let peer = unverified();
-    let mut turns = Vec::new();
-    for _ in 0..lanes::LANES {
-        turns.push(lanes.wait_for_turn(&peer).await.unwrap());
-    }
-    let began = Instant::now();
-    let failing = async {
-        tokio::time::sleep(RETRY_HEADS_AFTER).await;
-        lanes.release(&peer);
-    };
-    let waiting = async { (lanes.wait_for_turn(&peer).await.is_none(), began.elapsed()) };
-    assert_eq!(tokio::join!(waiting, failing).0, (true, RETRY_HEADS_AFTER));
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_receiver_serves_further_messages_on_a_kept_stream() {
+async fn a_receipt_grants_no_reuse_of_its_stream() {
+    const REUSES: u8 = 2;
     let mut b = Receiver::new(1);
     let (mut channel, served) = b.serve(unverified());
-    for n in 0..=255 {
-        assert_eq!(send_head(&mut channel, &Head { reuses: true, ..head(n) }).await, GO_ON);
-        send_message(&mut channel).await;
-        let receipt = channel.receive().await.unwrap();
-        assert!(matches!(receipt, StreamItem::Response { status: TAKEN, body } if body == KEPT));
-        assert!(b.next().is_some());
-    }
-    let began = Instant::now();
+    let mut body = Head { waits: false, ..head(1) }.encode().to_vec();
+    body[0] |= REUSES;
+    channel.send(MessageFrames::request(TOPIC, body.into())).await.unwrap();
+    send_message(&mut channel).await;
+    let receipt = StreamItem::Response { status: ACCEPTED, body: Bytes::new() };
+    assert_eq!(channel.receive().await.unwrap(), receipt);
     served.await.unwrap().unwrap();
-    assert!(began.elapsed() > lanes::MAX_IDLE);
+    assert!(b.next().is_some());
 }

@@ -29,7 +29,7 @@ pub struct IncomingRequest {
 }
 
 /// An answer of the application. It counts as pending until it is dropped, and a leaving node waits for that.
-pub(super) struct Answer {
+pub(crate) struct Answer {
     pub(super) bytes: Bytes,
     _pending: Option<Arc<()>>,
 }
@@ -131,7 +131,7 @@ impl Handler {
     }
 
     /// Passes a request to the application, and waits for an answer of at most `limit` bytes.
-    pub(super) async fn ask(
+    pub(crate) async fn ask(
         &self,
         origin: NodeId,
         payload: Bytes,

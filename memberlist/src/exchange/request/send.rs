@@ -1,6 +1,5 @@
 //! The sender of requests.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -10,58 +9,39 @@ use memberlist_protocol::{Capability, ExchangeError, NodeState, Peer};
 use memberlist_transport::{Backoff, Transport};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::multiplex::pool::RequestStreams;
-use super::{Call, Failure, RequestError, single};
+use super::{RequestError, result_of, single};
 use crate::command::Command;
 use crate::exchange::Shared;
-use crate::stream::lanes::Lanes;
+use crate::exchange::call::{Call, Caller, Deadline, Failure};
+use crate::exchange::multiplex::Purpose;
 use crate::stream::memory::Share;
 
 /// How often a waiting request checks that its member is live. With a watch, each change of the view would wake all
 /// requests.
 const MEMBER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The parts of a node that send requests.
-pub(crate) struct Sender<'a, T: Transport> {
-    pub(crate) transport: &'a Arc<T>,
-    pub(crate) shared: &'a Arc<Shared>,
-    pub(crate) streams: &'a RequestStreams,
-    pub(crate) lanes: &'a Lanes<T::Stream>,
-}
-
-impl<T: Transport> Sender<'_, T> {
+impl<T: Transport> Caller<'_, T> {
     /// See [`Memberlist::request`](crate::Memberlist::request).
-    pub(crate) async fn send(
+    pub(crate) async fn request(
         &self,
         name: &str,
         payload: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, RequestError> {
-        let Shared { context, hub, handler, .. } = &**self.shared;
+        let Shared { context, handler, .. } = &**self.shared;
         let max_bytes = context.limits.max_user_bytes;
         let limit = max_bytes.saturating_sub(single::MAX_HEAD_BYTES);
         if payload.len() > limit {
             return Err(RequestError::TooLarge { len: payload.len(), limit });
         }
-        let member = hub.member(name).filter(|member| member.state.is_live());
-        let to = member.ok_or_else(|| RequestError::NotAMember(name.to_owned()))?.node;
+        let to = self.live_member(name).ok_or_else(|| RequestError::NotAMember(name.to_owned()))?;
         if to.id == context.own {
             let asking = handler.ask(to.id.clone(), payload, Share::default(), max_bytes);
             let answer = tokio::time::timeout(timeout, asking).await;
             return Ok(answer.map_err(|_| RequestError::Timeout(timeout))??.bytes);
         }
-        // A record can lose its extensions on the way, and then shows nothing about the member's release.
-        let multiplexes = to.supports(Capability::MultiplexesRequests) || to.extensions.is_empty();
-        let call = Call {
-            to: to.id.clone(),
-            peer: Peer::of(&to),
-            run: to.run_id(),
-            payload,
-            began: Instant::now(),
-            timeout,
-            is_sent: Arc::default(),
-        };
-        let result = self.ask_in_time(&call, multiplexes).await;
+
+        let result = self.ask_in_time(&Call::new(to, payload), Deadline::after(timeout)).await;
         if let Err(RequestError::NotDelivered(error)) = &result {
             self.shared.count_layer_error(error).await;
         }
@@ -69,50 +49,61 @@ impl<T: Transport> Sender<'_, T> {
     }
 
     /// Runs a call until it has a result, its time is over, or its member is lost.
-    async fn ask_in_time(&self, call: &Call, multiplexes: bool) -> Result<Bytes, RequestError> {
+    async fn ask_in_time(&self, call: &Call, deadline: Deadline) -> Result<Bytes, RequestError> {
+        let timeout = deadline.timeout;
         let loss = tokio::select! {
             biased;
-            result = self.ask(call, multiplexes) => return result,
-            () = sleep(call.timeout) => None,
+            result = self.ask(call.clone(), deadline) => return result,
+            () = sleep(timeout) => None,
             error = loss_of_member(self.shared, call) => Some(error),
         };
         // The attempt is withdrawn now, so `is_sent` no longer changes.
         Err(match (loss, call.is_sent.load(Relaxed)) {
             (Some(error), true) => RequestError::Interrupted(error),
             (Some(error), false) => RequestError::NotDelivered(error),
-            (None, true) => RequestError::Timeout(call.timeout),
-            (None, false) => RequestError::NotDelivered(ExchangeError::Timeout {
-                peer: call.peer.clone(),
-                timeout: call.timeout,
-            }),
+            (None, true) => RequestError::Timeout(timeout),
+            (None, false) => {
+                RequestError::NotDelivered(ExchangeError::Timeout { peer: call.peer(), timeout })
+            }
         })
     }
 
     /// Makes attempts until the member accepts or rejects the request.
-    async fn ask(&self, call: &Call, mut multiplexes: bool) -> Result<Bytes, RequestError> {
-        let Self { transport, shared, streams, lanes } = *self;
-        check_format(shared, &call.peer).await?;
+    async fn ask(&self, mut call: Call, deadline: Deadline) -> Result<Bytes, RequestError> {
+        let peer = call.peer();
+        check_format(self.shared, &peer).await?;
+        // A record can lose its extensions on the way, and then shows nothing about the member's release.
+        let mut multiplexes =
+            call.to.supports(Capability::MultiplexesRequests) || call.to.extensions.is_empty();
         let mut backoff = Backoff::default();
-        let mut is_first = true;
+
         loop {
             let attempt = if multiplexes {
-                streams.attempt(transport, shared, call, is_first).await
+                self.multiplex(&call, Purpose::Request(deadline)).await
             } else {
                 // The box keeps the larger future of the older form out of each call's future.
-                Box::pin(single::ask(&**transport, &shared.context, lanes, call)).await
+                Box::pin(single::ask(self, &call, deadline)).await
             };
             let delay = match attempt {
-                Ok(answer) => return Ok(answer),
-                Err(Failure::Final(error)) => return Err(error),
-                Err(Failure::Unsupported) if !multiplexes => return Err(RequestError::NoHandler),
-                Err(Failure::Unsupported) => {
+                Ok(response) => return result_of(response, &peer, deadline),
+                Err(Failure::Unreachable(error) | Failure::Refused(error)) => {
+                    return Err(RequestError::NotDelivered(error));
+                }
+                Err(Failure::Broken(error)) if call.is_sent.load(Relaxed) => {
+                    return Err(RequestError::Interrupted(error));
+                }
+                Err(Failure::Broken(_)) => Duration::ZERO,
+                Err(Failure::Busy(delay)) => {
+                    call.was_deferred = true;
+                    delay
+                }
+                Err(Failure::Unsupported) if multiplexes => {
                     multiplexes = false;
                     continue;
                 }
-                Err(Failure::Retry(delay)) => delay,
+                Err(Failure::Unsupported) => return Err(RequestError::NoHandler),
             };
             call.is_sent.store(false, Relaxed);
-            is_first = false;
             sleep(delay.max(backoff.next_delay())).await;
         }
     }
@@ -124,13 +115,16 @@ impl<T: Transport> Sender<'_, T> {
 async fn loss_of_member(shared: &Shared, call: &Call) -> ExchangeError {
     loop {
         sleep(MEMBER_CHECK_INTERVAL).await;
-        let message = match shared.hub.member(&call.to).map(|member| member.state) {
+        let message = match shared.hub.member(&call.to.id).map(|member| member.state) {
             Some(NodeState::Dead) => "the member was declared dead",
             None | Some(NodeState::Left) if !call.is_sent.load(Relaxed) => "the member has left",
             _ => continue,
         };
-        let peer = call.peer.clone();
-        return ExchangeError::Io { peer, message: message.to_owned(), refused: false };
+        return ExchangeError::Io {
+            peer: call.peer(),
+            message: message.to_owned(),
+            refused: false,
+        };
     }
 }
 
@@ -154,6 +148,7 @@ async fn check_format(shared: &Shared, peer: &Peer) -> Result<(), RequestError> 
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
     use std::sync::atomic::AtomicUsize;
 
     use futures_util::future::join_all;
@@ -192,7 +187,7 @@ mod tests {
                     };
                     if topic == topics::REQUEST {
                         let peer = source.addr.into();
-                        single::serve(&mut channel, &shared, &peer, body, false).await.unwrap();
+                        single::serve(&mut channel, &shared, &peer, body).await.unwrap();
                     } else {
                         counter.fetch_add(1, Relaxed);
                         channel.send_error(&format!("{UNKNOWN_TOPIC}{topic}")).await.unwrap();
@@ -219,13 +214,13 @@ mod tests {
         member.node = Arc::new(node);
         let shared = &Arc::new(Shared::testing("a", ()));
         shared.hub.publish(Notice::Event(Event::Joined(member)));
-        let sender =
-            Sender { transport, shared, streams: &RequestStreams::default(), lanes: &Lanes::new() };
+        let caller =
+            Caller { transport, shared, streams: &Default::default(), turns: &Default::default() };
         // This leaves time for a few dials, but not for a long backoff.
         let timeout = delay * 20;
         join_all((0..200).map(async |call| {
             sleep(Duration::from_millis(2) * call).await;
-            let answer = sender.send("b", call.to_string().into(), timeout).await;
+            let answer = caller.request("b", call.to_string().into(), timeout).await;
             assert_eq!(answer.unwrap(), call.to_string());
         }))
         .await;

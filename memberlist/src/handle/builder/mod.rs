@@ -46,7 +46,6 @@ use crate::log::macros::error;
 use crate::seeds::address::split_lists;
 use crate::seeds::resolve::Resolver;
 use crate::stream::context::StreamContext;
-use crate::stream::lanes::Lanes;
 
 /// The number of commands that are queued for the node's task. Callers wait when the queue is full.
 const COMMAND_CAPACITY: usize = 256;
@@ -198,8 +197,8 @@ impl Builder {
             transport,
             shared,
             alive,
-            lanes: Lanes::new(),
-            request_streams: Default::default(),
+            turns: Default::default(),
+            call_streams: Default::default(),
             join_permits: Semaphore::new(config.join_concurrency.min(Semaphore::MAX_PERMITS)),
             broadcast_turn: Default::default(),
             resolver: resolver(&config),

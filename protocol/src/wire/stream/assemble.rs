@@ -176,7 +176,8 @@ impl Assembler {
 
 impl Open {
     fn begin(frame: &Frame<'_>, limits: &StreamLimits) -> Result<Self, StreamError> {
-        let pieces = |limit| Content::Pieces { body: Vec::new(), limit };
+        let capacity = if frame.last { 0 } else { frame.body.len() + SPARE_BYTES };
+        let pieces = |limit| Content::Pieces { body: Vec::with_capacity(capacity), limit };
         let content = match frame.kind {
             kind::PING | kind::ACK | kind::BUSY => pieces(native::BODY_LIMIT),
             kind::USER_STREAM => pieces(limits.max_user_bytes),
@@ -234,6 +235,8 @@ fn append(body: &mut Vec<u8>, piece: &[u8], limit: usize) -> Result<(), StreamEr
     Ok(())
 }
 
+/// The room for a short second frame. A message with 64 KiB of payload and a header has one, and would be copied for it.
+const SPARE_BYTES: usize = 64;
 const TOPIC_BYTES: usize = 2;
 const STATUS_BYTES: usize = 1;
 

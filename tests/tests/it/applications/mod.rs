@@ -1,6 +1,7 @@
 //! The API that applications build on, and the programs of the manual.
 
 mod basics;
+mod distance;
 mod member_state;
 mod member_state_load;
 mod placement;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use memberlist::{Builder, Bytes, Config, SendError, Transport, WireFormat};
+use memberlist::{Builder, Bytes, Config, SendError, WireFormat};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::task::JoinSet;
@@ -200,7 +200,7 @@ pub(crate) async fn many_senders_share_few_connections(setup: Setup) {
         assert!(arrived.insert(next(&mut messages).await.payload));
     }
     let dials = dials.0.load(Ordering::Relaxed);
-    assert_eq!(dials < SENDERS / 2, a.transport().streams_need_connections(), "{dials} dials");
+    assert!(dials < 10, "{dials} dials");
 }
 
 pub(crate) async fn a_reliable_message_reaches_a_restarted_member(setup: Setup) {

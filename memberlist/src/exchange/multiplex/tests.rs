@@ -3,22 +3,29 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::task::Waker;
 
 use bytes::Bytes;
 use memberlist_protocol::wire::stream::{MessageFrames, StreamItem};
 use memberlist_protocol::wire::{Dialect, topics};
 use tokio::io::{DuplexStream, duplex};
+use tokio::sync::mpsc;
 use tokio::time::sleep;
 
-use super::entry::{Entry, Opening, PIECE_BYTES, Pieces, Start};
+use super::entry::{Entry, Head, Opening, PIECE_BYTES, Pieces, Start};
 use super::outbox::Outbox;
-use super::server::RequestServer;
+use super::served::MAX_UNWRITTEN_SIGNALS;
+use super::server::CallServer;
 use crate::exchange::Shared;
+use crate::exchange::reliable::MessageId;
+use crate::exchange::reliable::inbox::Messages;
 use crate::exchange::request::{Handler, IncomingRequests};
 use crate::stream::channel::Channel;
 use crate::stream::channel::duplex::{BatchWriter, MAX_BATCH_BYTES};
 
 const MAX_SIZE: usize = 1 << 20;
+/// The bytes that each direction of a scripted stream buffers.
+const STREAM_BYTES: usize = 1024;
 
 fn entries(batch: Vec<u8>) -> Vec<Entry> {
     let mut batch = Bytes::from(batch);
@@ -28,8 +35,20 @@ fn entries(batch: Vec<u8>) -> Vec<Entry> {
 
 #[test]
 fn entries_have_the_documented_bytes_and_truncated_ones_are_errors() {
-    let cases: [(Entry, &[u8]); 5] = [
-        (Entry::Start(Start::new(7, 258, &"hi".into())), b"\x01\x07\0\0\0\x02\x01\0\0\x02\0\0\0hi"),
+    let cases: [(Entry, &[u8]); 7] = [
+        (
+            Entry::Start(Start::new(
+                7,
+                Head::Message(MessageId::from_bytes(*b"0123456789abcdef")),
+                &"hi".into(),
+            )),
+            b"\x06\x07\0\0\x000123456789abcdef\x02\0\0\0hi",
+        ),
+        (Entry::Receipt(7, 4), b"\x07\x07\0\0\0\x04"),
+        (
+            Entry::Start(Start::new(7, Head::Value(258), &"hi".into())),
+            b"\x01\x07\0\0\0\x02\x01\0\0\x02\0\0\0hi",
+        ),
         (Entry::Piece(7, "hi".into()), b"\x02\x07\0\0\0\x02\0\0\0hi"),
         (Entry::GoOn(7), b"\x03\x07\0\0\0"),
         (Entry::Done(7), b"\x04\x07\0\0\0"),
@@ -58,7 +77,8 @@ fn an_opening_has_the_documented_bytes() {
 #[test]
 fn sizes_above_the_limit_and_pieces_of_a_wrong_length_are_errors() {
     let mut batch = Vec::new();
-    Entry::Start(Start { id: 0, value: 0, size: MAX_SIZE + 1, payload: None }).write(&mut batch);
+    Entry::Start(Start { id: 0, head: Head::Value(0), size: MAX_SIZE + 1, payload: None })
+        .write(&mut batch);
     assert!(Entry::read(&mut batch.into(), MAX_SIZE).is_err());
     assert!(Pieces::new(PIECE_BYTES + 1).add(b"short").is_err());
     assert!(Pieces::new(1).add(b"long").is_err());
@@ -69,10 +89,10 @@ fn small_payloads_and_a_large_one_share_each_batch() {
     let mut outbox = Outbox::default();
     outbox.send_in_pieces(0, vec![7; MAX_SIZE].into());
     for id in 1..=4 {
-        outbox.start(Start::new(id, 0, &vec![7; PIECE_BYTES - 20].into()));
+        outbox.start(Start::new(id, Head::Value(0), &vec![7; PIECE_BYTES - 20].into()));
     }
     let mut complete = Vec::new();
-    let batch = outbox.next_batch(|id| complete.push(id));
+    let batch = outbox.next_batch(Waker::noop(), |id| complete.push(id));
     assert!(batch.len() <= MAX_BATCH_BYTES);
     assert_eq!(complete, [1, 2]);
     assert!(matches!(entries(batch)[..], [Entry::Start(_), Entry::Start(_), Entry::Piece(0, _)]));
@@ -82,6 +102,7 @@ fn small_payloads_and_a_large_one_share_each_batch() {
 struct ScriptedClient {
     server: Arc<Shared>,
     requests: IncomingRequests,
+    messages: Messages,
     writer: BatchWriter<DuplexStream>,
 }
 
@@ -89,8 +110,9 @@ impl ScriptedClient {
     async fn connect() -> Self {
         let (handler, requests) = Handler::new(8);
         let server = Arc::new(Shared { handler, ..Shared::testing("b", ()) });
-        let (near, far) = duplex(1 << 20);
-        let limits = RequestServer::new(Arc::clone(&server), 4);
+        let (inbox, messages) = mpsc::channel(1 << 20);
+        let (near, far) = duplex(STREAM_BYTES);
+        let limits = CallServer::new(Arc::clone(&server), inbox, 4);
         let mut accepted = Channel::accepted(far, server.context.clone());
         tokio::spawn(async move {
             let Ok(StreamItem::Request { body, .. }) = accepted.receive().await else {
@@ -103,7 +125,7 @@ impl ScriptedClient {
         let opening = Opening { is_extra: false, from: "a".parse().unwrap(), to };
         let mut channel = Channel::dialled(near, server.context.clone(), Dialect::Native, None);
         channel.call(MessageFrames::request(topics::MULTIPLEX, opening.encode())).await.unwrap();
-        Self { server, requests, writer: channel.split().1 }
+        Self { server, requests, messages: Messages(messages), writer: channel.split().1 }
     }
 
     /// Sends a batch, and waits for a third of the stream timeout. Returns whether the stream was open.
@@ -121,7 +143,12 @@ impl ScriptedClient {
 }
 
 fn large_start(id: u32, pieces: usize) -> Entry {
-    Entry::Start(Start { id, value: u32::MAX, size: pieces * PIECE_BYTES, payload: None })
+    Entry::Start(Start {
+        id,
+        head: Head::Value(u32::MAX),
+        size: pieces * PIECE_BYTES,
+        payload: None,
+    })
 }
 
 fn piece(id: u32) -> Entry {
@@ -164,4 +191,42 @@ async fn a_slow_client_keeps_its_stream_while_pieces_arrive() {
             assert!(client.send(&[]).await);
         }
     }
+}
+
+fn message(id: u32, number: u32, payload: &Bytes) -> Entry {
+    let message_id = MessageId::from_bytes(u128::from(number).to_le_bytes());
+    Entry::Start(Start::new(id, Head::Message(message_id), payload))
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_repeated_message_is_delivered_once_and_its_payload_is_not_fetched() {
+    let mut client = ScriptedClient::connect().await;
+    let all = client.free_bytes();
+    let payload = Bytes::from(vec![7; 2 * PIECE_BYTES]);
+    client.send(&[message(0, 1, &payload)]).await;
+    client.send(&[piece(0), piece(0)]).await;
+    // The first 64 KiB of a queued message do not count.
+    assert_eq!(client.free_bytes(), all - PIECE_BYTES);
+    assert_eq!(client.messages.next().await.unwrap().payload, payload);
+
+    client.send(&[message(1, 1, &payload)]).await;
+    assert_eq!(client.free_bytes(), all);
+    assert!(client.messages.0.is_empty());
+    assert_eq!(client.server.context.drops.snapshot().repeated, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_that_reads_no_receipts_can_send_no_further_messages() {
+    const BATCH: u32 = 2000;
+    let mut client = ScriptedClient::connect().await;
+    for first in (0..20).map(|batch| batch * BATCH) {
+        let entries: Vec<_> =
+            (first..first + BATCH).map(|id| message(id, id, &Bytes::new())).collect();
+        client.send(&entries).await;
+    }
+    let delivered = client.messages.0.len();
+    assert!(
+        (MAX_UNWRITTEN_SIGNALS..MAX_UNWRITTEN_SIGNALS + 6000).contains(&delivered),
+        "{delivered}"
+    );
 }

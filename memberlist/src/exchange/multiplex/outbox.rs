@@ -1,6 +1,7 @@
 //! The entries that one side of a multiplexed stream has still to write, and their order.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::task::Waker;
 
 use bytes::Bytes;
 
@@ -14,29 +15,55 @@ pub(super) struct Outbox {
     starts: BTreeMap<u32, Start>,
     /// The unwritten rest of the payloads that travel in pieces.
     payloads: BTreeMap<u32, Bytes>,
+    /// The writer, while it waits for an entry.
+    writer: Option<Waker>,
 }
 
 impl Outbox {
     pub(super) fn signal(&mut self, entry: Entry) {
         self.signals.push_back(entry);
+        self.wake_writer();
+    }
+
+    pub(super) fn unwritten_signals(&self) -> usize {
+        self.signals.len()
     }
 
     pub(super) fn start(&mut self, start: Start) {
         self.starts.insert(start.id, start);
+        self.wake_writer();
     }
 
     pub(super) fn send_in_pieces(&mut self, id: u32, payload: Bytes) {
         self.payloads.insert(id, payload);
+        self.wake_writer();
     }
 
-    /// Removes the unwritten parts of a request or answer. Returns whether its start was among them.
+    fn wake_writer(&mut self) {
+        if let Some(writer) = self.writer.take() {
+            writer.wake();
+        }
+    }
+
+    /// Lets the stream's reader add entries without a wake-up: see [`read_and_write`](super::read_and_write).
+    pub(super) fn forget_writer(&mut self) {
+        self.writer = None;
+    }
+
+    /// Removes the unwritten parts of a call or answer. Returns whether its start was among them.
     pub(super) fn withdraw(&mut self, id: u32) -> bool {
         self.payloads.remove(&id);
         self.starts.remove(&id).is_some()
     }
 
-    /// Returns the next batch, which may be empty. Calls `on_complete` for each payload that ends in it.
-    pub(super) fn next_batch(&mut self, mut on_complete: impl FnMut(u32)) -> Vec<u8> {
+    /// Returns the next batch, and calls `on_complete` for each payload that ends in it.
+    ///
+    /// If the batch is empty, the next entry wakes the `writer`.
+    pub(super) fn next_batch(
+        &mut self,
+        writer: &Waker,
+        mut on_complete: impl FnMut(u32),
+    ) -> Vec<u8> {
         let mut batch = Vec::new();
         while batch.len() < PIECE_BYTES {
             if let Some(signal) = self.signals.pop_front() {
@@ -58,6 +85,10 @@ impl Outbox {
                 rest.remove();
                 on_complete(id);
             }
+        }
+
+        if batch.is_empty() {
+            self.writer = Some(writer.clone());
         }
         batch
     }

@@ -4,10 +4,12 @@ use bytes::{Buf, BufMut, Bytes};
 use memberlist_protocol::NodeId;
 use memberlist_protocol::wire::stream::StreamError;
 
-/// The longest payload in a start, and the length of a piece, in bytes.
-pub(super) const PIECE_BYTES: usize = 64 * 1024;
+use crate::exchange::reliable::MessageId;
 
-/// Bit 0 of an opening's flags: the client has another stream to this server.
+/// The longest payload in a start, and the length of a piece, in bytes.
+pub(crate) const PIECE_BYTES: usize = 64 * 1024;
+
+/// Bit 0 of an opening's flags: the stream is for large payloads, and the client can do without it.
 const EXTRA: u8 = 1;
 
 const START: u8 = 1;
@@ -15,13 +17,15 @@ const PIECE: u8 = 2;
 const GO_ON: u8 = 3;
 const DONE: u8 = 4;
 const END: u8 = 5;
+const MESSAGE: u8 = 6;
+const RECEIPT: u8 = 7;
 
 const MALFORMED: StreamError = StreamError::Malformed("an entry of a multiplexed stream");
 
 /// The request that opens a stream.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Opening {
-    /// Whether the stream only adds bandwidth to another one.
+    /// Whether the client can send the calls of this stream on its main stream instead.
     pub(super) is_extra: bool,
     pub(super) from: NodeId,
     /// The server. Another node that now has the address must reject the stream.
@@ -47,54 +51,84 @@ impl Opening {
     }
 }
 
-/// One entry. The client numbers the requests of a stream in ascending order.
+/// One entry. The client numbers the calls of a stream in ascending order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Entry {
-    /// Begins a request or its answer.
+    /// Begins a call, or the answer to a request.
     Start(Start),
     /// The next bytes of a payload that was not in its start.
     Piece(u32, Bytes),
-    /// The server has memory for the payload of this request.
+    /// The server has memory for the payload of this call.
     GoOn(u32),
-    /// The client has the answer to this request, or has given up.
+    /// The client has the answer to this request, or has given up this call.
     Done(u32),
-    /// The server accepts neither this request nor a later one.
+    /// The server accepts neither this call nor a later one.
     End(u32),
+    /// Ends a message with this status.
+    Receipt(u32, u8),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Start {
     pub(super) id: u32,
-    /// The timeout of a request in milliseconds, or the status of an answer.
-    pub(super) value: u32,
+    pub(super) head: Head,
     /// The size of the payload in bytes.
     pub(super) size: usize,
     /// The payload, unless it is longer than [`PIECE_BYTES`].
     pub(super) payload: Option<Bytes>,
 }
 
+/// The field of a start that precedes the size.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Head {
+    /// The timeout of a request in milliseconds, or the status of an answer.
+    Value(u32),
+    /// The identifier of a reliable message.
+    Message(MessageId),
+}
+
 impl Start {
-    pub(super) fn new(id: u32, value: u32, payload: &Bytes) -> Self {
+    pub(super) fn new(id: u32, head: Head, payload: &Bytes) -> Self {
         let size = payload.len();
-        Self { id, value, size, payload: (size <= PIECE_BYTES).then(|| payload.clone()) }
+        Self { id, head, size, payload: (size <= PIECE_BYTES).then(|| payload.clone()) }
+    }
+
+    /// Reads the fields after the head.
+    fn read(id: u32, head: Head, batch: &mut Bytes, max_size: usize) -> Result<Self, StreamError> {
+        let size = read_number(batch)? as usize;
+        if size > max_size {
+            return Err(StreamError::MessageTooLarge { len: size, limit: max_size });
+        }
+        let mut payload = None;
+        if size <= PIECE_BYTES {
+            // A slice would keep the whole batch in memory for as long as the application keeps the payload.
+            payload = Some(Bytes::copy_from_slice(&read_bytes(batch, size)?));
+        }
+        Ok(Self { id, head, size, payload })
     }
 }
 
 impl Entry {
     pub(super) fn write(&self, out: &mut Vec<u8>) {
         let (kind, id) = match *self {
-            Self::Start(Start { id, .. }) => (START, id),
+            Self::Start(Start { id, head: Head::Value(_), .. }) => (START, id),
+            Self::Start(Start { id, head: Head::Message(_), .. }) => (MESSAGE, id),
             Self::Piece(id, _) => (PIECE, id),
             Self::GoOn(id) => (GO_ON, id),
             Self::Done(id) => (DONE, id),
             Self::End(id) => (END, id),
+            Self::Receipt(id, _) => (RECEIPT, id),
         };
         out.put_u8(kind);
         out.put_u32_le(id);
+
         // Payloads have at most 20 MiB, so their sizes fit.
         match self {
             Self::Start(start) => {
-                out.put_u32_le(start.value);
+                match start.head {
+                    Head::Value(value) => out.put_u32_le(value),
+                    Head::Message(message_id) => out.put_slice(&message_id.to_bytes()),
+                }
                 out.put_u32_le(start.size as u32);
                 out.put_slice(start.payload.as_deref().unwrap_or_default());
             }
@@ -102,40 +136,48 @@ impl Entry {
                 out.put_u32_le(bytes.len() as u32);
                 out.put_slice(bytes);
             }
+            Self::Receipt(_, status) => out.put_u8(*status),
             Self::GoOn(_) | Self::Done(_) | Self::End(_) => {}
         }
     }
 
     /// Takes the first entry from a batch. A payload may have `max_size` bytes.
     pub(super) fn read(batch: &mut Bytes, max_size: usize) -> Result<Self, StreamError> {
-        let number = |batch: &mut Bytes| batch.try_get_u32_le().map_err(|_| MALFORMED);
-        let take = |batch: &mut Bytes, len: usize| {
-            (len <= batch.len()).then(|| batch.split_to(len)).ok_or(MALFORMED)
-        };
         let kind = batch.try_get_u8().map_err(|_| MALFORMED)?;
-        let id = number(batch)?;
+        let id = read_number(batch)?;
         match kind {
             START => {
-                let value = number(batch)?;
-                let size = number(batch)? as usize;
-                if size > max_size {
-                    return Err(StreamError::MessageTooLarge { len: size, limit: max_size });
-                }
-                let payload = (size <= PIECE_BYTES).then(|| take(batch, size)).transpose()?;
-                // A slice would keep the whole batch in memory for as long as the application keeps the payload.
-                let payload = payload.as_deref().map(Bytes::copy_from_slice);
-                Ok(Self::Start(Start { id, value, size, payload }))
+                let head = Head::Value(read_number(batch)?);
+                Start::read(id, head, batch, max_size).map(Self::Start)
+            }
+            MESSAGE => {
+                let mut message_id = [0; 16];
+                batch.try_copy_to_slice(&mut message_id).map_err(|_| MALFORMED)?;
+                let head = Head::Message(MessageId::from_bytes(message_id));
+                Start::read(id, head, batch, max_size).map(Self::Start)
             }
             PIECE => {
-                let len = number(batch)? as usize;
-                Ok(Self::Piece(id, take(batch, len)?))
+                let len = read_number(batch)? as usize;
+                Ok(Self::Piece(id, read_bytes(batch, len)?))
             }
             GO_ON => Ok(Self::GoOn(id)),
             DONE => Ok(Self::Done(id)),
             END => Ok(Self::End(id)),
+            RECEIPT => Ok(Self::Receipt(id, batch.try_get_u8().map_err(|_| MALFORMED)?)),
             _ => Err(MALFORMED),
         }
     }
+}
+
+fn read_number(batch: &mut Bytes) -> Result<u32, StreamError> {
+    batch.try_get_u32_le().map_err(|_| MALFORMED)
+}
+
+fn read_bytes(batch: &mut Bytes, len: usize) -> Result<Bytes, StreamError> {
+    if len > batch.len() {
+        return Err(MALFORMED);
+    }
+    Ok(batch.split_to(len))
 }
 
 /// A payload that arrives in pieces.

@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::entry::{Entry, Opening, PIECE_BYTES, Pieces, Start};
+use super::entry::{Entry, Head, Opening, PIECE_BYTES, Pieces, Start};
+use crate::exchange::reliable::MessageId;
 
 /// The limit of a payload in bytes.
 const MAX_SIZE: usize = 4 * PIECE_BYTES;
@@ -44,7 +45,7 @@ pub fn check_batch(bytes: &[u8]) -> bool {
                     incomplete.remove(&id);
                 }
             }
-            Entry::GoOn(_) | Entry::Done(_) | Entry::End(_) => {}
+            Entry::GoOn(_) | Entry::Done(_) | Entry::End(_) | Entry::Receipt(..) => {}
         }
     }
     true
@@ -58,15 +59,24 @@ pub fn sample_opening() -> Vec<u8> {
 /// Returns a valid batch with entries of each kind.
 pub fn sample_batch() -> Vec<u8> {
     let entries = [
-        Entry::Start(Start::new(0, 1000, &"small".into())),
-        Entry::Start(Start { id: 1, value: 1000, size: PIECE_BYTES + 1, payload: None }),
+        Entry::Start(Start::new(0, Head::Value(1000), &"small".into())),
+        Entry::Start(Start {
+            id: 1,
+            head: Head::Value(1000),
+            size: PIECE_BYTES + 1,
+            payload: None,
+        }),
         Entry::GoOn(0),
         Entry::Piece(0, "small".into()),
         Entry::Done(1),
-        Entry::End(2),
+        Entry::Start(Start::new(2, Head::Message(MessageId::from_bytes([7; 16])), &"note".into())),
+        Entry::Receipt(2, 0),
+        Entry::End(3),
     ];
     let mut batch = Vec::new();
-    entries.iter().for_each(|entry| entry.write(&mut batch));
+    for entry in entries {
+        entry.write(&mut batch);
+    }
     batch
 }
 

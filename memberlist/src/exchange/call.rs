@@ -1,0 +1,157 @@
+//! What reliable messages and requests have in common. Both are *calls*: a payload for a member's application, and a
+//! response.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use bytes::Bytes;
+use memberlist_protocol::{DropReason, ExchangeError, Node, Peer};
+use memberlist_transport::{ReadWrite, Transport};
+use tokio::time::Instant;
+
+use super::Shared;
+use super::multiplex::pool::CallStreams;
+use super::turns::Turns;
+use crate::stream::channel::Channel;
+use crate::stream::error::ChannelError;
+use crate::stream::refused::{Refused, busy_delay};
+
+/// Status of a response: the application has the message, or the body is its answer to the request.
+pub(super) const ACCEPTED: u8 = 0;
+/// Status of a response: the call is for another node.
+pub(super) const WRONG_NODE: u8 = 3;
+/// Status of a response: the application reads no calls of this kind.
+pub(super) const NO_APPLICATION: u8 = 4;
+
+/// The parts of a node that send calls.
+pub(crate) struct Caller<'a, T> {
+    pub(crate) transport: &'a Arc<T>,
+    pub(crate) shared: &'a Arc<Shared>,
+    pub(crate) streams: &'a CallStreams,
+    pub(crate) turns: &'a Turns,
+}
+
+impl<T: Transport> Caller<'_, T> {
+    /// Returns the record of a live member.
+    pub(super) fn live_member(&self, name: &str) -> Option<Arc<Node>> {
+        let member = self.shared.hub.member(name)?;
+        member.state.is_live().then_some(member.node)
+    }
+}
+
+/// A call of this node to another member. Clones share `is_sent`.
+#[derive(Clone)]
+pub(super) struct Call {
+    pub(super) to: Arc<Node>,
+    pub(super) payload: Bytes,
+    /// Whether the member may have received the whole payload.
+    pub(super) is_sent: Arc<AtomicBool>,
+    /// Whether the member was busy at an earlier attempt. Such a call opens no extra stream, which would add to its load.
+    pub(super) was_deferred: bool,
+}
+
+impl Call {
+    pub(super) fn new(to: Arc<Node>, payload: Bytes) -> Self {
+        Self { to, payload, is_sent: Arc::default(), was_deferred: false }
+    }
+
+    pub(super) fn peer(&self) -> Peer {
+        Peer::of(&self.to)
+    }
+}
+
+/// The time that a request has.
+#[derive(Clone, Copy)]
+pub(super) struct Deadline {
+    began: Instant,
+    pub(super) timeout: Duration,
+}
+
+impl Deadline {
+    pub(super) fn after(timeout: Duration) -> Self {
+        Self { began: Instant::now(), timeout }
+    }
+
+    /// Returns the remaining time in whole milliseconds, rounded up and limited to 49 days.
+    pub(super) fn remaining_millis(self) -> u32 {
+        let remaining = self.timeout.saturating_sub(self.began.elapsed());
+        u32::try_from(remaining.as_nanos().div_ceil(1_000_000)).unwrap_or(u32::MAX)
+    }
+}
+
+/// The member's response to a call.
+#[derive(Debug)]
+pub(super) struct Response {
+    pub(super) status: u8,
+    pub(super) body: Bytes,
+}
+
+/// The reason why one attempt of a call has no response.
+#[derive(Clone, Debug)]
+pub(super) enum Failure {
+    /// The member is at a limit, and has not accepted the call. Another attempt may follow after this delay.
+    Busy(Duration),
+    /// The member does not support this form of the call.
+    Unsupported,
+    /// The dial has failed.
+    Unreachable(ExchangeError),
+    /// The member has rejected the stream, and would reject another one.
+    Refused(ExchangeError),
+    /// The stream has failed. The member may have received the call.
+    Broken(ExchangeError),
+}
+
+impl Failure {
+    /// Classifies the error of a stream that began with a request on this topic.
+    pub(super) fn of(error: ChannelError, topic: u16, peer: &Peer) -> Self {
+        if let ChannelError::Refused(text) = &error {
+            if Refused::parse(text) == Refused::UnknownTopic(topic) {
+                return Self::Unsupported;
+            }
+        }
+        let is_rejection = error.is_rejection();
+        let error = error.into_exchange_error(peer.clone());
+        match busy_delay(&error) {
+            Some(delay) => Self::Busy(delay),
+            None if is_rejection => Self::Refused(error),
+            None => Self::Broken(error),
+        }
+    }
+
+    /// Classifies an error as [`of`](Self::of) does, after the stream has carried a request of the application.
+    ///
+    /// An answer that this node cannot read does not show that the member has rejected the request.
+    pub(super) fn after_sending(error: ChannelError, topic: u16, peer: &Peer) -> Self {
+        match error {
+            ChannelError::Layer(_) | ChannelError::Content(_) => {
+                Self::Broken(error.into_exchange_error(peer.clone()))
+            }
+            error => Self::of(error, topic, peer),
+        }
+    }
+}
+
+pub(super) fn wrong_node(peer: &Peer) -> ExchangeError {
+    let message = "another node has this address now".to_owned();
+    ExchangeError::Refused { peer: peer.clone(), message }
+}
+
+/// Answers a stream that names another node, and returns the reason to count.
+pub(super) async fn reject_wrong_node(
+    channel: &mut Channel<impl ReadWrite>,
+) -> Result<Option<DropReason>, ChannelError> {
+    channel.respond(WRONG_NODE, "").await?;
+    Ok(Some(DropReason::WrongNode))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_timeout_is_rounded_up_and_limited() {
+        let sent = |timeout| Deadline::after(timeout).remaining_millis();
+        assert_eq!([Duration::from_micros(1001), Duration::MAX].map(sent), [2, u32::MAX]);
+    }
+}

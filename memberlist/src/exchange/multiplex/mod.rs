@@ -1,0 +1,103 @@
+//! Streams that carry many calls at the same time: reliable messages and requests (`docs/WIRE.md`).
+//!
+//! A call that waits for its response needs no stream of its own, so it holds up no other call. Four rules keep that true
+//! under load:
+//!
+//! - Both sides always read. A payload for which the server has no memory waits at the client, until the server asks
+//!   for it.
+//! - A large payload travels in pieces, and small ones pass between them.
+//! - A stream fails only if it receives nothing. So calls may wait behind each other on a slow link.
+//! - A server that wants to close a stream first *ends* it: it names the first call that it has not accepted. The
+//!   client sends that call and all later ones again, on another stream.
+//!
+//! [`entry`] has the bytes, and [`outbox`] their order. [`pool`] chooses a stream for each call, [`opening`] opens it, and
+//! [`client`] runs it. [`server`] admits and reads the stream, and [`served`] runs its calls.
+
+mod client;
+mod entry;
+#[cfg(any(test, feature = "fuzzing"))]
+pub mod fuzzing;
+mod opening;
+mod outbox;
+pub(crate) mod pool;
+mod served;
+pub(crate) mod server;
+#[cfg(test)]
+mod tests;
+
+use std::future::poll_fn;
+use std::pin::pin;
+use std::task::{Poll, Waker};
+use std::time::Duration;
+
+use memberlist_transport::ReadWrite;
+use tokio::time::timeout;
+
+pub(super) use self::entry::PIECE_BYTES;
+use super::call::Deadline;
+use super::reliable::MessageId;
+use crate::stream::channel::duplex::BatchWriter;
+use crate::stream::error::ChannelError;
+
+/// The longest time between two batches of one side.
+const MAX_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
+/// The age at which the client replaces a stream. It is well below the default `stream_timeout` of the transports, and
+/// limits the use of an expired certificate.
+const MAX_AGE: Duration = Duration::from_secs(60);
+/// How long the client keeps a stream without calls. It is below [`MAX_AGE`], so that a single call causes no replacement.
+const MAX_IDLE: Duration = Duration::from_secs(55);
+
+/// The kind of a call.
+#[derive(Clone, Copy)]
+pub(super) enum Purpose {
+    Request(Deadline),
+    Message(MessageId),
+}
+
+fn keepalive_interval(stream_timeout: Duration) -> Duration {
+    (stream_timeout / 3).min(MAX_KEEPALIVE_INTERVAL)
+}
+
+/// Runs both directions of a stream until `reading` ends or a write fails.
+///
+/// The writer is polled again after each poll of the reader. So the reader need not wake the task for entries that it adds,
+/// which would move the task to another thread and double the latency on a fast network.
+async fn read_and_write(
+    reading: impl Future<Output = Result<(), ChannelError>>,
+    writing: impl Future<Output = ChannelError>,
+) -> Result<(), ChannelError> {
+    let mut reading = pin!(reading);
+    let mut writing = pin!(writing);
+    poll_fn(|cx| {
+        // The writer also goes first, since a busy reader uses up the task's budget for I/O.
+        if let Poll::Ready(error) = writing.as_mut().poll(cx) {
+            return Poll::Ready(Err(error));
+        }
+        if let Poll::Ready(result) = reading.as_mut().poll(cx) {
+            return Poll::Ready(result);
+        }
+        writing.as_mut().poll(cx).map(Err)
+    })
+    .await
+}
+
+/// Writes batches until the stream fails. An empty batch is a keepalive.
+///
+/// `next_batch` passes the waker to [`Outbox::next_batch`](outbox::Outbox::next_batch).
+async fn write_batches(
+    mut writer: BatchWriter<impl ReadWrite>,
+    stream_timeout: Duration,
+    mut next_batch: impl FnMut(&Waker) -> Vec<u8>,
+) -> ChannelError {
+    let keepalive_interval = keepalive_interval(stream_timeout);
+    loop {
+        let entries = poll_fn(|cx| {
+            let batch = next_batch(cx.waker());
+            if batch.is_empty() { Poll::Pending } else { Poll::Ready(batch) }
+        });
+        let batch = timeout(keepalive_interval, entries).await.unwrap_or_default();
+        if let Err(error) = writer.send(batch.into()).await {
+            return error;
+        }
+    }
+}

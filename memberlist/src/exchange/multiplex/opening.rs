@@ -1,0 +1,55 @@
+//! Opens a multiplexed stream.
+
+use std::task::Waker;
+
+use memberlist_protocol::wire::stream::{MessageFrames, StreamItem};
+use memberlist_protocol::wire::{Dialect, topics};
+use memberlist_protocol::{Capability, Peer};
+use memberlist_transport::Transport;
+
+use super::client::ClientStream;
+use super::entry::Opening;
+use crate::exchange::call::{Failure, WRONG_NODE, wrong_node};
+use crate::stream::channel::Channel;
+use crate::stream::context::StreamContext;
+use crate::stream::error::ChannelError;
+use crate::stream::open::{DONE, unexpected};
+
+/// Dials the member, and returns the channel when the member has accepted the stream.
+///
+/// The first calls follow the answer to the replay challenge at once, which saves a round trip. The challenge shows that the
+/// server reads the stream, so it either accepts these calls or sends a rejection. An older server closes a rejected stream
+/// without reading the calls, which can destroy its rejection. So calls to such a server wait for its answer.
+pub(super) async fn open<T: Transport>(
+    transport: &T,
+    context: &StreamContext,
+    stream: &ClientStream,
+) -> Result<Channel<T::Stream>, Failure> {
+    let peer = &Peer::of(&stream.to);
+    let failed = |error| Failure::of(error, topics::MULTIPLEX, peer);
+    let from = context.own.clone();
+    let opening = Opening { is_extra: stream.is_extra, from, to: stream.to.id.clone() };
+
+    let mut channel = context.open(transport, peer).await.map_err(Failure::Unreachable)?;
+    channel
+        .ask(MessageFrames::request(topics::MULTIPLEX, opening.encode()))
+        .await
+        .map_err(failed)?;
+    let answer = match channel.receive_or_answer_challenge().await.map_err(failed)? {
+        Some(answer) => answer,
+        None if stream.to.supports(Capability::MultiplexesMessages) => {
+            let batch =
+                MessageFrames::user(Dialect::Native, stream.next_batch(Waker::noop()).into());
+            let answer = channel.call(batch).await;
+            answer.map_err(|error| Failure::after_sending(error, topics::MULTIPLEX, peer))?
+        }
+        None => channel.receive().await.map_err(failed)?,
+    };
+
+    match answer {
+        StreamItem::Response { status: DONE, .. } => Ok(channel),
+        StreamItem::Response { status: WRONG_NODE, .. } => Err(Failure::Refused(wrong_node(peer))),
+        StreamItem::Error(text) => Err(failed(ChannelError::Refused(text))),
+        other => Err(Failure::Refused(unexpected(peer, &other))),
+    }
+}

@@ -1,0 +1,227 @@
+//! Chooses the stream for each call of this node, and runs a task for each stream.
+//!
+//! The *main* stream to a member carries any number of small calls. Larger payloads use *extra* streams, since a small call
+//! would wait behind their bytes in the stream's buffers. Bytes that queue up add further extra streams, since the window
+//! of one stream limits its rate on a long path.
+//!
+//! The streams belong to the node, not to the callers. A caller that gives up cancels no opening, and a stream takes calls
+//! until its replacement is open. So a call on a path that is in use needs one round trip.
+
+use std::collections::HashMap;
+use std::convert::Infallible;
+use std::future::pending;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex, Weak};
+
+use memberlist_protocol::{Node, Peer, RunId};
+use memberlist_transport::descriptors::Spare;
+use memberlist_transport::{Transport, lock};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep_until};
+
+use super::client::{Attempt, ClientStream, Readiness, Ticket};
+use super::entry::PIECE_BYTES;
+use super::opening::open;
+use super::{MAX_AGE, Purpose};
+use crate::exchange::Shared;
+use crate::exchange::call::{Call, Caller, Failure, Response};
+use crate::stream::error::ChannelError;
+use crate::stream::open::catch_panic;
+
+/// The number of streams to one member from which no extra stream is added. With their replacements, they take half of the
+/// streams that a QUIC connection allows by default.
+const MAX_STREAMS: usize = 16;
+/// The size in bytes up to which a call always uses the main stream.
+const MAX_TINY_BYTES: usize = 1024;
+/// The load in bytes up to which the main stream takes other calls.
+const MAX_MAIN_LOAD_BYTES: usize = PIECE_BYTES;
+/// The load in bytes on each extra stream from which another one is added.
+const MAX_EXTRA_LOAD_BYTES: usize = 512 * 1024;
+
+/// A member's process. After a restart, the streams to the former one may be lost without an error.
+type Process = (Peer, Option<RunId>);
+
+fn process_of(member: &Node) -> Process {
+    (Peer::of(member), member.run_id())
+}
+
+/// The multiplexed streams of this node to all members.
+#[derive(Default)]
+pub(crate) struct CallStreams(Arc<Mutex<Pool>>);
+
+#[derive(Default)]
+struct Pool {
+    streams: HashMap<Process, Vec<Arc<ClientStream>>>,
+    tasks: JoinSet<()>,
+}
+
+impl CallStreams {
+    /// Closes all streams.
+    pub(crate) fn clear(&self) {
+        *lock(&self.0) = Pool::default();
+    }
+}
+
+impl<T: Transport> Caller<'_, T> {
+    /// Makes one attempt of a call on a multiplexed stream.
+    pub(in crate::exchange) async fn multiplex(
+        &self,
+        call: &Call,
+        purpose: Purpose,
+    ) -> Result<Response, Failure> {
+        let attempt = Attempt { call, purpose, began: Instant::now() };
+        let mut may_open_extra = !call.was_deferred;
+        loop {
+            if let Some(result) = self.place(&attempt, may_open_extra).result().await {
+                return result;
+            }
+            // The stream has not opened. A server that is short of streams would reject another extra one too.
+            may_open_extra = false;
+            call.is_sent.store(false, Relaxed);
+        }
+    }
+
+    /// Adds a call to the best stream, which may be a new one.
+    fn place(&self, attempt: &Attempt, may_open_extra: bool) -> Ticket {
+        let context = &self.shared.context;
+        let own_addr = self.transport.advertise_addr();
+        let to = &attempt.call.to;
+        let pool = &mut *lock(&self.streams.0);
+        let streams = pool.streams.get(&process_of(to)).map_or(&[][..], Vec::as_slice);
+        let best = |is_extra: bool| {
+            let of_kind = streams.iter().filter(|stream| stream.is_extra == is_extra);
+            let usable = of_kind.filter_map(|it| Some((it, it.readiness(context, own_addr)?)));
+            usable.min_by_key(|(stream, readiness)| rank(stream, *readiness))
+        };
+
+        let main = best(false);
+        let bytes = attempt.call.payload.len();
+        let main_load = main.map_or(0, |(_, readiness)| readiness.load);
+        let needs_extra = bytes > MAX_TINY_BYTES && main_load + bytes > MAX_MAIN_LOAD_BYTES;
+        let extra = if needs_extra { best(true) } else { None };
+        let has_room = extra.is_some_and(|(_, readiness)| readiness.load < MAX_EXTRA_LOAD_BYTES);
+
+        let mut spare = None;
+        let wants_another = needs_extra && !has_room && may_open_extra;
+        let opens_extra =
+            wants_another && streams.len() < MAX_STREAMS && context.reserve_descriptor(&mut spare);
+        if let (Some((stream, _)), false) = (extra.or(main), opens_extra) {
+            return stream.add(attempt);
+        }
+
+        let stream = ClientStream::new(Arc::clone(to), opens_extra, own_addr, context);
+        let ticket = stream.add(attempt);
+        let owner = Owner {
+            transport: Arc::clone(self.transport),
+            shared: Arc::clone(self.shared),
+            pool: Arc::downgrade(&self.streams.0),
+        };
+        pool.start(owner, stream, spare, None);
+        ticket
+    }
+}
+
+/// Orders the streams of one kind, the best first. An open stream is better than an opening one, unless it is full.
+fn rank(stream: &ClientStream, readiness: Readiness) -> (bool, bool, usize) {
+    let is_full = stream.is_extra && readiness.load >= MAX_EXTRA_LOAD_BYTES;
+    // Calls fill one extra stream before they use the next, so that streams without need become idle.
+    let load = if is_full { readiness.load } else { 0 };
+    (is_full, !readiness.is_open, load)
+}
+
+impl Pool {
+    /// Adds a stream, and starts its task. The `predecessor` takes calls until the stream is open.
+    fn start<T: Transport>(
+        &mut self,
+        owner: Owner<T>,
+        stream: Arc<ClientStream>,
+        spare: Option<Spare>,
+        predecessor: Option<Arc<ClientStream>>,
+    ) {
+        self.streams.entry(process_of(&stream.to)).or_default().push(Arc::clone(&stream));
+        while self.tasks.try_join_next().is_some() {}
+        self.tasks.spawn(async move {
+            let running = owner.run(&stream, spare, predecessor);
+            if let Err(error) = catch_panic(running, |error| error).await {
+                stream.fail(&Failure::Broken(error.into_exchange_error(Peer::of(&stream.to))));
+            }
+            if let Some(pool) = owner.pool.upgrade() {
+                lock(&pool).remove(&stream);
+            }
+        });
+    }
+
+    fn remove(&mut self, stream: &Arc<ClientStream>) {
+        let process = process_of(&stream.to);
+        let Some(streams) = self.streams.get_mut(&process) else { return };
+        streams.retain(|other| !Arc::ptr_eq(other, stream));
+        if streams.is_empty() {
+            self.streams.remove(&process);
+        }
+    }
+}
+
+/// The parts of a node that the task of a stream needs.
+struct Owner<T> {
+    transport: Arc<T>,
+    shared: Arc<Shared>,
+    pool: Weak<Mutex<Pool>>,
+}
+
+impl<T: Transport> Owner<T> {
+    /// Opens a stream, and runs it until it fails or is no longer used.
+    async fn run(
+        &self,
+        stream: &Arc<ClientStream>,
+        spare: Option<Spare>,
+        predecessor: Option<Arc<ClientStream>>,
+    ) -> Result<(), ChannelError> {
+        let context = &self.shared.context;
+        // The box frees the memory of the handshake afterwards.
+        let opened = Box::pin(open(&*self.transport, context, stream)).await;
+        // The predecessor also ends after a failure, since the cause may be an expired certificate.
+        if let Some(predecessor) = predecessor {
+            predecessor.retire();
+        }
+        let channel = match opened {
+            Ok(channel) => channel,
+            Err(failure) => {
+                stream.fail(&failure);
+                return Ok(());
+            }
+        };
+
+        let aging = async {
+            sleep_until(stream.created_at + MAX_AGE).await;
+            self.replace(stream);
+            pending::<Infallible>().await
+        };
+        tokio::select! {
+            biased;
+            result = stream.exchange(channel, context, spare) => result,
+            never = aging => match never {},
+        }
+    }
+
+    /// Starts the replacement of a stream. A stream that cannot be replaced just takes no further calls.
+    fn replace(&self, stream: &Arc<ClientStream>) {
+        let Some(shared_pool) = self.pool.upgrade() else { return };
+        let pool = &mut *lock(&shared_pool);
+        let context = &self.shared.context;
+        let is_usable = stream.readiness(context, self.transport.advertise_addr()).is_some();
+        // Replaced streams stay open for their waiting calls, so they can add up.
+        let count = pool.streams.get(&process_of(&stream.to)).map_or(0, Vec::len);
+        let has_room = !stream.is_extra || count < 2 * MAX_STREAMS;
+
+        let mut spare = None;
+        if !(is_usable && has_room && context.reserve_descriptor(&mut spare)) {
+            return stream.retire();
+        }
+        let owner = Self {
+            transport: Arc::clone(&self.transport),
+            shared: Arc::clone(&self.shared),
+            pool: Weak::clone(&self.pool),
+        };
+        pool.start(owner, stream.successor(context), spare, Some(Arc::clone(stream)));
+    }
+}

@@ -1,0 +1,423 @@
+//! The calls that a server has accepted on one stream. Each call that has to wait has a task.
+
+use std::collections::BTreeMap;
+use std::future::pending;
+use std::sync::{Arc, Mutex, Weak};
+use std::task::Waker;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use memberlist_protocol::wire::stream::StreamError;
+use memberlist_protocol::{NodeId, Peer};
+use memberlist_transport::lock;
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::{Instant, timeout};
+
+use super::entry::{Entry, Head, Pieces, Start};
+use super::outbox::Outbox;
+use crate::delegate::UserMessage;
+use crate::exchange::Shared;
+use crate::exchange::call::ACCEPTED;
+use crate::exchange::reliable::inbox::{Delivery, Inbox};
+use crate::exchange::reliable::{self, MessageId, NO_ROOM};
+use crate::exchange::request::response_to;
+use crate::stream::channel::FREE_BYTES;
+use crate::stream::error::ChannelError;
+use crate::stream::memory::{Share, StreamMemory};
+
+/// The number of open requests of all clients together, and the number of open messages.
+const MAX_OPEN_CALLS: usize = 65_536;
+/// The memory for the payloads of requests that fit a start, in bytes. Messages have as much. Large payloads cannot take it.
+const SMALL_PAYLOADS_BYTES: usize = 16 << 20;
+/// The bytes of incomplete payloads from which a stream reserves no further memory. So a slow client with many
+/// calls leaves memory for other clients.
+const MAX_RESERVED_AHEAD_BYTES: usize = 2 << 20;
+/// The number of unwritten receipts and other signals at which a stream ends, because its client does not read them.
+pub(super) const MAX_UNWRITTEN_SIGNALS: usize = 16_384;
+
+/// The limits that all streams share. Messages and requests have their own, so that a full inbox delays no request.
+pub(super) struct Quotas {
+    requests: Quota,
+    messages: Quota,
+    /// The streams that may have open messages. They are half of all streams, so that the others remain for requests.
+    streams_with_messages: Arc<Semaphore>,
+}
+
+struct Quota {
+    open_calls: Arc<Semaphore>,
+    small_payloads: StreamMemory,
+}
+
+impl Quotas {
+    pub(super) fn new(max_streams: usize, stream_timeout: Duration) -> Self {
+        let quota = || Quota {
+            open_calls: Arc::new(Semaphore::new(MAX_OPEN_CALLS)),
+            small_payloads: StreamMemory::new(SMALL_PAYLOADS_BYTES, stream_timeout),
+        };
+        let half = max_streams.div_ceil(2).min(Semaphore::MAX_PERMITS);
+        Self {
+            requests: quota(),
+            messages: quota(),
+            streams_with_messages: Arc::new(Semaphore::new(half)),
+        }
+    }
+}
+
+pub(super) struct ServedCalls {
+    shared: Arc<Shared>,
+    inbox: Inbox,
+    quotas: Arc<Quotas>,
+    peer: Peer,
+    /// The client's verified name, or else the name that it claims.
+    pub(super) origin: NodeId,
+    reserved_ahead: Semaphore,
+    state: Mutex<State>,
+    /// Wakes the stream's task when its last call has ended.
+    pub(super) is_unused: Notify,
+    /// Wakes the stream's task when the stream takes no further calls.
+    pub(super) has_ended: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    /// The lowest number that a new call may have.
+    next_id: u32,
+    has_ended: bool,
+    /// A call is open until the client is done with it. A request also ends with its time, and a message with its receipt.
+    calls: BTreeMap<u32, OpenCall>,
+    /// The stream's place among those with open messages.
+    message_place: Weak<OwnedSemaphorePermit>,
+    /// The payloads that the server has asked for: their first pieces, and the way to each call's task.
+    incomplete: BTreeMap<u32, (Pieces, oneshot::Sender<Bytes>)>,
+    /// The time since which the server waits for the next piece. It has no meaning while `incomplete` is empty.
+    awaits_piece_since: Option<Instant>,
+    outbox: Outbox,
+}
+
+struct OpenCall {
+    task: AbortHandle,
+    _place: OwnedSemaphorePermit,
+    /// Each open message holds the place of its stream.
+    _stream_place: Option<Arc<OwnedSemaphorePermit>>,
+}
+
+/// The payload of a new call.
+enum Payload {
+    Received(Bytes, Share),
+    /// The payload fits a start, but the server had no memory for it.
+    Dropped {
+        size: usize,
+    },
+    Large {
+        size: usize,
+    },
+}
+
+impl Payload {
+    fn of(start: Start, quota: &Quota) -> Self {
+        let size = start.size;
+        let Some(payload) = start.payload else { return Self::Large { size } };
+        match quota.small_payloads.try_reserve(size) {
+            Some(share) => Self::Received(payload, share),
+            None => Self::Dropped { size },
+        }
+    }
+}
+
+impl ServedCalls {
+    pub(super) fn new(
+        shared: Arc<Shared>,
+        inbox: Inbox,
+        quotas: Arc<Quotas>,
+        peer: Peer,
+        claimed_name: NodeId,
+    ) -> Self {
+        Self {
+            origin: peer.name.clone().unwrap_or(claimed_name),
+            shared,
+            inbox,
+            quotas,
+            peer,
+            reserved_ahead: Semaphore::new(MAX_RESERVED_AHEAD_BYTES),
+            state: Mutex::default(),
+            is_unused: Notify::new(),
+            has_ended: Notify::new(),
+        }
+    }
+
+    pub(super) fn next_batch(&self, writer: &Waker) -> Vec<u8> {
+        lock(&self.state).outbox.next_batch(writer, |_| {})
+    }
+
+    pub(super) fn takes_no_calls(&self) -> bool {
+        lock(&self.state).has_ended
+    }
+
+    /// Accepts no further calls on this stream.
+    pub(super) fn end(&self) {
+        self.end_at_next_id(&mut lock(&self.state));
+    }
+
+    /// Ends the stream if it has no calls. Returns whether it has none.
+    pub(super) fn end_if_unused(&self) -> bool {
+        let state = &mut *lock(&self.state);
+        if state.calls.is_empty() {
+            self.end_at_next_id(state);
+        }
+        state.calls.is_empty()
+    }
+
+    fn end_at_next_id(&self, state: &mut State) {
+        if !state.has_ended {
+            state.has_ended = true;
+            state.outbox.signal(Entry::End(state.next_id));
+            self.has_ended.notify_one();
+        }
+    }
+
+    /// Handles the entries of a batch. The tasks of new calls start in `tasks`.
+    pub(super) fn handle_batch(
+        self: &Arc<Self>,
+        mut batch: Bytes,
+        tasks: &mut JoinSet<()>,
+    ) -> Result<(), ChannelError> {
+        let context = &self.shared.context;
+        let state = &mut *lock(&self.state);
+        state.outbox.forget_writer();
+        while !batch.is_empty() {
+            match Entry::read(&mut batch, context.limits.max_user_bytes)? {
+                Entry::Start(start) => self.accept(state, tasks, start)?,
+                Entry::Piece(id, piece) => state.add_piece(id, &piece)?,
+                Entry::Done(id) => self.remove(state, id),
+                Entry::GoOn(_) | Entry::End(_) | Entry::Receipt(..) => {
+                    return Err(StreamError::Malformed("a client sent a server's entry").into());
+                }
+            }
+        }
+
+        // Keepalives alone must not hold reserved memory.
+        if state.is_piece_overdue(context.timeout) {
+            return Err(ChannelError::Stalled(context.timeout));
+        }
+        Ok(())
+    }
+
+    /// Starts the task of a call, unless the stream has ended.
+    fn accept(
+        self: &Arc<Self>,
+        state: &mut State,
+        tasks: &mut JoinSet<()>,
+        start: Start,
+    ) -> Result<(), StreamError> {
+        if start.id < state.next_id || start.id == u32::MAX {
+            return Err(StreamError::Malformed("the numbers of calls do not ascend"));
+        }
+        if state.outbox.unwritten_signals() >= MAX_UNWRITTEN_SIGNALS {
+            self.end_at_next_id(state);
+        }
+        if state.has_ended {
+            return Ok(());
+        }
+
+        match start.head {
+            Head::Value(timeout_ms) => self.accept_request(state, tasks, start, timeout_ms),
+            Head::Message(message_id) => self.accept_message(state, tasks, start, message_id),
+        }
+        Ok(())
+    }
+
+    /// Starts the task of a request. Above the quota, the stream ends instead, since clients of release 0.1.3 retry only then.
+    fn accept_request(
+        self: &Arc<Self>,
+        state: &mut State,
+        tasks: &mut JoinSet<()>,
+        start: Start,
+        timeout_ms: u32,
+    ) {
+        let quota = &self.quotas.requests;
+        let Ok(place) = Arc::clone(&quota.open_calls).try_acquire_owned() else {
+            self.end_at_next_id(state);
+            return self.notify_if_unused(state);
+        };
+
+        let id = start.id;
+        let payload = Payload::of(start, quota);
+        let this = Arc::clone(self);
+        let task = tasks.spawn(async move {
+            let within = Duration::from_millis(timeout_ms.into());
+            let _expired = timeout(within, this.answer(id, payload)).await;
+            this.remove(&mut lock(&this.state), id);
+        });
+        state.next_id = id + 1;
+        state.calls.insert(id, OpenCall { task, _place: place, _stream_place: None });
+    }
+
+    /// Starts the task of a message. Above the quota, only this message is rejected, so that the stream's requests continue.
+    fn accept_message(
+        self: &Arc<Self>,
+        state: &mut State,
+        tasks: &mut JoinSet<()>,
+        start: Start,
+        message_id: MessageId,
+    ) {
+        let id = start.id;
+        state.next_id = id + 1;
+        let quota = &self.quotas.messages;
+        let place = Arc::clone(&quota.open_calls).try_acquire_owned();
+        let (Ok(place), Some(stream_place)) = (place, self.message_place(state)) else {
+            return self.send_receipt(state, id, NO_ROOM);
+        };
+
+        let payload = Payload::of(start, quota);
+        let has_payload = matches!(payload, Payload::Received(..));
+        let this = Arc::clone(self);
+        let mut delivery = Box::pin(async move { this.deliver(id, message_id, payload).await });
+        // Most messages fit the queue at once, and need no task. A missing payload would need the lock that the caller holds.
+        if has_payload {
+            if let Some(status) = delivery.as_mut().now_or_never() {
+                return self.send_receipt(state, id, status);
+            }
+        }
+
+        let this = Arc::clone(self);
+        let task = tasks.spawn(async move {
+            let status = delivery.await;
+            this.send_receipt(&mut lock(&this.state), id, status);
+        });
+        state.calls.insert(id, OpenCall { task, _place: place, _stream_place: Some(stream_place) });
+    }
+
+    /// Returns this stream's place among those with open messages, or `None` if other streams have all places.
+    fn message_place(&self, state: &mut State) -> Option<Arc<OwnedSemaphorePermit>> {
+        if let Some(place) = state.message_place.upgrade() {
+            return Some(place);
+        }
+        let places = Arc::clone(&self.quotas.streams_with_messages);
+        let place = Arc::new(places.try_acquire_owned().ok()?);
+        state.message_place = Arc::downgrade(&place);
+        Some(place)
+    }
+
+    fn send_receipt(&self, state: &mut State, id: u32, status: u8) {
+        state.outbox.signal(Entry::Receipt(id, status));
+        state.calls.remove(&id);
+        self.notify_if_unused(state);
+    }
+
+    fn remove(&self, state: &mut State, id: u32) {
+        let Some(call) = state.calls.remove(&id) else { return };
+        call.task.abort();
+        state.incomplete.remove(&id);
+        state.outbox.withdraw(id);
+        self.notify_if_unused(state);
+    }
+
+    fn notify_if_unused(&self, state: &State) {
+        if state.calls.is_empty() {
+            self.is_unused.notify_one();
+        }
+    }
+
+    /// Passes a request to the application, and sends its answer. The answer is pending until this future is dropped.
+    async fn answer(&self, id: u32, payload: Payload) {
+        let (payload, share) = self.complete(id, payload, &self.quotas.requests).await;
+        let limit = self.shared.context.limits.max_user_bytes;
+        let result = self.shared.handler.ask(self.origin.clone(), payload, share, limit).await;
+
+        let response = response_to(&result);
+        self.send_if_open(id, |State { outbox, .. }| {
+            let start = Start::new(id, Head::Value(response.status.into()), &response.body);
+            if start.payload.is_none() {
+                outbox.send_in_pieces(id, response.body);
+            }
+            outbox.start(start);
+        });
+        pending().await
+    }
+
+    /// Passes a message to the application, and returns the status of its receipt.
+    async fn deliver(&self, id: u32, message_id: MessageId, payload: Payload) -> u8 {
+        // The payload of a delivered message need not travel again.
+        if self.shared.reliable.is_delivered(message_id) {
+            self.shared.context.drops.repeated.add_one();
+            return ACCEPTED;
+        }
+
+        let (payload, mut share) = self.complete(id, payload, &self.quotas.messages).await;
+        // In the application's queue, the first bytes of a message do not count, since the queue's capacity limits them.
+        let _until_queued = share.split_off(FREE_BYTES);
+        let origin = Some(self.origin.clone());
+        let message = UserMessage { payload, from: self.peer.addr, origin, reliable: true };
+        let message = Delivery { message, _share: share };
+        reliable::deliver(&self.shared, &self.inbox, &self.peer, message_id, message).await
+    }
+
+    /// Returns a call's payload and its memory. A missing payload first waits for memory.
+    async fn complete(&self, id: u32, payload: Payload, quota: &Quota) -> (Bytes, Share) {
+        match payload {
+            Payload::Received(payload, share) => (payload, share),
+            Payload::Dropped { size } => {
+                let share = quota.small_payloads.reserve(size).await;
+                (self.fetch(id, size).await, share)
+            }
+            Payload::Large { size } => {
+                let ahead = size.min(MAX_RESERVED_AHEAD_BYTES) as u32;
+                // The semaphore is never closed.
+                let _ahead = self.reserved_ahead.acquire_many(ahead).await;
+                let share = self.shared.context.application_memory.reserve(size).await;
+                (self.fetch(id, size).await, share)
+            }
+        }
+    }
+
+    /// Asks the client for a payload. Never returns if the call is removed.
+    async fn fetch(&self, id: u32, size: usize) -> Bytes {
+        let (done, payload) = oneshot::channel();
+        self.send_if_open(id, |state| {
+            if state.incomplete.is_empty() {
+                state.awaits_piece_since = Some(Instant::now());
+            }
+            state.incomplete.insert(id, (Pieces::new(size), done));
+            state.outbox.signal(Entry::GoOn(id));
+        });
+        match payload.await {
+            Ok(payload) => payload,
+            Err(_) => pending().await,
+        }
+    }
+
+    /// Adds entries for a call, unless another thread has just removed it.
+    fn send_if_open(&self, id: u32, add: impl FnOnce(&mut State)) {
+        let state = &mut *lock(&self.state);
+        if state.calls.contains_key(&id) {
+            add(state);
+        }
+    }
+}
+
+impl State {
+    /// Adds a piece to its call. The piece of an expired request is ignored.
+    fn add_piece(&mut self, id: u32, piece: &[u8]) -> Result<(), StreamError> {
+        if !self.calls.contains_key(&id) {
+            return Ok(());
+        }
+        let unasked = StreamError::Malformed("a piece of a payload came without a request for it");
+        let (mut pieces, done) = self.incomplete.remove(&id).ok_or(unasked)?;
+        self.awaits_piece_since = Some(Instant::now());
+        match pieces.add(piece)? {
+            // An error means that the request has just expired.
+            Some(payload) => drop(done.send(payload)),
+            None => drop(self.incomplete.insert(id, (pieces, done))),
+        }
+        Ok(())
+    }
+
+    /// Returns whether the client owes a piece for longer than `limit`. Payloads wait for each other, so a piece of any
+    /// payload is progress.
+    fn is_piece_overdue(&self, limit: Duration) -> bool {
+        !self.incomplete.is_empty()
+            && self.awaits_piece_since.is_some_and(|it| it.elapsed() > limit)
+    }
+}
