@@ -119,7 +119,7 @@ impl Admitted<'_> {
 
     /// Returns when the stream has ended without calls, and the client has had time to close it.
     async fn wait_until_unused(&self) {
-        let CallServer { shared, slots, .. } = self.server;
+        let CallServer { shared, slots, needs_slot, .. } = self.server;
         let calls = &*self.calls;
         let mut spare = None;
         let mut linger = shared.context.timeout;
@@ -130,7 +130,7 @@ impl Admitted<'_> {
                 tokio::select! {
                     biased;
                     () = calls.has_ended.notified() => {}
-                    () = self.until_slots_are_short() => {}
+                    () = needs_slot.notified() => {}
                     () = sleep(MAX_WAIT) => {}
                     () = descriptors::shortage(), if spare.is_some() => linger = SHORTAGE_LINGER,
                 }
@@ -142,16 +142,6 @@ impl Admitted<'_> {
 
         lock(&self.slot).take();
         sleep(linger).await;
-    }
-
-    async fn until_slots_are_short(&self) {
-        loop {
-            self.server.needs_slot.notified().await;
-            // The notification may be from an earlier shortage.
-            if !self.server.slots.allow_reuse() {
-                return;
-            }
-        }
     }
 
     async fn read_batches(
