@@ -180,6 +180,26 @@ async fn bbr_keeps_its_throughput_despite_random_loss() {
     assert!(bbr < 6 * SECOND && cubic > 2 * bbr, "BBR took {bbr:?}, and CUBIC {cubic:?}");
 }
 
+/// A seed releases its connections during a mass join, while the first request of a joiner may be lost.
+#[tokio::test(start_paused = true)]
+async fn a_released_connection_waits_for_the_repetition_of_a_lost_request() {
+    let cluster = cluster();
+    set_round_trip(&cluster, Duration::from_millis(300));
+    let [joiner, seed] = [0, 1].map(|number| bind(&cluster, number));
+    joiner.set_cluster_keys(Arc::new(FirstKey));
+    seed.set_cluster_keys(Arc::new(FirstKey));
+    let mut near = joiner.open_stream(&addr(1).into(), 5 * SECOND).await.unwrap();
+
+    seed.release_connections(&[]);
+    cluster.network().block(addr(0), addr(1));
+    near.write_u8(7).await.unwrap();
+    sleep(SECOND * 3 / 2).await;
+    cluster.network().heal();
+
+    let (mut far, _) = timeout(10 * SECOND, seed.accept_stream()).await.unwrap().unwrap();
+    assert_eq!(far.read_u8().await.unwrap(), 7);
+}
+
 #[tokio::test(start_paused = true)]
 async fn messages_wait_for_the_end_of_an_outage() {
     let cluster = cluster();
