@@ -106,7 +106,7 @@ pub enum Unit {
 const UNFINISHED: &str = "not finished";
 
 /// Returns the divisor and the suffix that suit a value.
-fn scale(unit: Unit, value: f64) -> (f64, &'static str) {
+pub fn scale(unit: Unit, value: f64) -> (f64, &'static str) {
     let scales: &[(f64, &str)] = match unit {
         Unit::Seconds => &[(1e-6, " µs"), (1e-3, " ms"), (1.0, " s")],
         Unit::Bytes => &[(1.0, " B"), (1e3, " kB"), (1e6, " MB"), (1e9, " GB")],

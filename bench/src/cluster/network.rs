@@ -8,6 +8,8 @@ use memberlist_bench_fleet::protocol::Host;
 use super::loss::{configure, load_rules, network_of};
 use super::worker::{Program, Worker};
 
+// The page and the README quote these three values. After a change, repeat the slice `distance`.
+
 /// The round-trip time of the WAN.
 pub const ROUND_TRIP_MS: u32 = 150;
 /// The share of the WAN's packets that are lost, in each direction.

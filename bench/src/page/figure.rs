@@ -10,20 +10,20 @@ use crate::cluster::programs::Library;
 pub(super) enum Better {
     Less,
     More,
-    /// The figure only explains others, so no library wins it.
+    /// The figure only explains others.
     Neither,
 }
 
 macro_rules! figures {
     ($($name:ident: $unit:ident, $better:ident, $title:literal;)*) => {
-        /// A measured quantity. The rows of a table have the order of the variants.
+        /// A measured quantity.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
         pub(super) enum Figure {
             $($name,)*
         }
 
         impl Figure {
-            /// Returns the title of the row. The summary quotes it without the table.
+            /// Returns the title of the row.
             pub(super) fn title(self) -> &'static str {
                 match self {
                     $(Self::$name => $title,)*
@@ -46,22 +46,22 @@ macro_rules! figures {
 }
 
 figures! {
-    Join: Seconds, Less, "time of the join";
+    Join: Seconds, Less, "mass join";
     JoinCpu: Seconds, Less, "CPU time of the join";
-    JoinMemory: Bytes, Less, "memory of a node after the join";
-    Broadcast: Seconds, Less, "time of a broadcast";
+    JoinMemory: Bytes, Less, "memory per node after the join";
+    Broadcast: Seconds, Less, "broadcast to all";
     FirstDetection: Seconds, Less, "first detection of a killed node";
-    LastDetection: Seconds, Less, "last detection of a killed node";
-    LostHost: Seconds, Less, "last detection of a lost host";
-    Leave: Seconds, Less, "time for a tenth of the nodes to leave";
+    LastDetection: Seconds, Less, "all detect a killed process";
+    LostHost: Seconds, Less, "all detect a lost host";
+    Leave: Seconds, Less, "a tenth leaves";
     Restart: Seconds, Less, "time for the stopped nodes to return";
 
     FirstTraffic: BytesPerSecond, Less, "idle traffic of a node in the first minute";
-    SteadyTraffic: BytesPerSecond, Less, "idle traffic of a node in the steady state";
-    SteadyDatagrams: PerSecond, Less, "datagrams of an idle node";
-    SteadyCpu: PercentOfCore, Less, "CPU use of an idle node";
+    SteadyTraffic: BytesPerSecond, Less, "idle traffic per node";
+    SteadyDatagrams: PerSecond, Less, "idle datagrams per node";
+    SteadyCpu: PercentOfCore, Less, "idle CPU use per node";
     FirstMemory: Bytes, Less, "memory of a node after the first minute";
-    SteadyMemory: Bytes, Less, "memory of a node in the steady state";
+    SteadyMemory: Bytes, Less, "idle memory per node";
 
     FirstMessage: Seconds, Less, "first message to a member";
     FirstRequest: Seconds, Less, "first request to a member";
@@ -70,45 +70,45 @@ figures! {
     RequestBurst: Seconds, Less, "1,000 requests at once";
     LargeMessage: Seconds, Less, "message of 4 MB";
 
-    Heal: Seconds, Less, "time until the member lists agree after a partition";
+    Heal: Seconds, Less, "member lists agree afterwards";
     Victims: Count, Less, "nodes that their own side declared dead";
 
     Failures: Count, Less, "failed joins and leave messages";
     FalseDeaths: Count, Less, "false declarations of a death";
 
-    SimulatedCpu: PercentOfCore, Less, "CPU use of a simulated member";
-    SimulatedMemory: Bytes, Less, "memory of a simulated member";
+    SimulatedCpu: PercentOfCore, Less, "CPU use per member";
+    SimulatedMemory: Bytes, Less, "memory per member";
     SimulationTime: Seconds, Less, "time of the simulation, with its setup";
     SimulationMemory: Bytes, Less, "peak memory of the simulation";
 
-    StateFill: Seconds, Less, "time until all members have all maps";
-    StateChange: Seconds, Less, "time until all members have one change";
-    StateJoiner: Seconds, Less, "time until a new member has all maps";
+    StateFill: Seconds, Less, "all have all maps";
+    StateChange: Seconds, Less, "all have one change";
+    StateJoiner: Seconds, Less, "a new member has all maps";
     ShortPartitionViews: Seconds, Less, "time until the member lists agree after a partition of 3 s";
-    ShortPartitionMaps: Seconds, Less, "time until the maps agree after a partition of 3 s";
+    ShortPartitionMaps: Seconds, Less, "maps agree after a 3 s partition";
     LongPartitionViews: Seconds, Less, "time until the member lists agree after a partition of 60 s";
-    LongPartitionMaps: Seconds, Less, "time until the maps agree after a partition of 60 s";
-    StateTraffic: BytesPerSecond, Less, "idle traffic of a node with maps";
+    LongPartitionMaps: Seconds, Less, "maps agree after a 60 s partition";
+    StateTraffic: BytesPerSecond, Less, "idle traffic per node";
     StatelessTraffic: BytesPerSecond, Less, "idle traffic of a node without maps";
     StateCpu: PercentOfCore, Less, "CPU use of an idle node with maps";
-    StateHeap: Bytes, Less, "heap of a node for the maps";
+    StateHeap: Bytes, Less, "heap per node for the maps";
 
-    Ping: Seconds, Less, "ping round trip, median";
+    Ping: Seconds, Less, "ping, median";
     PingTail: Seconds, Less, "ping round trip, 99th percentile";
     BusyPing: Seconds, Less, "ping round trip beside a transfer of 50 MB, median";
-    BusyPingTail: Seconds, Less, "ping round trip beside a transfer of 50 MB, 99th percentile";
-    PacketRate: PerSecond, More, "received packets of 1,100 bytes";
-    OneSender: PerSecond, More, "reliable messages of 100 bytes from one sender";
-    ManySenders: PerSecond, More, "reliable messages of 100 bytes from 100 senders";
-    Throughput: BytesPerSecond, More, "throughput of reliable messages of 16 MB";
+    BusyPingTail: Seconds, Less, "ping beside a large transfer, 99th percentile";
+    PacketRate: PerSecond, More, "received packets";
+    OneSender: PerSecond, More, "messages from one sender";
+    ManySenders: PerSecond, More, "messages from 100 senders";
+    Throughput: BytesPerSecond, More, "throughput of large messages";
     FailedSends: Count, Less, "failed sends";
     TimeWait: Count, Less, "sockets in TIME_WAIT after 10,000 messages";
     ConnectionMemory: Bytes, Less, "memory of a connection at each end";
 
     PacketMessages: Count, Neither, "updates in the packet";
     PacketBytes: Bytes, Neither, "size of the encrypted packet";
-    Seal: Seconds, Less, "time to encode and encrypt a packet";
-    Open: Seconds, Less, "time to decrypt and decode a packet";
+    Seal: Seconds, Less, "encode and encrypt";
+    Open: Seconds, Less, "decrypt and decode";
     ReplayCost: Factor, Neither, "both times with replay protection, relative to without";
 }
 
@@ -151,11 +151,6 @@ impl Column {
     /// Returns whether this is another library.
     pub(super) fn is_peer(self) -> bool {
         (Self::Go..=Self::Chitchat100ms).contains(&self)
-    }
-
-    /// Returns whether this is this library as an application gets it by default.
-    pub(super) fn is_default(self) -> bool {
-        matches!(self, Self::Net | Self::Ours)
     }
 }
 

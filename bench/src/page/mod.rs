@@ -1,4 +1,4 @@
-//! Writes `docs/PERFORMANCE.md`.
+//! Writes `docs/PERFORMANCE.md`, and the table of figures in the README.
 //!
 //! The measurements are divided into [slices](Slice). `measure` runs one slice, whose results go into a file. `render`
 //! reads only these results, so one slice can be repeated, and the text can change without a measurement.
@@ -33,6 +33,8 @@ pub struct Page {
     store: PathBuf,
     /// The directory of the page and its plot.
     output: PathBuf,
+    /// The README, unless this is a trial.
+    readme: Option<PathBuf>,
 }
 
 impl Page {
@@ -40,13 +42,14 @@ impl Page {
     pub fn published() -> Self {
         let bench = Path::new(env!("CARGO_MANIFEST_DIR"));
         let store = bench.join("results");
-        Self { settings: Settings::published(), store, output: bench.join("../docs") }
+        let readme = Some(bench.join("../README.md"));
+        Self { settings: Settings::published(), store, output: bench.join("../docs"), readme }
     }
 
     /// Returns a page with tiny clusters, which stays in the target directory.
     pub fn trial() -> Self {
         let store = Programs::of_this_workspace().target_directory().join("performance-trial");
-        Self { settings: Settings::trial(), output: store.clone(), store }
+        Self { settings: Settings::trial(), output: store.clone(), store, readme: None }
     }
 
     /// Measures slices, and replaces their stored results. A slice that fails keeps its former results.
@@ -68,10 +71,11 @@ impl Page {
         Ok(())
     }
 
-    /// Measures the slices without stored results, and writes the page and its plot.
+    /// Measures the slices without stored results, and writes the page, its plot and the README's table.
     ///
     /// # Errors
-    /// Fails like [`measure`](Self::measure), or if stored results are invalid.
+    /// Fails like [`measure`](Self::measure), or if stored results are invalid. After it has written the files, it fails
+    /// if the results contradict a comparison in the text.
     pub fn write(&self) -> Result<(), String> {
         let mut all = AllResults::new();
         for &slice in Slice::value_variants() {
@@ -82,9 +86,24 @@ impl Page {
             log(&format!("{slice}: results of commit {}", results.machine.commit));
             all.insert(slice, results);
         }
-        let plot = render::plot(&all[&Slice::Join])?;
-        write_file(&self.output.join("PERFORMANCE.md"), &render::page(&all))?;
-        write_file(&self.output.join(PLOT_FILE), &plot)
+
+        let page = render::page(&all);
+        write_file(&self.output.join("PERFORMANCE.md"), &page.text)?;
+        write_file(&self.output.join(PLOT_FILE), &render::plot(&all[&Slice::Join])?)?;
+        if let Some(path) = &self.readme {
+            let former = fs::read_to_string(path).map_err(|error| file_error(path, error))?;
+            write_file(path, &render::readme(&former, &all)?)?;
+        }
+
+        // A trial lacks libraries, and its tiny clusters compare differently.
+        if page.errors.is_empty() || self.settings.is_trial {
+            return Ok(());
+        }
+        Err(format!(
+            "the results do not support these parts of bench/src/page/render/page.txt; rewrite \
+             their sentences:\n{}",
+            page.errors.join("\n")
+        ))
     }
 
     fn file(&self, slice: Slice) -> PathBuf {
@@ -122,24 +141,36 @@ fn log(line: &str) {
 
 #[cfg(test)]
 mod tests {
-    use super::render::tests::made_up;
     use super::*;
 
+    /// Returns a page in this directory, with copies of the published results and of the README.
     fn page_with_results(directory: &Path) -> Page {
-        let page = Page { store: directory.into(), output: directory.into(), ..Page::published() };
-        for (slice, results) in made_up() {
-            page.save(slice, &results).unwrap();
+        let published = Page::published();
+        let readme = directory.join("README.md");
+        fs::copy(published.readme.as_ref().unwrap(), &readme).unwrap();
+        let page = Page {
+            settings: Settings::published(),
+            store: directory.into(),
+            output: directory.into(),
+            readme: Some(readme),
+        };
+        for &slice in Slice::value_variants() {
+            page.save(slice, &published.load(slice).unwrap()).unwrap();
         }
         page
     }
 
     #[test]
-    fn the_page_is_written_from_stored_results_alone() {
+    fn the_published_figures_are_those_of_the_stored_results() {
         let directory = tempfile::tempdir().unwrap();
         page_with_results(directory.path()).write().unwrap();
-        let read = |name| fs::read_to_string(directory.path().join(name)).unwrap();
-        assert_eq!(read("PERFORMANCE.md"), render::page(&made_up()));
-        assert!(read(PLOT_FILE).contains("Go memberlist"));
+        let read = |path: PathBuf| fs::read_to_string(path).unwrap();
+        let docs = Page::published().output;
+        for (name, place) in [("PERFORMANCE.md", "."), ("README.md", "..")] {
+            let is_current = read(directory.path().join(name)) == read(docs.join(place).join(name));
+            assert!(is_current, "{name} is stale; run `cargo run -p memberlist-bench -- page`");
+        }
+        assert!(read(directory.path().join(PLOT_FILE)).contains("Go memberlist"));
     }
 
     #[test]

@@ -90,6 +90,12 @@ impl Results {
         }
     }
 
+    /// Summarises the runs of a cell, in a slice with one size of the cluster.
+    pub(super) fn spread(&self, figure: Figure, column: Column) -> Option<Spread> {
+        let series = self.series.iter().find(|it| it.figure == figure && it.column == column)?;
+        Some(series.spread())
+    }
+
     /// Checks that the results can be published.
     pub(super) fn check(&self) -> Result<(), String> {
         if self.series.is_empty() {
@@ -100,7 +106,7 @@ impl Results {
             if runs.len() < RUNS as usize {
                 return Err(format!("{name} has {} runs, and needs {RUNS}", runs.len()));
             }
-            // An infinite rate would win its row.
+            // An infinite rate would look like the best one.
             if figure.better() == Better::More && runs.contains(&None) {
                 return Err(format!("{name} has a run without a value"));
             }

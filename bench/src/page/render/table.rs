@@ -2,105 +2,98 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use memberlist_bench_fleet::table::{Spread, Table, grouped, quantity, with_range};
+use memberlist_bench_fleet::table::{Spread, Table, grouped, number, scale};
 
-use super::words::list;
-use crate::page::figure::{Better, Column, Figure};
-use crate::page::results::Results;
+use crate::page::figure::{Column, Figure};
+use crate::page::results::{Results, Series, Slice};
+
+/// A cell shows its range if a run differs from the median by more than this share.
+const NOTABLE_DEVIATION: f64 = 0.25;
 
 /// One figure at one size of the cluster.
 pub(super) struct Row {
-    pub(super) figure: Figure,
+    figure: Figure,
     pub(super) nodes: Option<usize>,
     pub(super) cells: BTreeMap<Column, Spread>,
 }
 
 impl Row {
-    /// Returns the rows of a slice, by figure and then by size.
-    pub(super) fn all(results: &Results) -> Vec<Self> {
+    /// Returns the rows of a figure, by size.
+    pub(super) fn all(results: &Results, figure: Figure) -> Vec<Self> {
         let mut rows = BTreeMap::<_, BTreeMap<_, _>>::new();
-        for series in &results.series {
-            let cells = rows.entry((series.figure, series.nodes)).or_default();
-            cells.insert(series.column, series.spread());
+        for series in results.series.iter().filter(|series| series.figure == figure) {
+            rows.entry(series.nodes).or_default().insert(series.column, series.spread());
         }
-        rows.into_iter().map(|((figure, nodes), cells)| Self { figure, nodes, cells }).collect()
-    }
-
-    pub(super) fn title_with_size(&self) -> String {
-        match self.nodes {
-            Some(nodes) => format!("{} ({} nodes)", self.figure.title(), grouped(nodes)),
-            None => self.figure.title().into(),
-        }
-    }
-
-    /// Returns the column of this library with its default transport.
-    pub(super) fn default_column(&self) -> Option<Column> {
-        self.cells.keys().copied().find(|column| column.is_default())
-    }
-
-    /// Returns the median of a column with its unit.
-    pub(super) fn median(&self, column: Column) -> String {
-        quantity(self.figure.unit(), self.cells[&column].median)
-    }
-
-    /// Returns a number that is lower for a better median.
-    fn cost(&self, column: Column) -> f64 {
-        let median = self.cells[&column].median;
-        if self.figure.better() == Better::More { -median } else { median }
-    }
-
-    /// Returns the other library with the best median, among those that finished.
-    pub(super) fn best_peer(&self) -> Option<Column> {
-        let peers = self.cells.keys().copied().filter(|column| column.is_peer());
-        let finished = peers.filter(|peer| self.cost(*peer).is_finite());
-        finished.min_by(|a, b| self.cost(*a).total_cmp(&self.cost(*b)))
-    }
-
-    /// Returns the best other library if it beats a column, by enough to show in the table.
-    pub(super) fn winner_over(&self, column: Column) -> Option<Column> {
-        if self.figure.better() == Better::Neither || !self.cells.contains_key(&column) {
-            return None;
-        }
-        let peer = self.best_peer()?;
-        let wins = self.cost(peer) < self.cost(column) && self.median(peer) != self.median(column);
-        wins.then_some(peer)
+        rows.into_iter().map(|(nodes, cells)| Self { figure, nodes, cells }).collect()
     }
 
     fn is_zero(&self) -> bool {
         self.cells.values().all(|spread| spread.least == 0.0 && spread.most == 0.0)
     }
+
+    /// Returns the divisor and the suffix that suit the geometric mean of the lowest and the highest median.
+    fn scale(&self) -> (f64, &'static str) {
+        let medians = || self.cells.values().filter_map(|spread| spread.finite_median());
+        let lowest = medians().reduce(f64::min).unwrap_or_default();
+        let highest = medians().reduce(f64::max).unwrap_or_default();
+        scale(self.figure.unit(), (lowest * highest).sqrt())
+    }
+
+    fn title(&self, shows_size: bool) -> String {
+        let mut title = self.figure.title().to_owned();
+        if let Some(nodes) = self.nodes.filter(|_| shows_size) {
+            title = format!("{title}, {} nodes", grouped(nodes));
+        }
+        match self.scale().1.trim_start() {
+            "" => title,
+            "/s" => format!("{title} (1/s)"),
+            unit => format!("{title} ({unit})"),
+        }
+    }
+
+    fn cell(&self, column: Column) -> String {
+        let Some(&Spread { least, median, most }) = self.cells.get(&column) else {
+            return "–".into();
+        };
+        let (divisor, _) = self.scale();
+        let shown = |value: f64| number(self.figure.unit(), value / divisor);
+        let deviation = f64::max(median - least, most - median);
+        if deviation > median * NOTABLE_DEVIATION {
+            format!("{} ({}–{})", shown(median), shown(least), shown(most))
+        } else {
+            shown(median)
+        }
+    }
 }
 
-/// Returns the table in Markdown. A sentence after it names the figures that were always zero.
-pub(super) fn table(results: &Results) -> String {
-    let columns: BTreeSet<_> = results.series.iter().map(|series| series.column).collect();
-    let (zeros, rows): (Vec<_>, Vec<_>) = Row::all(results).into_iter().partition(Row::is_zero);
-    let has_sizes = rows.iter().any(|row| row.nodes != rows[0].nodes);
-    let mut table = Table::new(columns.iter().map(|column| column.name()));
-    for row in &rows {
-        let cell = |column| match row.cells.get(column) {
-            Some(spread) => with_range(row.figure.unit(), *spread),
-            None => "–".into(),
-        };
-        let title = if has_sizes { row.title_with_size() } else { row.figure.title().into() };
-        table.add_row(&title, columns.iter().map(cell));
-    }
-    let mut lines = vec![table.to_string()];
+/// Returns whether most mass joins of this size declared running nodes dead. Their figures then describe the host.
+pub(super) fn is_overloaded(joins: &Results, column: Column, nodes: Option<usize>) -> bool {
+    let key = (Figure::FalseDeaths, column, nodes);
+    let is_wanted = |series: &&Series| (series.figure, series.column, series.nodes) == key;
+    joins.series.iter().find(is_wanted).is_some_and(|series| series.spread().median > 0.0)
+}
 
-    let title = |zero: &Row| match rows.iter().any(|row| row.figure == zero.figure) {
-        true => zero.title_with_size(),
-        false => zero.figure.title().into(),
-    };
-    let mut titles: Vec<_> = zeros.iter().map(title).collect();
-    titles.dedup();
-    if !titles.is_empty() {
-        lines.push(format!("\nThese figures were zero in every run: {}.", list(&titles)));
+/// Returns the table of these figures, without the rows that were zero in every run.
+pub(super) fn table(slice: Slice, results: &Results, figures: &[Figure]) -> Table {
+    let mut rows: Vec<_> = figures.iter().flat_map(|figure| Row::all(results, *figure)).collect();
+    rows.retain(|row| !row.is_zero());
+    if slice == Slice::Join {
+        // The table of the life cycle has this size.
+        rows.retain(|row| row.nodes != Some(results.settings.nodes));
     }
-    for column in &results.cpu_bound {
-        lines.push(format!(
-            "\nThe CPU limited the figures of {} in at least one run.",
-            column.name()
-        ));
+    let has_sizes = rows.iter().any(|row| row.nodes != rows[0].nodes);
+    let columns: BTreeSet<_> = rows.iter().flat_map(|row| row.cells.keys().copied()).collect();
+
+    let mut table = Table::new(columns.iter().map(|column| column.name()));
+    for mut row in rows {
+        let nodes = row.nodes;
+        let overloaded = |column| slice == Slice::Join && is_overloaded(results, column, nodes);
+        // These figures must not determine the row's unit.
+        row.cells.retain(|column, _| !overloaded(*column));
+        let cell = |&column: &Column| {
+            if overloaded(column) { "overloaded the host".into() } else { row.cell(column) }
+        };
+        table.add_row(&row.title(has_sizes), columns.iter().map(cell));
     }
-    lines.join("\n")
+    table
 }

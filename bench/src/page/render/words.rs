@@ -18,18 +18,22 @@ pub(super) fn capitalized(text: &str) -> String {
     characters.next().into_iter().flat_map(char::to_uppercase).chain(characters).collect()
 }
 
-/// Breaks the lines of paragraphs and list items. Tables stay as they are.
+/// Joins the lines of each paragraph.
+pub(super) fn unwrapped(markdown: &str) -> String {
+    let join = |paragraph: &str| paragraph.lines().collect::<Vec<_>>().join(" ");
+    markdown.split("\n\n").map(join).collect::<Vec<_>>().join("\n\n")
+}
+
+/// Breaks the lines of paragraphs. Tables stay as they are.
 pub(super) fn wrapped(markdown: &str) -> String {
     let mut text = String::new();
     for line in markdown.lines() {
-        let indent = if line.starts_with("- ") { "  " } else { "" };
         let mut width = 0;
         for word in line.split(' ') {
             let length = word.chars().count();
             if width + 1 + length > LINE_WIDTH && !line.starts_with('|') {
                 text.push('\n');
-                text.push_str(indent);
-                width = indent.len();
+                width = 0;
             } else if width > 0 {
                 text.push(' ');
                 width += 1;
