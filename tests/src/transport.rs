@@ -315,6 +315,11 @@ impl Transport for TestTransport {
         dispatch!(&self.inner, |inner| inner.release_connections(except));
     }
 
+    #[allow(deprecated, reason = "the wrapper forwards every method")]
+    fn streams_need_connections(&self) -> bool {
+        dispatch!(&self.inner, |inner| inner.streams_need_connections())
+    }
+
     fn max_packet_bytes(&self, to: &Destination) -> usize {
         dispatch!(&self.inner, |inner| inner.max_packet_bytes(to))
     }
