@@ -41,7 +41,7 @@ impl Row {
 
     fn title(&self, shows_size: bool) -> String {
         let mut title = self.figure.title().to_owned();
-        if let Some(nodes) = self.nodes.filter(|_| shows_size) {
+        if shows_size && let Some(nodes) = self.nodes {
             title = format!("{title}, {} nodes", grouped(nodes));
         }
         match self.scale().1.trim_start() {
