@@ -44,6 +44,12 @@ impl Roster {
         self.commands.call(|machine, _| machine.config().reconnect_timeout).await.ok()
     }
 
+    /// Returns the addresses of this node's partners in a mesh. Without a mesh, there are none.
+    pub(super) async fn partners(&self) -> Vec<SocketAddr> {
+        let partners = self.commands.call(|machine, _| machine.partners()).await;
+        partners.ok().flatten().unwrap_or_default()
+    }
+
     /// Returns the member at this address, unless it has left.
     pub(super) async fn at(&self, addr: SocketAddr) -> Option<NodeId> {
         let there = self

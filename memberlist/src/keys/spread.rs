@@ -1,7 +1,7 @@
 //! Spreads the [history](super::state::summary) of the keys. Two members exchange their summaries over a stream.
 //!
 //! A node starts an exchange after each of its push/pulls, which it makes when it joins or returns. Otherwise it asks a random
-//! member, with a backoff, but only for one of these reasons:
+//! member (in a mesh: a partner), with a backoff, but only for one of these reasons:
 //!
 //! - It has several keys, so one of them may have been removed.
 //! - It has just received such an update, which other members may lack too.
@@ -9,7 +9,7 @@
 //!
 //! So a cluster with one key sends nothing.
 
-use memberlist_protocol::{Peer, Shown};
+use memberlist_protocol::{Member, Peer, Shown};
 use memberlist_transport::Transport;
 
 use super::exchange::history;
@@ -22,9 +22,12 @@ use crate::stream::context::StreamContext;
 pub(super) async fn run(transport: &impl Transport, context: &StreamContext, keys: &LocalKeys) {
     let mut has_unknown = false;
     loop {
-        let Some(peer) = keys.plan.next().await.or_else(|| choose_peer(keys, has_unknown)) else {
-            continue;
+        let peer = match keys.plan.next().await {
+            Some(peer) => Some(peer),
+            None => choose_peer(keys, has_unknown).await,
         };
+        let Some(peer) = peer else { continue };
+
         let exchange = async {
             if !keys.roster.may_be_native(&peer).await {
                 return Ok(None);
@@ -41,7 +44,7 @@ pub(super) async fn run(transport: &impl Transport, context: &StreamContext, key
 }
 
 /// Returns a random member, if this node has a reason for an exchange.
-fn choose_peer(keys: &LocalKeys, has_unknown: bool) -> Option<Peer> {
+async fn choose_peer(keys: &LocalKeys, has_unknown: bool) -> Option<Peer> {
     let has_several_keys = keys.state().traffic_keys().len() > 1;
     let may_lack_updates = has_several_keys || !keys.plan.has_exchanged() || has_unknown;
     let has_forward = keys.plan.take_forward();
@@ -51,5 +54,11 @@ fn choose_peer(keys: &LocalKeys, has_unknown: bool) -> Option<Peer> {
 
     let mut others = keys.roster.hub.live_members();
     others.retain(|member| *member.id() != keys.roster.own);
+    // In a mesh, any other member would cost a connection. The partners connect all members.
+    let partners = keys.roster.partners().await;
+    let is_partner = |member: &Member| partners.contains(&member.node.addr);
+    if others.iter().any(is_partner) {
+        others.retain(is_partner);
+    }
     keys.plan.choose(&others).map(|member| Peer::of(&member.node))
 }

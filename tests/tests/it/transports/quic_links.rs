@@ -9,9 +9,9 @@ use futures::future::try_join_all;
 use memberlist::memory::LinkConfig;
 use memberlist::quic::{CongestionControl, QuicConfig, QuicStream, QuicTransport};
 use memberlist::transport::{Destination, OpenError};
-use memberlist::{Builder, Config, Event, Transport};
+use memberlist::{Builder, Config, Encryption, Event, Transport};
 use memberlist_tests::cluster::addr;
-use memberlist_tests::keys::FirstKey;
+use memberlist_tests::keys::{FirstKey, keyring};
 use memberlist_tests::transport::{Fate, Hooks, Inner, TestTransport};
 use memberlist_tests::{Cluster, Setup, TestNode};
 use rand::rngs::StdRng;
@@ -293,4 +293,45 @@ async fn an_idle_cluster_sends_few_bytes_despite_loss() {
     let rate = sent.0.load(Ordering::Relaxed) / MEMBERS / SECONDS as usize;
     assert!(nodes.iter().all(|node| node.member_count() == MEMBERS));
     assert!(rate <= 260, "each node sends {rate} B/s");
+}
+
+/// Returns the connections that an idle cluster dials in the two minutes after a further member has joined.
+async fn dials_after_a_join(keys: &[u8]) -> u64 {
+    const MEMBERS: usize = 30;
+    let cluster = cluster();
+    let mut nodes = Vec::new();
+    let dials = |nodes: &[TestNode]| -> u64 {
+        let of_node = |node: &TestNode| match node.transport().inner() {
+            Inner::Quic(quic) => quic.stats().connections_dialled,
+            _ => unreachable!("all nodes use QUIC"),
+        };
+        nodes.iter().map(of_node).sum()
+    };
+
+    let mut dials_before = 0;
+    for number in 0..=MEMBERS {
+        if number == MEMBERS {
+            sleep(60 * SECOND).await;
+            dials_before = dials(&nodes);
+        }
+        let mut config = Config::wan(format!("n{number}"));
+        config.encryption = Some(Encryption::new(keyring(keys)));
+        let transport = Inner::Quic(bind(&cluster, number));
+        let node = cluster.start_over(transport, Builder::new(config)).await;
+        if number > 0 {
+            node.join(addr(0)).await.unwrap();
+        }
+        nodes.push(node);
+    }
+
+    sleep(120 * SECOND).await;
+    dials(&nodes) - dials_before
+}
+
+/// Members with several keys exchange the history of their keys, most often after a join.
+#[tokio::test(start_paused = true)]
+async fn a_second_key_costs_few_connections() {
+    let with_one_key = dials_after_a_join(&[1]).await;
+    let with_two_keys = dials_after_a_join(&[1, 2]).await;
+    assert!(with_two_keys < with_one_key + 30, "{with_two_keys} and {with_one_key} dials");
 }
