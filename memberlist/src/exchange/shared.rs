@@ -49,7 +49,7 @@ impl Shared {
             probe_timeout: config.protocol.probe_timeout,
             idle_streams: IdleStreams::default(),
             app_states: AppStates::new(Arc::clone(&hub), delegate, config.protocol.max_push_pulls),
-            reliable: Reliable::new(id_secret),
+            reliable: Reliable::new(id_secret, context.is_simulated),
             handler: Handler::default(),
             large_packets: LargePackets::new(safe_packet_bytes, Arc::clone(&context.drops)),
             #[cfg(feature = "encryption")]

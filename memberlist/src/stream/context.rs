@@ -35,9 +35,9 @@ pub(crate) struct StreamContext {
     pub(crate) max_question_bytes: usize,
     /// The time limit for dialling, for a small exchange, and for each part of a large one.
     pub(crate) timeout: Duration,
-    /// Whether streams count towards the process's file descriptors. On the in-memory network they do not, since a run
-    /// would otherwise depend on the process's limit and on its other nodes.
-    pub(crate) uses_descriptors: bool,
+    /// Whether the node is on the in-memory network. A run there must repeat, so it depends neither
+    /// on the process's file descriptors nor on the system's clock.
+    pub(crate) is_simulated: bool,
     /// The memory for the protocol's messages.
     pub(crate) memory: Arc<StreamMemory>,
     /// The memory for the application's messages and requests, which can wait for a long time.
@@ -67,7 +67,7 @@ impl StreamContext {
             sync_limits: config.protocol.sync_limits(),
             max_question_bytes: usize::MAX,
             timeout,
-            uses_descriptors: transport.memory_process().is_none(),
+            is_simulated: transport.memory_process().is_some(),
             memory: memory(),
             application_memory: memory(),
             layers,
@@ -92,7 +92,7 @@ impl StreamContext {
 
     /// Returns whether the process has enough file descriptors for a stream that is not strictly needed.
     pub(crate) fn reserve_descriptor(&self, spare: &mut Option<Spare>) -> bool {
-        if !self.uses_descriptors {
+        if self.is_simulated {
             return true;
         }
         *spare = spare.take().or_else(Spare::take);
@@ -123,7 +123,7 @@ pub(crate) mod testing {
                 sync_limits: memberlist_protocol::Config::lan().sync_limits(),
                 max_question_bytes: usize::MAX,
                 timeout: TIMEOUT,
-                uses_descriptors: true,
+                is_simulated: false,
                 memory: Arc::new(StreamMemory::new(MEMORY_BYTES, TIMEOUT)),
                 application_memory: Arc::new(StreamMemory::new(MEMORY_BYTES, TIMEOUT)),
                 layers: Arc::new(layers),

@@ -25,6 +25,7 @@ pub(super) const RETRY_HEADS_AFTER: Duration = Duration::from_secs(60);
 pub(crate) struct Reliable {
     /// A random key for new identifiers, which changes at each start of the node.
     secret: [u8; 16],
+    is_simulated: bool,
     sent: AtomicU64,
     peers: Mutex<HashMap<NodeId, MessageForm>>,
     pub(super) delivered: Delivered,
@@ -44,8 +45,8 @@ pub(super) enum MessageForm {
 }
 
 impl Reliable {
-    pub(crate) fn new(secret: [u8; 16]) -> Self {
-        Self { secret, ..Self::default() }
+    pub(crate) fn new(secret: [u8; 16], is_simulated: bool) -> Self {
+        Self { secret, is_simulated, ..Self::default() }
     }
 
     /// Records the shutdown. The task of an open stream may run for a moment longer, but must accept nothing.
@@ -61,14 +62,11 @@ impl Reliable {
     pub(crate) fn new_id(&self) -> MessageId {
         let number = self.sent.fetch_add(1, Ordering::Relaxed).to_le_bytes();
         // A process that returns to a memory snapshot uses its numbers again.
-        let time = SystemTime::now()
-            .duration_since(UNIX_EPOCH)
-            .unwrap_or_default()
-            .as_nanos()
-            .to_le_bytes();
-        MessageId(
-            SipHasher13::new_with_key(&self.secret).hash(&[&number[..], &time].concat()).as_bytes(),
-        )
+        let now = if self.is_simulated { UNIX_EPOCH } else { SystemTime::now() };
+        let time = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos().to_le_bytes();
+
+        let input = [&number[..], &time].concat();
+        MessageId(SipHasher13::new_with_key(&self.secret).hash(&input).as_bytes())
     }
 
     /// Returns whether the application has received this message.

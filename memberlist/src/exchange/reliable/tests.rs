@@ -116,8 +116,15 @@ fn each_receiver_gets_its_own_identifier() {
     let of = |name: &str| message_id(1).towards(&id(name));
     assert_eq!(of("b"), of("b"));
     assert_ne!(of("b"), of("c"));
-    let reliable = Reliable::new([0; 16]);
+    let reliable = Reliable::new([0; 16], false);
     assert_ne!(reliable.new_id(), reliable.new_id());
+}
+
+/// The bytes of an identifier decide how well its batch compresses, and so the sizes of packets.
+#[test]
+fn a_simulated_node_repeats_its_identifiers() {
+    let first_id = || Reliable::new([0; 16], true).new_id();
+    assert_eq!(first_id(), first_id());
 }
 
 /// The sender repeats an unanswered message on a new stream, which reaches the next process at this address.
