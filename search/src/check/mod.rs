@@ -39,36 +39,82 @@ const SLOW_SAMPLES_AFTER: Duration = Duration::from_secs(30);
 /// The message of the last panic. The runtime catches the panics of tasks, so only a hook sees them.
 static PANIC: Mutex<Option<String>> = Mutex::new(None);
 
+/// A promise of the manual.
+///
+/// A promise between two members holds while they *reach* each other: their link loses at most 10 % of its packets,
+/// neither host is paused or throttled, and their keys fit. Two round trips must also fit into `stream_timeout`.
+/// `NewIsListed`, `NoWrongDeath` and `MapsAgree` even apply if only packets or only streams pass. Without packets, the
+/// two round trips of a ping over a stream must fit into its probe.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(crate) enum Promise {
+    /// A node removes a stopped member. Without other faults, that takes at most 2 s after a leave. With crash
+    /// detection, it takes at most `crash_window` plus 2 s after a crash.
     StoppedIsRemoved,
+    /// A node lists a member that one of its members lists.
     NewIsListed,
+    /// A node does not remove a member that was within its reach for the whole maximum suspicion timeout.
     NoWrongDeath,
+    /// Nodes that reach a common seed list each other. If the seed has changed its name, they need a label or a key.
     OneCluster,
+    /// Two processes with one name that reach each other are not both healthy members for a minute, except in Go's
+    /// format.
     OneProcessPerName,
+    /// A node gets the current map of each member that it lists. A map that exceeds a packet needs streams between the
+    /// two, directly or through other members.
     MapsAgree,
+    /// In the native format, a change of up to 2 kB arrives within a second and five round trips, whatever other
+    /// members write or send. If other members have faults, it may also wait for one probe.
     SmallChangeIsFast,
+    /// In the native format and without faults, a node that has settled has the maps that its seeds had at its start.
     SettledHasMaps,
+    /// A request, or a reliable message or broadcast in the native format, never arrives twice.
     AtMostOnce,
+    /// `Ok` means delivered, and the answer and `may_be_delivered` of a request are right.
     ResultIsTrue,
+    /// Each call ends, and a request within its timeout.
     CallEndsInTime,
+    /// A call to a removed member ends within five times `stream_timeout`.
     CallEndsAtDeath,
+    /// No call fails between two members whose handler answers well within the timeout. That includes cuts of up to a
+    /// third of `stream_timeout`, unless a member is declared dead.
     CallSucceeds,
+    /// Without faults and other load, a small call takes one round trip if its sender has called that member within the
+    /// last 50 s. That includes key rotations.
     WarmCallIsFast,
+    /// In the native format, a broadcast reaches all members that read their messages, while the members stay the same.
+    /// The only faults may be cuts of up to five gossip intervals.
     BroadcastArrives,
+    /// Without force or `give_up`, a member that has missed a key step gets the new key. That includes one that has
+    /// left, and returns within the grace period of a schedule. With a join key, it holds for each host and after any
+    /// command.
     NoLockout,
+    /// After a command has removed a key, no member holds it for more than a minute.
     RemovedKeyStaysAway,
+    /// Each key command ends.
     KeyCommandEnds,
+    /// Without faults, only absent hosts or an automatic step may stop a rotation.
     RotationSucceeds,
+    /// A rotation after `give_up` ends with a key that did not exist before.
     GivenUpLacksNewKey,
+    /// A schedule replaces the key after its interval, whichever hosts are absent.
     KeyIsReplacedOnTime,
+    /// An old key goes after its grace period, if no host is absent or the cluster has a join key.
     DueStepIsTaken,
+    /// A node whose list or maps stay wrong for a minute is not healthy. Where the protocol may take longer than a
+    /// minute, as with the backoff of seeds, the check waits for that limit instead.
     WrongViewIsUnhealthy,
+    /// A node without a fault is healthy, also beside a member that has one. In a cut between groups, only the smaller
+    /// side has the fault. A node may be degraded for 40 probe intervals.
     FaultlessIsHealthy,
+    /// In the end, the cluster runs few more tasks than a fresh one. No task outlives its node.
     IdleTasks,
+    /// In the end, the cluster has few more streams than a fresh one. No stream outlives its node.
     IdleStreams,
+    /// In the end, the cluster needs little more memory than a fresh one.
     IdleMemory,
+    /// In the end, the cluster sends little more than a fresh one.
     IdleTraffic,
+    /// No task panics.
     NoPanic,
 }
 

@@ -1,5 +1,12 @@
-//! One run of a scenario: a phase with faults (*chaos*), and a phase without them (*calm*), in which one process
-//! crashes and one restarts. The checks run all the time.
+//! One run of a scenario, in five phases. The checks run all the time.
+//!
+//! 1. **Start.** The processes start and join.
+//! 2. **Chaos.** The selected faults happen at random.
+//! 3. **Calm.** The network heals, all frozen and blocked processes continue, and the last delayed packet arrives.
+//! 4. **Agreement.** All member tables must agree. Two members send broadcasts, and no member may change its state for
+//!    30 s.
+//! 5. **Crash.** One member crashes, and all others must declare it dead. Another member restarts without a join. It
+//!    must list all members, and they must list it, within the reunion bound.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;

@@ -2,6 +2,8 @@
 //!
 //! A check gets the actual state, the views before the transition, and the transition. It returns a description of
 //! the problem. The first violation ends the run.
+//!
+//! A *view* is a process's list of live members. The invariants do not apply to processes that have left or are frozen.
 
 mod agreement;
 mod authorship;

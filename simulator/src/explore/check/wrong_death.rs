@@ -1,5 +1,7 @@
 //! No member lists a running member as dead that it could reach, without loss and in both directions, during the whole
 //! last suspicion timeout.
+//!
+//! While a handshake is held back on a clogged link, the member counts as unreachable.
 
 use std::time::Duration;
 
