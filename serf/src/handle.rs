@@ -224,6 +224,7 @@ impl<T: Transport> Serf<T> {
             self.inner.config.memberlist.protocol.gossip_interval * QUERY_INTERVALS * digits
         });
         let deadline = tokio::time::Instant::now() + timeout.min(MAX_QUERY_TIME);
+        // Each member may send a receipt and an answer. Further unread ones are dropped.
         let (sender, answers) = mpsc::channel(2 * members + 64);
         let query = NewQuery {
             name,
@@ -360,7 +361,8 @@ impl<T: Transport> Serf<T> {
 
     /// Removes a failed member from the pool, and ends the reconnects to it. With `prune`, members delete its record.
     ///
-    /// A live member refutes. The call has no effect on this member.
+    /// A live member refutes. The call has no effect on this member. It waits up to 5 s until its message is sent. After
+    /// that, the message stays queued.
     pub async fn force_leave(&self, name: &str, prune: bool) {
         if let Some(number) = self.inner.shared.with(|pool| pool.force_leave(name, prune, now())) {
             self.wait_until_sent(number, Duration::from_secs(5)).await;

@@ -15,7 +15,8 @@ use memberlist_transport::pool::{DialBackoff, PendingPackets, SourceCounts};
 use crate::connection::Conn;
 use crate::error::DialError;
 
-/// The number of dials for packets at the same time. Each needs a file descriptor.
+/// The number of dials for packets at the same time. Each needs a file descriptor. A packet that needs a further
+/// connection is dropped.
 const MAX_DIALS: usize = 256;
 const FIRST_BACKOFF: Duration = Duration::from_millis(100);
 /// The number of connections that may claim one address. Each packet to the address compares all of them.

@@ -8,7 +8,7 @@ use memberlist::protocol::ExchangeError;
 use memberlist::{AnyTransport, Finding, Health, Memberlist, NodeState};
 use tokio::time::timeout;
 
-/// The longest time for the node's task to answer.
+/// The longest time for the node's task to answer. After that, the client gets status 503.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Checks that the node's task runs. The state of the network does not count, since a restart would not change it.

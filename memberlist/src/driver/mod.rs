@@ -56,7 +56,8 @@ const COMMANDS_PER_TURN: usize = 64;
 /// The maximum total time for which the packets of one turn wait for room in the network's buffers.
 const MAX_SEND_WAIT: Duration = Duration::from_millis(20);
 
-/// The maximum number of peers to which the primary key is sent at the same time.
+/// The maximum number of peers to which the primary key is sent at the same time. A further peer gets the key after a
+/// later push/pull.
 #[cfg(feature = "encryption")]
 const MAX_KEY_TRANSFERS: usize = 8;
 

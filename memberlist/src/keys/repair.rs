@@ -28,6 +28,7 @@ use crate::command::{Command, Newcomer};
 use crate::log::macros::{debug, info};
 use crate::stream::context::StreamContext;
 
+/// The maximum number of comparisons at the same time.
 const CONCURRENCY: usize = 4;
 /// The delay after each mismatch. It limits the work that forged packets can cause.
 const SPACING: Duration = Duration::from_millis(500);

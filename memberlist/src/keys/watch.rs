@@ -36,6 +36,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(16);
 /// The number of members that a node asks before a step. All nodes ask, so larger clusters are sampled.
 const MAX_ASKED: usize = 64;
+/// The maximum number of members that are asked at the same time.
 const CONCURRENCY: usize = 16;
 
 pub(super) struct Watcher<'a, T> {

@@ -20,7 +20,8 @@ use crate::wire::member_state::{Entry, Span};
 
 /// The size in bytes that deleted keys may have in any map.
 const MIN_DELETED_BYTES: usize = 1024;
-/// In a larger map, deleted keys may have its size divided by this number.
+/// In a larger map, deleted keys may have its size divided by this number. Above that, their markers are removed. A
+/// member that has missed these deletions then gets the whole map.
 const DELETED_DIVISOR: usize = 4;
 
 /// The keys and values that one member has published, at one version.

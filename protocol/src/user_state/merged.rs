@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 use super::Digest;
 use crate::node::NodeId;
 
-/// The maximum number of peers whose digest is stored.
+/// The maximum number of peers whose digest is stored. A peer whose digest was removed sends its state again.
 const MAX_PEERS: usize = 4096;
 
 /// The digests of the last merged state of each peer. If there are too many, the oldest is removed.

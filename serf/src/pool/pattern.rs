@@ -15,7 +15,7 @@ use std::ops::RangeInclusive;
 
 use regex::{Regex, RegexBuilder};
 
-/// The maximum memory of a compiled expression in bytes.
+/// The maximum memory of a compiled expression in bytes. A query with a larger one is counted, and not answered.
 const MAX_COMPILED_BYTES: usize = 4 << 20;
 /// Go's limit for a count, and for the product of nested counts.
 const MAX_COUNT: u32 = 1000;

@@ -23,7 +23,8 @@ const KNOWN_FOR: Duration = Duration::from_secs(600);
 const LOST_IN_A_ROW: u32 = 3;
 /// The maximum number of paths with a recorded result.
 const MAX_PATHS: usize = 4096;
-/// The maximum number of packets that wait for a check or a stream.
+/// The maximum number of packets that wait for a check or a stream. A further packet is sent without a check. If its
+/// path is known to lose large packets, it is dropped.
 const MAX_WAITING: usize = 256;
 /// The maximum number of streams for large packets that are open at the same time.
 const MAX_STREAMS: usize = 8;

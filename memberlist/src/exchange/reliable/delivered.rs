@@ -1,4 +1,7 @@
 //! The identifiers of delivered messages.
+//!
+//! Identifiers are random and differ for each receiver, so an attacker cannot block a message by sending its identifier
+//! first.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::net::{IpAddr, Ipv6Addr};

@@ -14,6 +14,7 @@ use memberlist_security::{Fingerprint, MAX_KEYS};
 use super::names::{name_from_hex, name_to_hex};
 
 const FIRST_WORD: &str = "given-up";
+/// The maximum number of given-up members whose keys are recorded.
 const MAX_NAMES: usize = 256;
 
 /// For each given-up member, the keys that existed at the time of the command, and that this node has.

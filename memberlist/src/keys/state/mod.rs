@@ -34,6 +34,8 @@ use crate::log::macros::warn;
 
 /// A member that is due within this time counts as due, since the members' times differ a little.
 const DUE_MARGIN: Duration = Duration::from_secs(60);
+/// The maximum number of records of seeds that have left or were given up. If the address of a dropped record is still
+/// a seed, it keeps old keys again.
 const MAX_RETIRED_SEEDS: usize = 64;
 
 /// What the last run of this node has stored.

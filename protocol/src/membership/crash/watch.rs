@@ -5,6 +5,8 @@
 //! waits while the number of members changes quickly, as in a join burst, so that few unneeded streams are opened. With a
 //! mesh, it also waits for the first partners, because the connections of the join are released then. The third stream
 //! then goes to the next member on the mesh's second ring that has no stream yet. In most cases, that member is a partner.
+//!
+//! Until the streams to a new member are open, only probes find its crash.
 
 use std::time::{Duration, Instant};
 

@@ -28,9 +28,13 @@ use crate::run_id::RunId;
 use crate::stats::DropReason;
 use crate::wire::Packet;
 
-/// A node draws a new session after this many peer sessions, plus four for each member.
+/// A node draws a new session after this many peer sessions, plus four for each member. Packets that are then on their
+/// way to the node are lost.
 const MAX_PEERS: usize = 16_384;
+/// The number of `send_to` messages that are kept, to send them again when a non-member reports its session. Above
+/// that, the oldest message is not sent again.
 const MAX_UNDELIVERED: usize = 1024;
+/// How long such a message is kept.
 const MAX_UNDELIVERED_TIME: Duration = Duration::from_secs(2);
 /// The minimum time between two answers to repeated stamps. An attacker can replay packets at any rate.
 const ECHO_SPACING: Duration = Duration::from_millis(100);

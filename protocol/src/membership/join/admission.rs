@@ -31,7 +31,7 @@ use crate::wire::stream::{RemoteRecord, RemoteState};
 
 /// The number of unanswered pings after which the address of a name's owner counts as vacant.
 pub(crate) const OWNER_PINGS: u32 = 3;
-/// The maximum number of owners that are checked at the same time.
+/// The maximum number of owners that are checked at the same time. A further join gets `name-not-free`, and retries.
 const MAX_CHECKS: usize = 64;
 
 /// The reason for a rejection, with an explanation for the node's operator.

@@ -6,6 +6,9 @@
 //! After a partition, both sides refute, but only the side without a majority has a problem. A node finds its side at
 //! the *reunion*, when the members of the other side return: it compares their number with that of the members that
 //! have stayed.
+//!
+//! If the sides are equal, both count their refutations. Cuts of a few seconds may mark neither side. Among two or
+//! three live members, a member that is cut off suspects all others, so only a degraded member counts its refutations.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};

@@ -12,6 +12,9 @@
 //! tries to join, and `admission` lets it in when the winner is gone.
 //!
 //! Both processes need [`Capability::YieldsName`].
+//!
+//! Members report `Event::Conflict` for as long as both processes claim the name. Members that listed the loser report
+//! `Left`, and then `Joined` for the winner.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

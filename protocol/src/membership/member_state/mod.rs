@@ -57,7 +57,8 @@ use crate::stats::DropReason;
 use crate::wire::Dialect;
 use crate::wire::member_state::{self, Delta, Head};
 
-/// The number of retired copies whose versions are stored, beside one for each member.
+/// The number of retired copies whose versions are stored, beside one for each member. Above that, the oldest version
+/// is removed, and its map can return at an older version.
 const MAX_RETIRED: usize = 1024;
 /// A map within its limit has fewer entries than this, including its deleted keys.
 const MAX_ENTRIES: usize = MemberState::MAX_BYTES / 4;

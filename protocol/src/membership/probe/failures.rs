@@ -1,4 +1,7 @@
 //! The recent failed probes and lost pings. `judge` decides from them whether a probe is repeated.
+//!
+//! After a probe of a running member has failed, a node needs one more failed probe for a suspicion, for
+//! `RECENT_INTERVALS`. With LAN settings, a host that is lost in that time is suspected within 3.5 s.
 
 use std::time::{Duration, Instant};
 

@@ -10,7 +10,8 @@ use crate::membership::{MAX_INCARNATION_JUMP, Membership};
 use crate::message::{Alive, Dead};
 use crate::node::NodeId;
 
-/// The maximum number of stored leave messages. The oldest is dropped first.
+/// The maximum number of stored leave messages. The oldest is dropped first. If that member restarts, a late copy of
+/// the message can mark it as left, until it refutes.
 const MAX_LEAVES: usize = 256;
 
 #[derive(Debug)]

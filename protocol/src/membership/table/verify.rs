@@ -31,7 +31,8 @@ const PINGS: u32 = 2;
 /// The number of acks after which a member dies although it answers. The application may reject its refutations.
 const MAX_ACKS: u32 = 60;
 
-/// The maximum number of running pings over streams. A mass failure must not use up the file descriptors.
+/// The maximum number of running pings over streams. A mass failure must not use up the file descriptors. Further
+/// deaths are verified by packets alone. If a suspect answers over its stream, they wait for a stream instead.
 const MAX_STREAM_PINGS: usize = 8;
 
 /// The ping over a stream that belongs to the unanswered pings.
