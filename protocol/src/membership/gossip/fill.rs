@@ -2,6 +2,12 @@
 //!
 //! Pings, acks, indirect pings and gossip packets carry updates. Each node sends an update as often as the retransmit
 //! limit says. Updates and user broadcasts share the space of a packet, so neither can displace the other completely.
+//!
+//! Two differences from Go:
+//!
+//! - A transmission to a suspect or dead member does not count towards the limit, since the member may not receive it.
+//! - Updates go only to members, and on one ack per received packet. Relayed pings, their answers and nacks carry none.
+//!   So a non-member can neither use up an update's transmissions nor cause large packets.
 
 use super::QueuedUpdate;
 use super::encoded::{Encoded, Part};

@@ -2,6 +2,8 @@
 //!
 //! Each tick sends updates to `gossip_nodes` members, in the random order of the member table. There are no ticks while
 //! nothing is queued.
+//!
+//! Go chooses the members of each tick at random. With a round robin, updates miss fewer members.
 
 use std::time::{Duration, Instant};
 

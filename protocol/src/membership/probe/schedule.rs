@@ -7,6 +7,9 @@
 //! - members whose failed probe is repeated (see `judge`);
 //! - nearby suspects that lack confirmations;
 //! - in every fifth round, the next member of the round robin. This finds members that other tables lack.
+//!
+//! Two further differences from Go: a cluster of two members probes at every tick instead of every second one, and the
+//! random start delay shifts all ticks, so that nodes that start together do not send together.
 
 use std::time::{Duration, Instant};
 
