@@ -7,8 +7,7 @@ use super::message::{ENTRY_BYTES, read_keys, write_keys};
 use crate::node::NodeId;
 pub use crate::wire::topics::KEY_STATUS as TOPIC;
 
-/// The maximum number of failed members in an answer. One is enough to keep an old key. With more failed members, a
-/// member reports no keys for them, so they keep all old keys.
+/// The maximum number of failed members in an answer. One is enough to keep an old key.
 const MAX_FAILED: usize = 256;
 
 /// The request.
