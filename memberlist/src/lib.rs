@@ -42,6 +42,19 @@
 //! The [cargo features](guide::first_cluster#cargo-features) `net`, `encryption`, `compression`, `metrics` and
 //! `metrics-0-25` are on by default. `quic`, `tcp`, `quic-aws-lc-rs`, `tcp-aws-lc-rs`, `dev-certs`, `dns`, `serde` and
 //! `typed` are optional.
+//!
+//! Some public signatures contain types of other crates. If your program names such a type, it must depend on the same
+//! version of that crate:
+//!
+//! | crate | public items |
+//! |---|---|
+//! | `tokio` 1, `bytes` 1, `futures-core` 0.3, `serde` 1 | the traits of streams, payloads, `Stream`, settings |
+//! | `ecow` 0.3, `ipnet` 2 | exported as `EcoString` and `net::IpNet` |
+//! | `metrics` 0.24 or 0.25 | `Metrics::with_recorder`, `with_scope`, the units in `CATALOGUE` |
+//! | `rustls` 0.23 | `TlsConfig::from_rustls`, `from_der`, `TlsError` |
+//! | `quinn-proto` 0.11, `rcgen` 0.14 | variants of `TlsError` |
+//! | `ring` 0.17 | `TlsConfig::persistent_key` |
+//! | `socket2` 0.6 | `transport::ip::new_socket` |
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 

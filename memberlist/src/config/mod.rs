@@ -56,6 +56,18 @@ pub struct Config {
     ///
     /// A check joins seeds that are no members, which heals a split cluster. About four members of a cluster of any size
     /// make one in each interval. The first checks after a start come sooner. At least 1 s, at most 1 day.
+    ///
+    /// Each isolated node checks too. A check joins up to three seeds, and sends nothing if all seeds are members. The
+    /// address of a load balancer is never a member's address, so the checks always join it.
+    ///
+    /// If a seed's name has both IPv4 and IPv6 addresses, a node checks only those in the IP version of its own advertised
+    /// address. A member advertises a single address, so its address in the other version would look like a node that has
+    /// not joined yet.
+    ///
+    /// A seed may be replaced by a process with another name at the same address. If the cluster enforces a label, keys or
+    /// certificates, a check joins that process within a minute. Otherwise the process may belong to another cluster. A
+    /// member that still has a record of the former seed then does not join, and logs a warning that names the seed. Go's
+    /// format cannot show the reason for that warning. A seed that has left and still runs stays out in any case.
     pub seed_check_interval: Duration,
     /// The settings for resolving the host names of seeds.
     #[cfg(feature = "dns")]

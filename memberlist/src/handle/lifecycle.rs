@@ -67,8 +67,11 @@ impl<T: Transport> Memberlist<T> {
     /// [`Config::default_port`]. The name is optional, and says which node is expected at the address.
     ///
     /// A host name may have many addresses, of which up to 256 are used. The node contacts three of them at first, in
-    /// random order. It contacts further addresses only if they belong to no known member. See [the
-    /// manual](crate::guide::operating#names-with-many-addresses).
+    /// random order. Each time 500 ms pass without an answer, it contacts three more. Each contact transfers the whole
+    /// member table, so after the first answer, the node skips the addresses of known members. It still contacts the other
+    /// addresses, because they may belong to a separate cluster, which the join then merges. The join ends when no address is
+    /// left, or when three answers in a row came from known members. The second rule is for members behind NAT, which
+    /// advertise other addresses than the name has.
     ///
     /// If a seed is busy, it sends a retry delay and the addresses of other members. The node makes up to ten attempts,
     /// the last one within three times [`stream_timeout`](memberlist_protocol::Config::stream_timeout).
@@ -230,6 +233,17 @@ impl<T: Transport> Memberlist<T> {
     ///
     /// Intervals, timeouts and multipliers can be changed. Probing, gossip and exchanges can be enabled
     /// and disabled. Start from the current [`settings`](Self::settings).
+    ///
+    /// Disabling `lifeguard.health_aware_probe` also resets the health score to 0.
+    ///
+    /// These settings need a restart, because peers, open streams or stored data depend on them:
+    ///
+    /// | group | settings |
+    /// |---|---|
+    /// | facts that the node announces to other members | `zone`, `crash_detection`, `protocol_version`, `application_versions` |
+    /// | the encoding of messages | `wire_format`, `checksum`, `compression` |
+    /// | limits | `max_packet_bytes`, `max_meta_bytes`, `max_members`, `max_tombstones`, `max_push_pulls` |
+    /// | others | `stream_timeout`, `awareness_max_multiplier` |
     ///
     /// ```no_run
     /// # async fn example<T: memberlist::Transport>(node: memberlist::Memberlist<T>) -> Result<(), Box<dyn std::error::Error>> {

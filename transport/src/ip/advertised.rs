@@ -19,6 +19,16 @@ const RETURN_GRACE: Duration = Duration::from_secs(20);
 ///
 /// If the settings leave the choice to the machine's interfaces, [`renew`](Self::renew) chooses again. Each choice is
 /// logged with its reason.
+///
+/// A node checks the machine's addresses when Linux reports a change, before each join, and every 30 s. It keeps its
+/// advertised address while the machine has it and members reach it, even if a better kind of address appears. It
+/// changes the address in these cases:
+///
+/// - The machine has lost the address.
+/// - No member has pinged the node for ten probe intervals, and the interface has no carrier.
+/// - No member has pinged the node for that time, and its former address is available again. The node then returns to that
+///   address.
+/// - The node has no members, and the machine gets an address of a preferred kind.
 #[derive(Debug)]
 pub struct AdvertisedAddr {
     bound: Local,
