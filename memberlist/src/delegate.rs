@@ -143,6 +143,41 @@ pub trait Delegate: Send + Sync + 'static {
     ///
     /// Two different states have the same digest only if somebody constructs them for this purpose. The second state is
     /// then sent later: with the next change, full push/pull or join.
+    ///
+    /// ```
+    /// use std::sync::{Arc, Mutex};
+    ///
+    /// use memberlist::{Builder, Bytes, Config, Delegate};
+    ///
+    /// #[derive(Clone, Default)]
+    /// struct Data(Arc<Mutex<Bytes>>);
+    ///
+    /// impl Delegate for Data {
+    ///     fn local_state(&self, _join: bool) -> Bytes {
+    ///         self.0.lock().unwrap().clone()
+    ///     }
+    ///
+    ///     // A real application merges the two states here, instead of replacing its own.
+    ///     fn merge_remote_state(&self, state: Bytes, _join: bool) {
+    ///         *self.0.lock().unwrap() = state;
+    ///     }
+    /// }
+    ///
+    /// #[tokio::main]
+    /// async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    ///     let old = Data::default();
+    ///     *old.0.lock().unwrap() = "42 users".into();
+    ///     let a = Builder::new(Config::lan("a")).delegate(old).bind("127.0.0.1:0").await?;
+    ///
+    ///     let new = Data::default();
+    ///     let b = Builder::new(Config::lan("b")).delegate(new.clone()).bind("127.0.0.1:0").await?;
+    ///     b.join(a.addr()).await?;
+    ///     // The delegate receives the seed's state in another task, possibly after `join` has returned.
+    ///     b.wait_for_remote_states().await?;
+    ///     assert_eq!(*new.0.lock().unwrap(), "42 users");
+    ///     Ok(())
+    /// }
+    /// ```
     fn local_state(&self, join: bool) -> Bytes {
         let _ = join;
         Bytes::new()

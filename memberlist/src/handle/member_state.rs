@@ -52,6 +52,9 @@ impl<T: Transport> Memberlist<T> {
 
     /// Changes several keys of this node's member state at once. No reader sees only some of the changes.
     ///
+    /// A small change does not wait for the frequent or large changes of other members. If several hosts have just been
+    /// lost, gossip can miss a reader, which then gets the change after its next ping.
+    ///
     /// # Errors
     /// Fails if a key, a value, this node's map or the maps of all members would be too large. Also fails if this node
     /// uses only HashiCorp's format, or after shutdown. Then no key changes.

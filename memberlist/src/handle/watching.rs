@@ -126,6 +126,9 @@ impl<T: Transport> Memberlist<T> {
     /// Running joins must end first, so a silent seed can delay the result by `stream_timeout`. In a cluster of up to four
     /// members, a member that hangs delays it until the member is declared dead.
     ///
+    /// Small maps of member state arrive first. The wait ends when this node has the versions that its seed had at the
+    /// join. So if the seed has just joined too, and still lacks some maps, the wait can end without those maps.
+    ///
     /// A node without other members never settles. If no member can compare lists, as in Go's format or without
     /// `delta_sync`, the list must stay unchanged for about six gossip intervals instead. In a mixed cluster, a member can
     /// compare lists once it has exchanged a ping with this node.

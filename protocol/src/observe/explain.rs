@@ -206,7 +206,14 @@ pub struct Health {
 impl Health {
     /// Returns whether the score is 0, and this node has a stable contact with its members and has their member state.
     ///
-    /// The score alone can be 0 at a node that has lost all members, or that the others keep declaring dead.
+    /// The score alone can be 0 at a node that has lost all members, or that the others keep declaring dead. The result
+    /// is `false` in these cases:
+    ///
+    /// - The node is degraded.
+    /// - The node is isolated, receives no packets, or has lost all its members.
+    /// - The node is not steady, or has lost its name to another process.
+    /// - The node lacks the member state of a member, and has no room for it or cannot load it.
+    /// - The node has found a problem with its keys or certificates.
     pub fn is_healthy(&self) -> bool {
         use Finding::{Isolated, LostAllMembers, NothingArrives, OftenSuspected};
         let is_severe = |finding: &Finding| {

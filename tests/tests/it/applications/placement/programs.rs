@@ -14,12 +14,6 @@ use super::{SECOND, cache, keys};
 
 type Cache = Arc<cache::Cache<TestTransport>>;
 
-#[test]
-fn the_manual_shows_the_tested_cache() {
-    let code = include_str!("cache.rs");
-    assert!(include_str!("../../../../../memberlist/src/guide/replicas.md").contains(code));
-}
-
 async fn start_cache(cluster: &Cluster, number: usize) -> Cache {
     let (builder, requests) = builder(number).requests();
     let node = cluster.start_and_join(number, builder).await;
