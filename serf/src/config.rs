@@ -23,6 +23,12 @@ pub struct Config {
     pub tags: Tags,
     /// A file with the live members and the clocks. After a restart, this member joins them again, and ignores events
     /// that it has had. Default: none. The format is that of Serf.
+    ///
+    /// The other members store about the last 512 events, so this member cannot get earlier ones. It writes the file at
+    /// most once a second, so after a crash it can receive the events since the last write again.
+    ///
+    /// If the path names a file with any other content, the member does not start, and leaves the file unchanged. The
+    /// member follows a symbolic link, keeps the file's mode, and needs write access to the directory.
     pub snapshot: Option<PathBuf>,
     /// Whether a restarted member also joins them after it had left. Default: off.
     pub rejoin_after_leave: bool,

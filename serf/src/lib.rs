@@ -26,6 +26,16 @@
 //! }
 //! # Ok(()) }
 //! ```
+//!
+//! # Lamport times
+//!
+//! Each member has a counter, its *Lamport clock*. A member gives a new event the next number of its counter, which is
+//! the event's *Lamport time*. When it receives an event, it moves its counter past that event's number. Queries have a
+//! second such clock, and joins and leaves a third.
+//!
+//! Each member stores the events of the last 512 Lamport times, up to 4 MiB, and passes them to members that join or
+//! have missed them. These are about the last 512 events; there are more if several members have sent events with the
+//! same number.
 
 // The reference shows the methods in the order of these two modules.
 mod start;

@@ -80,6 +80,10 @@ impl<T: Transport> Serf<T> {
     ///
     /// With `force`, the rotation locks out failed members. It still protects live ones.
     ///
+    /// Serf's protocol leaves a race, because a member cannot reject an outdated request. A step can still cut off a member
+    /// that joins between the list and the step. It can also do so if the activation of a second rotation arrives more than
+    /// a probe interval late.
+    ///
     /// # Errors
     /// Fails at the first step that a member does not take, or that would cut off a member. Repeat the call to continue.
     pub async fn rotate_keys(&self, key: SecretKey, force: bool) -> Result<KeyReport, KeysError> {

@@ -200,6 +200,9 @@ pub struct Encryption {
     ///
     /// The node checks the file each second, and [applies outside changes](crate::guide::rotation#keys-from-a-secret-store).
     /// A relative path is resolved when the node starts.
+    ///
+    /// A node sends a returning member only keys that it has received in a rotation. So if all running members have started
+    /// from copies of this file, a member with an older key needs the next rotation.
     pub keyring_file: Option<PathBuf>,
     /// The keys that [admit hosts](crate::guide::rotation#a-join-key), and that no rotation
     /// removes. Default: none.

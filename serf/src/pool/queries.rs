@@ -18,6 +18,13 @@ pub struct Filters {
     /// If not empty, only members with these names answer.
     pub names: Vec<String>,
     /// Only members answer whose tags match these regular expressions, in the syntax of Go.
+    ///
+    /// Go and Rust members must select the same members, so an expression also has Go's meaning:
+    ///
+    /// - `\d`, `\s`, `\w` and `\b` cover ASCII only.
+    /// - Without `^` and `$`, an expression may match any part of the tag's value.
+    /// - An expression that Go rejects selects no member. The counter `filters` in the result of `Serf::drops` counts such
+    ///   queries.
     pub tags: Tags,
 }
 
