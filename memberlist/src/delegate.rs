@@ -163,7 +163,7 @@ pub trait Delegate: Send + Sync + 'static {
     ///     }
     /// }
     ///
-    /// #[tokio::main]
+    /// #[tokio::main(flavor = "current_thread")]
     /// async fn main() -> Result<(), Box<dyn std::error::Error>> {
     ///     let old = Data::default();
     ///     *old.0.lock().unwrap() = "42 users".into();
