@@ -105,10 +105,12 @@ impl LocalKeys {
     pub(crate) fn status(&self) -> KeyringStatus {
         let mut state = self.state();
         let usage = state.usage();
+        // Without a file, a join key fetches the other keys again after a restart.
+        let needs_saving = self.store.is_some() || state.join_keys().is_empty();
         KeyringStatus {
             primary_age: usage.age,
             primary_messages: usage.messages,
-            is_unsaved: state.file().unsaved().is_some(),
+            is_unsaved: needs_saving && state.file().unsaved().is_some(),
             reload_error: state.reload_error(),
             next_step_in: Some(state.due_in()).filter(|time| *time != Duration::MAX),
             overdue: state.overdue(),

@@ -62,6 +62,7 @@ async fn a_new_cluster_replaces_the_join_key_soon_and_reports_that() {
     assert_eq!(report.keys().into_keys().collect::<Vec<_>>(), [new]);
     assert_eq!(report.join_keys[&fingerprint(1)].len(), 3);
     assert!(report.has_common_join_key && report.unsaved.is_empty());
+    assert!(!cluster.keys(1).status().is_unsaved);
 }
 
 #[tokio::test(start_paused = true)]
