@@ -25,9 +25,15 @@ pub use self::SettingErrors as Faults;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DurationString(pub Duration);
 
+impl fmt::Display for DurationString {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        humantime::format_duration(self.0).fmt(f)
+    }
+}
+
 impl Serialize for DurationString {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_str(&humantime::format_duration(self.0))
+        serializer.collect_str(self)
     }
 }
 

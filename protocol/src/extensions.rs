@@ -164,6 +164,17 @@ impl Extensions {
         Self::from_bytes(&bytes).unwrap_or(self)
     }
 
+    /// Returns these extensions with another zone, or without one if the name is invalid.
+    pub(crate) fn with_zone(&self, zone: &str) -> Self {
+        let mut entries: Vec<_> = self.iter().filter(|(kind, _)| *kind != ZONE).collect();
+        if is_zone(zone) {
+            entries.push((ZONE, zone.as_bytes()));
+            entries.sort_by_key(|(kind, _)| *kind);
+        }
+        // Only a peer's record with unknown entries can be too full for a zone.
+        Self::new(entries).unwrap_or_else(|_| self.clone())
+    }
+
     pub(crate) fn run_id(&self) -> Option<RunId> {
         self.get(RUN)?.first_chunk().copied().map(RunId)
     }

@@ -1,8 +1,9 @@
 //! Names, states and members for serde (cargo feature `serde`).
 
 use serde::de::{Deserialize, Deserializer, Error, Unexpected};
-use serde::ser::{Serialize, SerializeStruct, Serializer};
+use serde::ser::{Serialize, SerializeMap, SerializeStruct, Serializer};
 
+use crate::member_state::MemberState;
 use crate::membership::Member;
 use crate::node::{NodeId, NodeState};
 use crate::run_id::RunId;
@@ -66,5 +67,29 @@ impl Serialize for Member {
         member.serialize_field("zone", &self.zone())?;
         member.serialize_field("meta", &self.node.meta[..])?;
         member.end()
+    }
+}
+
+/// Writes a map of the keys and values. In a text format, a value is a string if it is UTF-8, and
+/// otherwise a list of bytes.
+impl Serialize for MemberState {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        // Some formats need the length first.
+        let mut map = serializer.serialize_map(Some(self.len()))?;
+        for (key, value) in self {
+            map.serialize_entry(key, &StateValue(value))?;
+        }
+        map.end()
+    }
+}
+
+struct StateValue<'a>(&'a [u8]);
+
+impl Serialize for StateValue<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match std::str::from_utf8(self.0) {
+            Ok(text) if serializer.is_human_readable() => serializer.serialize_str(text),
+            _ => serializer.serialize_bytes(self.0),
+        }
     }
 }

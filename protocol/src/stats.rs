@@ -8,6 +8,7 @@ pub use crate::packet_kind::PacketKind;
 
 /// A number of packets with their bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[non_exhaustive]
 pub struct Packets {
     /// The number of packets.
@@ -36,6 +37,7 @@ impl Default for Drops {
 
 /// The counters of one state machine since its creation. They never decrease.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[non_exhaustive]
 pub struct Stats {
     /// Packets that [`handle_packet`](crate::Membership::handle_packet) received.
@@ -52,10 +54,19 @@ pub struct Stats {
     pub packets_received_hashicorp: u64,
     /// Packets sent in Go's format.
     pub packets_sent_hashicorp: u64,
+    #[cfg_attr(feature = "serde", serde(rename = "packets_received_by_kind"))]
+    #[cfg_attr(feature = "serde", serde(serialize_with = "by_name::packet_kind"))]
     packets_received_by: [Packets; PacketKind::COUNT],
+    #[cfg_attr(feature = "serde", serde(rename = "packets_sent_by_kind"))]
+    #[cfg_attr(feature = "serde", serde(serialize_with = "by_name::packet_kind"))]
     packets_sent_by: [Packets; PacketKind::COUNT],
+    #[cfg_attr(feature = "serde", serde(rename = "messages_received"))]
+    #[cfg_attr(feature = "serde", serde(serialize_with = "by_name::message_kind"))]
     received: [u64; MessageKind::COUNT],
+    #[cfg_attr(feature = "serde", serde(rename = "messages_sent"))]
+    #[cfg_attr(feature = "serde", serde(serialize_with = "by_name::message_kind"))]
     sent: [u64; MessageKind::COUNT],
+    #[cfg_attr(feature = "serde", serde(serialize_with = "by_name::drop_reason"))]
     drops: Drops,
 
     /// Started probes.
@@ -207,6 +218,27 @@ impl Stats {
 
     pub(crate) fn count_sent(&mut self, kind: MessageKind) {
         self.sent[kind as usize] += 1;
+    }
+}
+
+/// Writes an array of counts as a map from the names of their kinds.
+#[cfg(feature = "serde")]
+mod by_name {
+    use serde::Serializer;
+
+    use super::{DropReason, Drops, MessageKind, PacketKind, Packets};
+
+    pub(super) fn packet_kind<S: Serializer>(counts: &[Packets], to: S) -> Result<S::Ok, S::Error> {
+        to.collect_map(PacketKind::all().iter().map(|kind| kind.as_str()).zip(counts))
+    }
+
+    pub(super) fn message_kind<S: Serializer>(counts: &[u64], to: S) -> Result<S::Ok, S::Error> {
+        to.collect_map(MessageKind::all().iter().map(|kind| kind.as_str()).zip(counts))
+    }
+
+    pub(super) fn drop_reason<S: Serializer>(drops: &Drops, to: S) -> Result<S::Ok, S::Error> {
+        let count = |&reason: &DropReason| (reason.as_str(), drops.0[reason as usize]);
+        to.collect_map(DropReason::all().iter().map(count))
     }
 }
 

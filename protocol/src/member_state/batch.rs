@@ -30,7 +30,7 @@ impl StateBatch {
         self
     }
 
-    /// Deletes a key. A missing key is no error.
+    /// Deletes a key. A missing key is not an error.
     pub fn delete(mut self, key: impl Into<String>) -> Self {
         self.0.insert(key.into(), None);
         self
@@ -48,6 +48,13 @@ impl StateBatch {
                 _ => Ok(Entry { key, version, value }),
             })
             .collect()
+    }
+}
+
+/// Creates a batch that sets these keys to these values.
+impl<K: Into<String>, V: AsRef<[u8]>> FromIterator<(K, V)> for StateBatch {
+    fn from_iter<I: IntoIterator<Item = (K, V)>>(entries: I) -> Self {
+        entries.into_iter().fold(Self::new(), |batch, (key, value)| batch.set(key, value))
     }
 }
 

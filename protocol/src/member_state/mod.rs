@@ -176,6 +176,33 @@ fn live_entries<'a>(
     wanted.filter_map(|entry| Some((entry.key, entry.value?)))
 }
 
+/// Creates the state of a member that has published this one batch, for tests of an application.
+///
+/// ```
+/// use memberlist_protocol::{MemberState, StateBatch};
+///
+/// let state = MemberState::try_from(StateBatch::from_iter([("rpc", "10.0.0.7:50051")]))?;
+/// assert_eq!(state.get_str("rpc"), Some("10.0.0.7:50051"));
+/// # Ok::<(), memberlist_protocol::StateError>(())
+/// ```
+impl TryFrom<StateBatch> for MemberState {
+    type Error = StateError;
+
+    fn try_from(batch: StateBatch) -> Result<Self, StateError> {
+        Ok(Self::default().with_batch(&batch)?.unwrap_or_default())
+    }
+}
+
+/// Yields the same keys and values as [`iter`](MemberState::iter).
+impl<'a> IntoIterator for &'a MemberState {
+    type Item = (&'a str, &'a [u8]);
+    type IntoIter = Box<dyn Iterator<Item = Self::Item> + Send + 'a>;
+
+    fn into_iter(self) -> Self::IntoIter {
+        Box::new(self.iter())
+    }
+}
+
 /// Maps are equal if they have the same version, keys and values.
 impl PartialEq for MemberState {
     fn eq(&self, other: &Self) -> bool {

@@ -17,6 +17,8 @@ mod conclusions;
 mod explain;
 mod finding;
 mod gauges;
+#[cfg(feature = "serde")]
+mod health_serde;
 mod history;
 
 pub use address_fault::AddressFault;
