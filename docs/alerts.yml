@@ -103,8 +103,10 @@ groups:
         annotations:
           summary: '{{ $labels.node }} rejects QUIC connections'
           description: >-
-            The peer has no certificate of the cluster, an expired one, or uses another protocol. The log states the
-            address and the reason. Renew certificates before they expire, and reload them (`tls reload`).
+            The log states the peer's address and the reason. In a cluster without certificates, the peer has none
+            of this node's keys: compare `keys list` on both sides, since a rotation may have missed it. With
+            certificates, the peer's certificate is missing, expired or from another CA: renew it, and run
+            `tls reload`. If the peer is not a node of the cluster, restrict access to the port.
 
       - alert: MemberlistTcpHandshakes
         expr: >-

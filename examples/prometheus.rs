@@ -25,7 +25,7 @@ use std::time::{Duration, Instant};
 use axum::Router;
 use axum::routing::get;
 use clap::Parser;
-use memberlist::metrics::{CATALOGUE, MetricKind, Metrics};
+use memberlist::metrics::{BUCKETS, CATALOGUE, Metrics};
 use memberlist::net::NetTransport;
 use memberlist::{Config, Memberlist};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
@@ -35,10 +35,6 @@ use tokio::time::{interval, sleep};
 
 type Failure = Box<dyn Error + Send + Sync>;
 
-/// The upper bounds of buckets for times, in seconds.
-const SECONDS: &[f64] = &[0.0005, 0.001, 0.005, 0.01, 0.05, 0.1, 0.5, 1.0, 5.0, 30.0];
-/// The upper bounds of buckets for sizes, in bytes.
-const BYTES: &[f64] = &[1024.0, 16384.0, 262_144.0, 4_194_304.0];
 /// The interval at which the recorder sorts samples into buckets. Without this, they would use more and more memory if
 /// Prometheus does not read the page.
 const UPKEEP: Duration = Duration::from_secs(5);
@@ -95,10 +91,8 @@ async fn start(name: &str) -> Result<(Memberlist<NetTransport>, PrometheusHandle
     let mut builder = PrometheusBuilder::new()
         .add_global_label("node", name)
         .add_global_label("cluster", "example");
-    for metric in CATALOGUE.iter().filter(|metric| metric.kind == MetricKind::Histogram) {
-        let bytes = metric.unit == metrics::Unit::Bytes;
-        let matcher = Matcher::Full(metric.name.to_owned());
-        builder = builder.set_buckets_for_metric(matcher, if bytes { BYTES } else { SECONDS })?;
+    for &(name, bounds) in BUCKETS {
+        builder = builder.set_buckets_for_metric(Matcher::Full(name.to_owned()), bounds)?;
     }
     let recorder = builder.build_recorder();
     let (handle, upkeep) = (recorder.handle(), recorder.handle());

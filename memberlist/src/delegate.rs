@@ -31,6 +31,13 @@ pub struct UserMessage {
     pub reliable: bool,
 }
 
+impl UserMessage {
+    /// Creates a message as it arrives in a packet, without an origin, for tests of an application.
+    pub fn new(payload: impl Into<Bytes>, from: SocketAddr) -> Self {
+        Self { payload: payload.into(), from, origin: None, reliable: false }
+    }
+}
+
 /// Callbacks of the application. Every method has a default that does nothing or agrees.
 ///
 /// There are three kinds of methods.

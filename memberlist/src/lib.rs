@@ -40,8 +40,8 @@
 //!   [`AnyTransport`] is chosen at run time.
 //!
 //! The [cargo features](guide::first_cluster#cargo-features) `net`, `encryption`, `compression`, `metrics` and
-//! `metrics-0-25` are on by default. `quic`, `tcp`, `quic-aws-lc-rs`, `tcp-aws-lc-rs`, `dev-certs`, `dns`, `serde` and
-//! `typed` are optional.
+//! `metrics-0-25` are on by default. `quic`, `tcp`, `quic-aws-lc-rs`, `tcp-aws-lc-rs`, `dev-certs`,
+//! `dev-certs-aws-lc-rs`, `dns`, `serde` and `typed` are optional.
 //!
 //! Some public signatures contain types of other crates. If your program names such a type, it must depend on the same
 //! version of that crate:
@@ -95,6 +95,8 @@ pub use any_transport::{AnyTransport, TransportConfig, TransportKind};
 pub use bytes::Bytes;
 #[cfg(feature = "encryption")]
 pub use config::Encryption;
+#[cfg(all(feature = "serde", any(feature = "net", feature = "_tcp", feature = "_quic")))]
+pub use config::serde::settings_file::SettingsFile;
 pub use config::{Config, InboundLabel};
 pub use delegate::{Delegate, UserMessage};
 pub use error::{
@@ -103,6 +105,7 @@ pub use error::{
 };
 pub use events::Event;
 pub use events::member_changes::{MemberChange, MemberChanges};
+pub use events::member_values::{MemberValues, ValueChange};
 pub use events::member_watch::MemberWatch;
 pub use events::placement::Placement;
 pub use events::placement_watch::PlacementWatch;

@@ -9,7 +9,8 @@
 //! | `allocations`, `descriptors`, `extremes`, `hostile`, `logging`, `metrics_*` | Each measures or changes state of the whole process. |
 //!
 //! `outside/check` builds a program outside this workspace with each cargo feature of `memberlist`. `outside/pasted`
-//! builds the programs of the README and of the manual's first pages, as a new project would.
+//! builds the programs of the README and of the manual's first pages, as a new project would. `exporters` checks the
+//! metrics in StatsD and OpenTelemetry.
 //!
 //! A scenario works with any [`Setup`]. It gets its nodes from a [`Cluster`], and waits for conditions with [`until`] and
 //! [`agree`], never for time alone. `tests/it/cluster.rs` lists the scenarios and the setups.

@@ -1,7 +1,6 @@
 //! The one wrapper around the transports of the tests.
 //!
-//! It forwards every method of [`Transport`], so a node has the same crash detection and mesh as without it. [`Hooks`]
-//! inject faults. The wrapper has no type parameter, so the node is compiled once for all transports.
+//! [`Hooks`] inject faults. [`Inner`] is one type for all transports, so that the node is compiled once.
 
 use std::io;
 use std::net::SocketAddr;
@@ -19,7 +18,8 @@ use memberlist::quic::{QuicTransport, TlsConfig, TlsError};
 use memberlist::streams::StreamTransport;
 use memberlist::tcp::TcpTransport;
 use memberlist::transport::{
-    ClusterKeys, Destination, EcoString, IdleStream, OpenError, RecvError, SendError, Source, lock,
+    ClusterKeys, Destination, EcoString, IdleStream, OpenError, ReadWrite, RecvError, SendError,
+    Source, StreamInfo, StreamWrapper, Wrapped, Wrapper, lock,
 };
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -142,26 +142,142 @@ macro_rules! dispatch {
 }
 
 /// A transport of the library with [`Hooks`].
-pub struct TestTransport {
-    inner: Inner,
+pub type TestTransport = Wrapped<Inner, Hooked>;
+
+/// Applies [`Hooks`] to a transport.
+pub struct Hooked {
     hooks: Arc<dyn Hooks>,
-    idle_streams_made: AtomicUsize,
+    idle_streams_made: Arc<AtomicUsize>,
 }
 
-impl TestTransport {
-    /// Wraps a transport.
-    pub fn new(inner: Inner, hooks: Arc<dyn Hooks>) -> Self {
-        Self { inner, hooks, idle_streams_made: AtomicUsize::new(0) }
-    }
-
-    /// Returns the transport without the hooks.
-    pub fn inner(&self) -> &Inner {
-        &self.inner
-    }
-
+impl Hooked {
     /// Returns the number of streams that have become idle, in both directions.
     pub fn idle_streams_made(&self) -> usize {
         self.idle_streams_made.load(Ordering::Relaxed)
+    }
+
+    /// Waits until the hooks allow a dial. Returns the rest of the timeout.
+    async fn delay_dial(
+        &self,
+        inner: &Inner,
+        to: &Destination,
+        timeout: Duration,
+    ) -> Result<Duration, OpenError> {
+        let deadline = Instant::now() + timeout;
+        let allowed = self.hooks.before_dial(inner.advertise_addr(), to.addr);
+        let timed_out = |_| OpenError::Timeout { to: to.addr, timeout };
+        timeout_at(deadline, allowed).await.map_err(timed_out)?;
+        Ok(deadline.saturating_duration_since(Instant::now()))
+    }
+}
+
+impl Wrapper<Inner> for Hooked {
+    async fn send_packet(
+        &self,
+        inner: &Inner,
+        to: &Destination,
+        packet: &[u8],
+    ) -> Result<(), SendError> {
+        if let Some(tape) = self.hooks.tape(Traffic::Packets) {
+            lock(&tape).extend(packet);
+        }
+        match self.hooks.packet_fate(inner.advertise_addr(), to.addr, packet.len()) {
+            Fate::Sent => inner.send_packet(to, packet).await?,
+            Fate::Lost => {}
+            Fate::LostAfter(delay) => sleep(delay).await,
+        }
+        Ok(())
+    }
+
+    fn poll_recv_packet(
+        &self,
+        inner: &Inner,
+        cx: &mut Context<'_>,
+        buf: &mut [u8],
+    ) -> Poll<Result<(usize, Source), RecvError>> {
+        self.hooks.before_receive(Traffic::Packets)?;
+        inner.poll_recv_packet(cx, buf).map_ok(|(len, source)| (len, self.hooks.source(source)))
+    }
+
+    fn safe_packet_bytes(&self, inner: &Inner) -> Option<usize> {
+        self.hooks.safe_packet_bytes().or(inner.safe_packet_bytes())
+    }
+
+    async fn open_stream(
+        &self,
+        inner: &Inner,
+        to: &Destination,
+        timeout: Duration,
+    ) -> Result<InnerStream, OpenError> {
+        let timeout = self.delay_dial(inner, to, timeout).await?;
+        inner.open_stream(to, timeout).await
+    }
+
+    async fn accept_stream(&self, inner: &Inner) -> Result<(InnerStream, Source), RecvError> {
+        self.hooks.before_receive(Traffic::Streams)?;
+        let (stream, source) = inner.accept_stream().await?;
+        Ok((stream, self.hooks.source(source)))
+    }
+
+    fn wrap_stream(&self, stream: StreamInfo) -> Box<dyn StreamWrapper> {
+        Box::new(HookedStream {
+            tape: if stream.is_inbound { None } else { self.hooks.tape(Traffic::Streams) },
+            guard: if stream.is_inbound { self.hooks.stream_guard() } else { None },
+            idle_streams_made: Arc::clone(&self.idle_streams_made),
+        })
+    }
+
+    async fn check_process(
+        &self,
+        inner: &Inner,
+        to: &Destination,
+        timeout: Duration,
+    ) -> Result<(), OpenError> {
+        let timeout = self.delay_dial(inner, to, timeout).await?;
+        inner.check_process(to, timeout).await
+    }
+
+    fn needs_connections(&self, inner: &Inner) -> bool {
+        self.hooks.needs_connections() || inner.needs_connections()
+    }
+
+    fn release_connections(&self, inner: &Inner, except: &[SocketAddr]) {
+        self.hooks.on_release(except);
+        inner.release_connections(except);
+    }
+}
+
+struct HookedStream {
+    tape: Option<Tape>,
+    guard: Option<Box<dyn Send>>,
+    idle_streams_made: Arc<AtomicUsize>,
+}
+
+impl StreamWrapper for HookedStream {
+    fn poll_write(
+        &mut self,
+        inner: Pin<&mut dyn ReadWrite>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        let written = inner.poll_write(cx, bytes);
+        if let (Poll::Ready(Ok(len)), Some(tape)) = (&written, &self.tape) {
+            lock(tape).extend(&bytes[..*len]);
+        }
+        written
+    }
+
+    fn on_idle(&mut self) {
+        self.tape = None;
+        self.guard = None;
+        self.idle_streams_made.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+impl Inner {
+    /// Wraps this transport.
+    pub fn with_hooks(self, hooks: Arc<dyn Hooks>) -> TestTransport {
+        Wrapped::new(self, Hooked { hooks, idle_streams_made: Arc::default() })
     }
 
     /// Replaces the certificates.
@@ -169,7 +285,7 @@ impl TestTransport {
     /// # Panics
     /// If the transport does not support certificates.
     pub fn reload(&self, tls: TlsConfig) -> Result<(), TlsError> {
-        match &self.inner {
+        match self {
             Inner::Tcp(inner) => inner.reload(tls),
             Inner::Quic(inner) => inner.reload(tls),
             Inner::Net(_) | Inner::Streams(_) | Inner::Memory(_) => {
@@ -180,7 +296,7 @@ impl TestTransport {
 
     /// Returns the handle for certificate files. Panics like [`reload`](Self::reload).
     pub fn reloader(&self) -> &memberlist::quic::Reloader {
-        match &self.inner {
+        match self {
             Inner::Tcp(inner) => inner.reloader(),
             Inner::Quic(inner) => inner.reloader(),
             Inner::Net(_) | Inner::Streams(_) | Inner::Memory(_) => {
@@ -188,29 +304,14 @@ impl TestTransport {
             }
         }
     }
-
-    /// Waits until the hooks allow a dial. Returns the rest of the timeout.
-    async fn delay_dial(&self, to: &Destination, timeout: Duration) -> Result<Duration, OpenError> {
-        let deadline = Instant::now() + timeout;
-        let allowed = self.hooks.before_dial(self.advertise_addr(), to.addr);
-        let timed_out = |_| OpenError::Timeout { to: to.addr, timeout };
-        timeout_at(deadline, allowed).await.map_err(timed_out)?;
-        Ok(deadline.saturating_duration_since(Instant::now()))
-    }
 }
 
-#[deny(clippy::missing_trait_methods, reason = "a wrapper forwards the methods with a default too")]
-impl Transport for TestTransport {
-    type Stream = TestStream;
+#[deny(clippy::missing_trait_methods, reason = "a default would hide the transport's method")]
+impl Transport for Inner {
+    type Stream = InnerStream;
 
     async fn send_packet(&self, to: &Destination, packet: &[u8]) -> Result<(), SendError> {
-        self.hooks.tape(Traffic::Packets).iter().for_each(|tape| lock(tape).extend(packet));
-        match self.hooks.packet_fate(self.advertise_addr(), to.addr, packet.len()) {
-            Fate::Sent => dispatch!(&self.inner, |inner| inner.send_packet(to, packet).await)?,
-            Fate::Lost => {}
-            Fate::LostAfter(delay) => sleep(delay).await,
-        }
-        Ok(())
+        dispatch!(self, |inner| inner.send_packet(to, packet).await)
     }
 
     fn poll_recv_packet(
@@ -218,150 +319,132 @@ impl Transport for TestTransport {
         cx: &mut Context<'_>,
         buf: &mut [u8],
     ) -> Poll<Result<(usize, Source), RecvError>> {
-        self.hooks.before_receive(Traffic::Packets)?;
-        let received = dispatch!(&self.inner, |inner| inner.poll_recv_packet(cx, buf));
-        received.map_ok(|(len, source)| (len, self.hooks.source(source)))
+        dispatch!(self, |inner| inner.poll_recv_packet(cx, buf))
     }
 
     fn confirm_packet(&self, source: &Source) {
-        dispatch!(&self.inner, |inner| inner.confirm_packet(source));
+        dispatch!(self, |inner| inner.confirm_packet(source));
     }
 
     async fn open_stream(
         &self,
         to: &Destination,
         timeout: Duration,
-    ) -> Result<TestStream, OpenError> {
-        let timeout = self.delay_dial(to, timeout).await?;
-        dispatch!(&self.inner, |inner, variant| {
-            let stream = Box::pin(inner.open_stream(to, timeout)).await?;
-            Ok(TestStream {
-                inner: variant(stream),
-                tape: self.hooks.tape(Traffic::Streams),
-                _guard: None,
-            })
-        })
+    ) -> Result<InnerStream, OpenError> {
+        dispatch!(self, |inner, variant| Box::pin(inner.open_stream(to, timeout))
+            .await
+            .map(variant))
     }
 
-    async fn accept_stream(&self) -> Result<(TestStream, Source), RecvError> {
-        self.hooks.before_receive(Traffic::Streams)?;
-        dispatch!(&self.inner, |inner, variant| {
+    async fn accept_stream(&self) -> Result<(InnerStream, Source), RecvError> {
+        dispatch!(self, |inner, variant| {
             let (stream, source) = inner.accept_stream().await?;
-            let stream = TestStream {
-                inner: variant(stream),
-                tape: None,
-                _guard: self.hooks.stream_guard(),
-            };
-            Ok((stream, self.hooks.source(source)))
+            Ok((variant(stream), source))
         })
     }
 
     async fn make_idle(
         &self,
-        stream: TestStream,
+        stream: InnerStream,
         to: Option<&Destination>,
     ) -> io::Result<IdleStream> {
-        let idle = match (&self.inner, stream.inner) {
+        match (self, stream) {
             (Inner::Net(inner), Inner::Net(stream)) => inner.make_idle(stream, to).await,
             (Inner::Tcp(inner), Inner::Tcp(stream)) => inner.make_idle(stream, to).await,
             (Inner::Streams(inner), Inner::Streams(stream)) => inner.make_idle(stream, to).await,
             (Inner::Quic(inner), Inner::Quic(stream)) => inner.make_idle(stream, to).await,
             (Inner::Memory(inner), Inner::Memory(stream)) => inner.make_idle(stream, to).await,
             _ => panic!("the stream belongs to another transport"),
-        }?;
-        self.idle_streams_made.fetch_add(1, Ordering::Relaxed);
-        Ok(idle)
+        }
     }
 
     async fn check_process(&self, to: &Destination, timeout: Duration) -> Result<(), OpenError> {
-        let timeout = self.delay_dial(to, timeout).await?;
-        dispatch!(&self.inner, |inner| inner.check_process(to, timeout).await)
+        dispatch!(self, |inner| inner.check_process(to, timeout).await)
     }
 
     fn safe_packet_bytes(&self) -> Option<usize> {
-        self.hooks.safe_packet_bytes().or(dispatch!(&self.inner, |inner| inner.safe_packet_bytes()))
+        dispatch!(self, |inner| inner.safe_packet_bytes())
     }
 
     fn advertise_addr(&self) -> SocketAddr {
-        dispatch!(&self.inner, |inner| inner.advertise_addr())
+        dispatch!(self, |inner| inner.advertise_addr())
     }
 
     fn set_reached(&self, is_reached: Option<bool>) {
-        dispatch!(&self.inner, |inner| inner.set_reached(is_reached))
+        dispatch!(self, |inner| inner.set_reached(is_reached))
     }
 
     fn renew_advertise_addr(&self) -> io::Result<SocketAddr> {
-        dispatch!(&self.inner, |inner| inner.renew_advertise_addr())
+        dispatch!(self, |inner| inner.renew_advertise_addr())
     }
 
     async fn interfaces_changed(&self) {
-        dispatch!(&self.inner, |inner| inner.interfaces_changed().await);
+        dispatch!(self, |inner| inner.interfaces_changed().await);
     }
 
     fn shows_crashes(&self) -> bool {
-        dispatch!(&self.inner, |inner| inner.shows_crashes())
+        dispatch!(self, |inner| inner.shows_crashes())
     }
 
     fn needs_connections(&self) -> bool {
-        self.hooks.needs_connections() || dispatch!(&self.inner, |inner| inner.needs_connections())
+        dispatch!(self, |inner| inner.needs_connections())
     }
 
     fn memory_process(&self) -> Option<MemoryProcess> {
-        dispatch!(&self.inner, |inner| inner.memory_process())
+        dispatch!(self, |inner| inner.memory_process())
     }
 
     fn release_connections(&self, except: &[SocketAddr]) {
-        self.hooks.on_release(except);
-        dispatch!(&self.inner, |inner| inner.release_connections(except));
+        dispatch!(self, |inner| inner.release_connections(except));
     }
 
-    #[allow(deprecated, reason = "the wrapper forwards every method")]
+    #[allow(deprecated, reason = "every method is forwarded")]
     fn streams_need_connections(&self) -> bool {
-        dispatch!(&self.inner, |inner| inner.streams_need_connections())
+        dispatch!(self, |inner| inner.streams_need_connections())
     }
 
     fn max_packet_bytes(&self, to: &Destination) -> usize {
-        dispatch!(&self.inner, |inner| inner.max_packet_bytes(to))
+        dispatch!(self, |inner| inner.max_packet_bytes(to))
     }
 
     fn assured_packet_bytes(&self) -> usize {
-        dispatch!(&self.inner, |inner| inner.assured_packet_bytes())
+        dispatch!(self, |inner| inner.assured_packet_bytes())
     }
 
     fn rtt(&self, to: &Destination) -> Option<Duration> {
-        dispatch!(&self.inner, |inner| inner.rtt(to))
+        dispatch!(self, |inner| inner.rtt(to))
     }
 
     fn is_encrypted(&self) -> bool {
-        dispatch!(&self.inner, |inner| inner.is_encrypted())
+        dispatch!(self, |inner| inner.is_encrypted())
     }
 
     fn certificate_status(&self) -> Option<memberlist::transport::CertificateStatus> {
-        dispatch!(&self.inner, |inner| inner.certificate_status())
+        dispatch!(self, |inner| inner.certificate_status())
     }
 
     fn needs_cluster_keys(&self) -> bool {
-        dispatch!(&self.inner, |inner| inner.needs_cluster_keys())
+        dispatch!(self, |inner| inner.needs_cluster_keys())
     }
 
     fn set_cluster_keys(&self, keys: Arc<dyn ClusterKeys>) {
-        dispatch!(&self.inner, |inner| inner.set_cluster_keys(keys));
+        dispatch!(self, |inner| inner.set_cluster_keys(keys));
     }
 
     fn own_name(&self) -> Option<EcoString> {
-        dispatch!(&self.inner, |inner| inner.own_name())
+        dispatch!(self, |inner| inner.own_name())
     }
 
     fn write_metrics(&self) {
-        dispatch!(&self.inner, |inner| inner.write_metrics());
+        dispatch!(self, |inner| inner.write_metrics());
     }
 
     fn set_metrics_labels(&self, labels: &[(String, String)]) {
-        dispatch!(&self.inner, |inner| inner.set_metrics_labels(labels));
+        dispatch!(self, |inner| inner.set_metrics_labels(labels));
     }
 
     async fn close(&self) {
-        dispatch!(&self.inner, |inner| inner.close().await);
+        dispatch!(self, |inner| inner.close().await);
     }
 }
 
@@ -374,41 +457,30 @@ type InnerStream = Inner<
     StreamOf<MemoryTransport>,
 >;
 
-/// A stream of a [`TestTransport`].
-pub struct TestStream {
-    inner: InnerStream,
-    tape: Option<Tape>,
-    _guard: Option<Box<dyn Send>>,
-}
-
-impl AsyncRead for TestStream {
+impl AsyncRead for InnerStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        dispatch!(&mut self.inner, |inner| Pin::new(inner).poll_read(cx, buf))
+        dispatch!(&mut *self, |inner| Pin::new(inner).poll_read(cx, buf))
     }
 }
 
-impl AsyncWrite for TestStream {
+impl AsyncWrite for InnerStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let written = dispatch!(&mut self.inner, |inner| Pin::new(inner).poll_write(cx, buf));
-        if let (Poll::Ready(Ok(len)), Some(tape)) = (&written, &self.tape) {
-            lock(tape).extend(&buf[..*len]);
-        }
-        written
+        dispatch!(&mut *self, |inner| Pin::new(inner).poll_write(cx, buf))
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        dispatch!(&mut self.inner, |inner| Pin::new(inner).poll_flush(cx))
+        dispatch!(&mut *self, |inner| Pin::new(inner).poll_flush(cx))
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        dispatch!(&mut self.inner, |inner| Pin::new(inner).poll_shutdown(cx))
+        dispatch!(&mut *self, |inner| Pin::new(inner).poll_shutdown(cx))
     }
 }

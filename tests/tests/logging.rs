@@ -178,3 +178,14 @@ async fn a_schedule_logs_the_new_key_and_the_members_that_it_locks_out() {
         "{lines:#?}"
     );
 }
+
+#[tokio::test]
+async fn a_label_that_collides_with_those_of_metrics_is_one_warning() {
+    let (log, _guard) = record_log();
+    let mut config = Config::lan("a");
+    config.metrics = memberlist::metrics::Metrics::labelled([("node", "a"), ("role", "db")]);
+    let _node = Cluster::new(Setup::Memory).start(Builder::new(config)).await;
+
+    let fields: Vec<_> = log.take(Level::WARN).into_iter().map(|line| line.fields).collect();
+    assert_eq!(fields, [[r#"label="role""#, r#"renamed="node_role""#]]);
+}

@@ -2,14 +2,22 @@
 
 use std::net::SocketAddr;
 
-use memberlist_transport::metrics::{Description, Reading};
-use memberlist_transport::{EcoString, Transport};
+use memberlist_transport::metrics::{Catalogue, Description, Reading};
+use memberlist_transport::{CountDocs, EcoString, Transport};
 
-use crate::TcpTransport;
 use crate::endpoint::Endpoint;
+use crate::{TcpStats, TcpTransport};
 
-const GAUGES: [Description; 1] =
-    [Description { name: "connections", unit: "count", help: "open connections for packets" }];
+pub(crate) const CATALOGUE: Catalogue = Catalogue {
+    prefix: "memberlist.tcp.",
+    counters: TcpStats::help_texts,
+    gauges: &[Description {
+        name: "connections",
+        unit: "count",
+        help: "open connections for packets",
+    }],
+    histograms: &[],
+};
 
 impl TcpTransport {
     /// Writes the transport's metrics to the current recorder of the `metrics` facade.
@@ -20,7 +28,7 @@ impl TcpTransport {
     ///
     /// | name | kind | value |
     /// |---|---|---|
-    /// | `memberlist.tcp.` and a field of [`TcpStats`](crate::TcpStats) | counter | increase since the last call |
+    /// | `memberlist.tcp.` and a field of [`TcpStats`] | counter | increase since the last call |
     /// | `memberlist.tcp.connections` | gauge | open connections for packets |
     ///
     /// All series have the labels of the node that uses this transport. If the node has none, they have the label
@@ -30,27 +38,25 @@ impl TcpTransport {
         self.endpoint.record_metrics(self.own_name(), self.local_addr());
     }
 
-    /// Describes the metrics and their units to the recorder. Call it once, before the first
-    /// [`record_metrics`](Self::record_metrics).
+    /// Describes the metrics and their units to the current recorder.
+    ///
+    /// The first call of [`record_metrics`](Self::record_metrics) does that too.
     pub fn describe_metrics(&self) {
-        self.endpoint.describe_metrics();
+        self.endpoint.shared.series.describe();
     }
 }
 
 impl Endpoint {
     /// Writes the metrics for the node. `name` and `addr` label the series if the node has set no labels.
     pub(crate) fn write_metrics(&self, name: Option<EcoString>, addr: SocketAddr) {
-        let record = || self.record_metrics(name, addr);
-        self.shared.series.write_for_node(|| self.describe_metrics(), record);
+        if !self.shared.series.is_manual() {
+            self.record_metrics(name, addr);
+        }
     }
 
     fn record_metrics(&self, name: Option<EcoString>, addr: SocketAddr) {
         let connections = Reading::Level("connections", self.connection_count() as f64);
         let counts = self.shared.counters.snapshot().counts();
         self.shared.series.record(name, addr, counts, [connections]);
-    }
-
-    fn describe_metrics(&self) {
-        self.shared.series.describe(self.shared.counters.snapshot().counts(), &GAUGES, &[]);
     }
 }

@@ -104,7 +104,7 @@ impl Shared {
             closed: Semaphore::new(0),
             warnings: RateLimit::default(),
             #[cfg(feature = "metrics")]
-            series: memberlist_transport::metrics::Series::new("memberlist.tcp."),
+            series: memberlist_transport::metrics::Series::new(&crate::metrics::CATALOGUE),
             config,
         });
         (shared, receiver)

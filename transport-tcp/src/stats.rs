@@ -45,7 +45,7 @@ memberlist_transport::counters! {
         dials_failed,
         /// Connections for packets that peers dialled.
         connections_accepted,
-        /// Handshakes of peers that failed: the certificate was missing or rejected, or the peer is no node of
+        /// Handshakes of peers that failed: the certificate was missing or rejected, or the peer is not a node of
         /// memberlist.
         handshakes_failed,
         /// Handshakes of peers that exceeded [`handshake_timeout`](crate::TcpConfig::handshake_timeout).

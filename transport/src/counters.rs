@@ -23,13 +23,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 #[macro_export]
 macro_rules! counters {
     ($(#[$about:meta])+ pub struct $stats:ident, live: $counters:ident {
-        $($(#[$doc:meta])+ $name:ident,)*
+        $($(#[$($doc:tt)*])+ $name:ident,)*
     }) => {
         $(#[$about])+
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
         #[non_exhaustive]
         pub struct $stats {
-            $($(#[$doc])+ pub $name: u64,)*
+            $($(#[$($doc)*])+ pub $name: u64,)*
         }
 
         impl $stats {
@@ -37,6 +37,11 @@ macro_rules! counters {
             pub fn counts(&self) -> impl Iterator<Item = (&'static str, u64)> + use<> {
                 [$((stringify!($name), self.$name),)*].into_iter()
             }
+        }
+
+        impl $crate::CountDocs for $stats {
+            const DOCS: &'static [(&'static str, &'static [&'static str])] =
+                &[$((stringify!($name), &[$($crate::doc_line!($($doc)*)),+]),)*];
         }
 
         /// The counters behind the counts.
@@ -51,6 +56,42 @@ macro_rules! counters {
             }
         }
     };
+}
+
+/// Evaluates to the text of a `doc` attribute, or to an empty string for any other attribute.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! doc_line {
+    (doc = $text:literal) => {
+        $text
+    };
+    ($($other:tt)*) => {
+        ""
+    };
+}
+
+/// The doc comments of a struct of [`counters!`].
+pub trait CountDocs {
+    /// The name of each count, and the lines of its comment.
+    const DOCS: &'static [(&'static str, &'static [&'static str])];
+
+    /// Returns the name of each count with its help text: the first paragraph, without Markdown.
+    fn help_texts() -> Vec<(&'static str, String)> {
+        Self::DOCS.iter().map(|(name, lines)| (*name, help_text(lines))).collect()
+    }
+}
+
+fn help_text(lines: &[&str]) -> String {
+    let lines = lines.iter().map(|line| line.trim());
+    let paragraph = lines.skip_while(|line| line.is_empty()).take_while(|line| !line.is_empty());
+    let mut text = paragraph.collect::<Vec<_>>().join(" ");
+
+    // A link has the form `[text](target)`.
+    while let Some((before, link)) = text.split_once("](") {
+        let after = link.split_once(')').map_or("", |(_, after)| after);
+        text = format!("{before}{after}");
+    }
+    text.replace(['[', ']', '`'], "")
 }
 
 /// A counter that only increases.
@@ -71,5 +112,43 @@ impl Counter {
     /// Returns the current count.
     pub fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
+    }
+}
+
+#[cfg(test)]
+#[allow(unreachable_pub, reason = "the macro defines public items")]
+mod tests {
+    use super::CountDocs;
+
+    macro_rules! with_attribute {
+        (#[$attribute:meta]) => {
+            crate::counters! {
+                /// Counts.
+                pub struct Stats, live: Counters {
+                    /// Streams refused because [`max_streams`](crate::Config::max_streams) were
+                    /// open (see [`Config`]).
+                    ///
+                    /// Details.
+                    refused,
+                    #[allow(dead_code)]
+                    #[doc = "Bytes of `packets`."]
+                    bytes,
+                    #[$attribute]
+                    other,
+                }
+            }
+        };
+    }
+    with_attribute!(#[doc = concat!("a", "b")]);
+
+    #[test]
+    fn a_help_text_is_the_first_paragraph_without_markdown() {
+        let expected = [
+            ("refused", "Streams refused because max_streams were open (see Config)."),
+            ("bytes", "Bytes of packets."),
+            ("other", ""),
+        ];
+        assert_eq!(Stats::help_texts(), expected.map(|(name, help)| (name, help.to_owned())));
+        assert_eq!(Counters::default().snapshot().counts().count(), expected.len());
     }
 }

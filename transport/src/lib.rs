@@ -4,6 +4,7 @@
 //! reliable. The trait does not depend on the protocol that runs over it.
 //!
 //! - [`Transport`] is the trait. Its documentation is the contract for implementations.
+//! - [`Wrapper`] changes or observes a part of another transport.
 //! - [`memory`] is a network inside the process, with delay, loss and partitions, for tests.
 //! - [`ip`], [`TimedStream`], [`concerns_one_peer`] and [`counters!`] are shared by transports over IP sockets.
 //! - [`conformance`] checks an implementation against the contract.
@@ -34,6 +35,7 @@ mod packet_queue;
 pub mod pool;
 mod rate_limit;
 mod timed_stream;
+mod wrapper;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -51,6 +53,8 @@ pub use addr::canonical_addr;
 pub use backoff::Backoff;
 pub use certificates::CertificateStatus;
 pub use cluster_keys::ClusterKeys;
+#[doc(hidden)]
+pub use counters::CountDocs;
 pub use counters::Counter;
 pub use error::{HandshakeRejection, OpenError, RecvError, SendError};
 pub use handshakes::{HandshakeSlot, Handshakes};
@@ -62,6 +66,7 @@ pub use packet_queue::{MAX_PACKET_BYTES, PacketQueue, Share};
 #[doc(hidden)]
 pub use rate_limit::RateLimit;
 pub use timed_stream::{StreamTimeouts, TimedStream};
+pub use wrapper::{StreamInfo, StreamWrapper, Wrapped, WrappedStream, Wrapper};
 
 /// The receiver of a packet or stream.
 ///
@@ -117,6 +122,9 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> ReadWrite for S {}
 
 /// Carries packets and streams between nodes.
 ///
+/// The first seven methods are required. The others have defaults, and later releases may add more.
+/// So a transport that wraps another one implements [`Wrapper`] instead, which forwards them all.
+///
 /// # Contract
 ///
 /// **Packets** are datagrams. They may be lost, repeated or reordered without an error. A packet that arrives is
@@ -155,31 +163,6 @@ pub trait Transport: Send + Sync + 'static {
     /// Returns the address at which other nodes reach this node, for packets and streams.
     fn advertise_addr(&self) -> SocketAddr;
 
-    /// Checks whether the address of this node has changed, and returns the current one.
-    ///
-    /// [`advertise_addr`](Self::advertise_addr) returns the same address from then on. A node calls this method every
-    /// 30 s, before it joins, and after [`interfaces_changed`](Self::interfaces_changed). The default keeps the
-    /// address.
-    ///
-    /// # Errors
-    /// Fails if this node cannot be reached at its address any more, and has no other one.
-    fn renew_advertise_addr(&self) -> io::Result<SocketAddr> {
-        Ok(self.advertise_addr())
-    }
-
-    /// Reports whether members reach this node at its address. It is `None` if the node has no members.
-    ///
-    /// A node calls this method before each [`renew_advertise_addr`](Self::renew_advertise_addr). A transport with
-    /// several addresses should keep one that members reach. The default does nothing.
-    fn set_reached(&self, is_reached: Option<bool>) {
-        let _ = is_reached;
-    }
-
-    /// Waits until the addresses of this machine change. The default never returns.
-    fn interfaces_changed(&self) -> impl Future<Output = ()> + Send {
-        std::future::pending()
-    }
-
     /// Sends one packet.
     ///
     /// The future is ready when the network has taken the packet. The packet may still be lost. An implementation
@@ -210,13 +193,8 @@ pub trait Transport: Send + Sync + 'static {
         buf: &mut [u8],
     ) -> Poll<Result<(usize, Source), RecvError>>;
 
-    /// Reports that the node has accepted the packet that [`poll_recv_packet`](Self::poll_recv_packet) returned last.
-    ///
-    /// The packet had the cluster's label and key, if any, and was no replay. So a transport without certificates can
-    /// trust the connection that carried the packet. The default does nothing.
-    fn confirm_packet(&self, source: &Source) {
-        let _ = source;
-    }
+    /// Returns the size in bytes of the largest packet that can be sent to this peer now. It may change over time.
+    fn max_packet_bytes(&self, to: &Destination) -> usize;
 
     /// Opens a stream to a peer within `timeout`.
     ///
@@ -238,6 +216,56 @@ pub trait Transport: Send + Sync + 'static {
     fn accept_stream(
         &self,
     ) -> impl Future<Output = Result<(Self::Stream, Source), RecvError>> + Send;
+
+    /// Closes the transport, as the [contract](Self#contract) says.
+    fn close(&self) -> impl Future<Output = ()> + Send;
+
+    // ---- changes of the address
+
+    /// Checks whether the address of this node has changed, and returns the current one.
+    ///
+    /// [`advertise_addr`](Self::advertise_addr) returns the same address from then on. A node calls this method every
+    /// 30 s, before it joins, and after [`interfaces_changed`](Self::interfaces_changed). The default keeps the
+    /// address.
+    ///
+    /// # Errors
+    /// Fails if this node cannot be reached at its address any more, and has no other one.
+    fn renew_advertise_addr(&self) -> io::Result<SocketAddr> {
+        Ok(self.advertise_addr())
+    }
+
+    /// Reports whether members reach this node at its address. It is `None` if the node has no members.
+    ///
+    /// A node calls this method before each [`renew_advertise_addr`](Self::renew_advertise_addr). A transport with
+    /// several addresses should keep one that members reach. The default does nothing.
+    fn set_reached(&self, is_reached: Option<bool>) {
+        let _ = is_reached;
+    }
+
+    /// Waits until the addresses of this machine change. The default never returns.
+    fn interfaces_changed(&self) -> impl Future<Output = ()> + Send {
+        std::future::pending()
+    }
+
+    // ---- sizes of packets
+
+    /// Returns a size in bytes that [`max_packet_bytes`](Self::max_packet_bytes) is never below, for any peer.
+    ///
+    /// Packets for all members must fit this size. It is constant. The default is the limit for packets to this node
+    /// itself, which suits transports with one limit for all peers.
+    fn assured_packet_bytes(&self) -> usize {
+        self.max_packet_bytes(&self.advertise_addr().into())
+    }
+
+    /// Returns the size in bytes up to which packets reach every peer. Larger packets may be lost without an error.
+    ///
+    /// A node sends larger packets only for messages that need them, and checks whether they arrive. The default is
+    /// `None`: the transport itself makes sure that all packets up to the limit can arrive.
+    fn safe_packet_bytes(&self) -> Option<usize> {
+        None
+    }
+
+    // ---- crash detection
 
     /// Returns whether this transport shows that a peer's process has exited. Nodes use this to detect crashes at once.
     ///
@@ -283,6 +311,8 @@ pub trait Transport: Send + Sync + 'static {
         async move { self.open_stream(to, timeout).await.map(drop) }
     }
 
+    // ---- connections
+
     /// Returns whether the first packet to a peer costs a connection, as it does over QUIC.
     ///
     /// Then a node sends most packets to a few peers. All nodes choose these peers alike, so that both ends use a
@@ -291,12 +321,26 @@ pub trait Transport: Send + Sync + 'static {
         false
     }
 
+    /// Reports that the node has accepted the packet that [`poll_recv_packet`](Self::poll_recv_packet) returned last.
+    ///
+    /// The packet had the cluster's label and key, if any, and was no replay. So a transport without certificates can
+    /// trust the connection that carried the packet. The default does nothing.
+    fn confirm_packet(&self, source: &Source) {
+        let _ = source;
+    }
+
     /// Reports that the node no longer needs its present connections, except those to these addresses.
     ///
     /// A node calls this once after its join, if it [needs connections](Self::needs_connections) and the cluster is large.
     /// The transport may close the connections that are unused. The default does nothing.
     fn release_connections(&self, except: &[SocketAddr]) {
         let _ = except;
+    }
+
+    /// Returns the round-trip time to this peer, if the transport measures it.
+    fn rtt(&self, to: &Destination) -> Option<Duration> {
+        let _ = to;
+        None
     }
 
     /// Returns whether a new stream costs more than a message on an open one, as it does over TCP and QUIC.
@@ -309,32 +353,11 @@ pub trait Transport: Send + Sync + 'static {
         false
     }
 
-    /// Returns the size in bytes of the largest packet that can be sent to this peer now. It may change over time.
-    fn max_packet_bytes(&self, to: &Destination) -> usize;
-
-    /// Returns a size in bytes that [`max_packet_bytes`](Self::max_packet_bytes) is never below, for any peer.
-    ///
-    /// Packets for all members must fit this size. It is constant. The default is the limit for packets to this node
-    /// itself, which suits transports with one limit for all peers.
-    fn assured_packet_bytes(&self) -> usize {
-        self.max_packet_bytes(&self.advertise_addr().into())
-    }
-
-    /// Returns the size in bytes up to which packets reach every peer. Larger packets may be lost without an error.
-    ///
-    /// A node sends larger packets only for messages that need them, and checks whether they arrive. The default is
-    /// `None`: the transport itself makes sure that all packets up to the limit can arrive.
-    fn safe_packet_bytes(&self) -> Option<usize> {
-        None
-    }
-
-    /// Returns the round-trip time to this peer, if the transport measures it.
-    fn rtt(&self, to: &Destination) -> Option<Duration> {
-        let _ = to;
-        None
-    }
+    // ---- keys and certificates
 
     /// Returns whether the transport itself encrypts everything that it sends.
+    ///
+    /// This method is for applications. No node calls it, so the result changes no behaviour.
     fn is_encrypted(&self) -> bool {
         false
     }
@@ -363,6 +386,8 @@ pub trait Transport: Send + Sync + 'static {
         None
     }
 
+    // ---- metrics
+
     /// Sets the labels of the metrics that the transport itself writes, if it writes any.
     ///
     /// A node calls this once, when it starts. So each node of a process has its own series.
@@ -375,14 +400,13 @@ pub trait Transport: Send + Sync + 'static {
     /// A node calls this with its own recorder as the current one, each time it updates its counters.
     fn write_metrics(&self) {}
 
+    // ---- simulation
+
     /// Returns the simulated process of a transport on a [`MemoryNetwork`](crate::memory::MemoryNetwork).
     ///
-    /// A node takes the seed of its random choices from the process, and pauses while the process is frozen. A transport
-    /// that wraps another one forwards this call. The default is `None`: the node uses the system's random numbers.
+    /// A node takes the seed of its random choices from the process, and pauses while the process is frozen.
+    /// The default is `None`: the node uses the system's random numbers.
     fn memory_process(&self) -> Option<memory::MemoryProcess> {
         None
     }
-
-    /// Closes the transport, as the [contract](Self#contract) says.
-    fn close(&self) -> impl Future<Output = ()> + Send;
 }

@@ -10,6 +10,7 @@ use clap::builder::PossibleValue;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Command, CommandFactory, FromArgMatches, Parser, ValueEnum};
 use memberlist::address::{JoinAddress, split_lists};
+use memberlist::any_transport::TransportTuning;
 use memberlist::{Config, NodeId, TransportConfig};
 use tracing::warn;
 
@@ -386,7 +387,8 @@ impl Args {
             // The flag has them.
             config.meta = Default::default();
         }
-        let text = config_file::as_toml(&config, self.agent_table()).map_err(Refusal::bad)?;
+        let text = config_file::as_toml(&config, &self.tuning(), self.agent_table())
+            .map_err(Refusal::bad)?;
         let mut output = std::io::stdout().lock();
         write!(output, "{text}")
             .and_then(|()| output.flush())
@@ -394,10 +396,19 @@ impl Args {
         Ok(ExitCode::SUCCESS)
     }
 
+    /// Returns the transport's limits and timeouts, which only the settings file can have.
+    fn tuning(&self) -> TransportTuning {
+        let mut tuning = self.file.as_ref().map(|file| file.tuning.clone()).unwrap_or_default();
+        // The first address has become the flag `--bind`. Another value of it overrides the list.
+        tuning.bind_addrs.take_if(|addrs| addrs.first().is_some_and(|addr| *addr != self.bind()));
+        tuning
+    }
+
     fn transport_settings(&self) -> Result<TransportSettings, String> {
         let mut config = TransportConfig::new(self.transport.into(), self.bind());
         config.advertise_addr = self.advertise;
         config.shows_crashes = self.tls.show_crashes;
+        config.tuning = self.tuning();
         let load = |files: TlsFiles| files.load().map(|tls| (tls, files));
         Ok(TransportSettings { config, tls: self.tls.files(self.name()).map(load).transpose()? })
     }

@@ -15,6 +15,7 @@ use std::ffi::OsString;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+use memberlist::any_transport::TransportTuning;
 use memberlist::protocol::config_serde::{PRESET, SettingErrors};
 use memberlist::{Config, TransportConfig, TransportKind};
 use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
@@ -33,13 +34,15 @@ pub(crate) struct ConfigFile {
     settings: Map<String, Value>,
     /// The entries of `agent`, as flags of the command line.
     pub(crate) flags: Vec<OsString>,
+    /// The entries of `transport` that have no flag.
+    pub(crate) tuning: TransportTuning,
     /// Whether the file has no text. Such a TOML file is valid, but usually a mistake.
     pub(crate) is_empty: bool,
 }
 
 impl ConfigFile {
     pub(crate) fn new(settings: Map<String, Value>, flags: Vec<String>) -> Self {
-        Self { settings, flags: flags.into_iter().map(OsString::from).collect(), is_empty: false }
+        Self { settings, flags: flags.into_iter().map(OsString::from).collect(), ..Self::default() }
     }
 
     /// Reads a file. `known` has the names that are allowed in `agent`.
@@ -51,15 +54,20 @@ impl ConfigFile {
         let agent = settings.remove("agent").unwrap_or_default();
         let transport = settings.remove("transport");
         let is_empty = text.trim().is_empty();
-        let mut file = Self { settings, flags: Vec::new(), is_empty };
-        match [transport.map_or(Ok(Vec::new()), transport_flags), flags(&agent, known)] {
-            [Ok(mut transport), Ok(flags)] => {
-                transport.retain(|flag| !is_switched_off(flag, &agent));
-                file.flags = [transport, flags].concat();
+        let mut file = Self { settings, is_empty, ..Self::default() };
+        let transport = transport.map(TransportConfig::deserialize).transpose();
+        let transport = transport.map_err(|error| format!("`transport`: {error}"));
+        match (transport, flags(&agent, known)) {
+            (Ok(None), Ok(flags)) => file.flags = flags,
+            (Ok(Some(transport)), Ok(flags)) => {
+                file.tuning = transport.tuning.clone();
+                file.flags = transport_flags(transport);
+                file.flags.retain(|flag| !is_switched_off(flag, &agent));
+                file.flags.extend(flags);
             }
             // The message also has the errors of the other settings, so that users can correct all of them at once.
-            results => {
-                let errors = results.into_iter().filter_map(Result::err);
+            (transport, flags) => {
+                let errors = transport.err().into_iter().chain(flags.err());
                 let rest = file.config(file.name().unwrap_or("a"), None, &[]).err();
                 return Err(named(errors.chain(rest).collect::<Vec<_>>().join("; ")));
             }
@@ -199,11 +207,9 @@ impl<'de> Visitor<'de> for ReadUnique {
 }
 
 /// Converts the table `transport` to flags.
-fn transport_flags(table: Value) -> Result<Vec<OsString>, String> {
-    let config =
-        TransportConfig::deserialize(table).map_err(|error| format!("`transport`: {error}"))?;
-    let mut flags =
-        vec![format!("--transport={}", config.kind), format!("--bind={}", config.bind_addr)];
+fn transport_flags(config: TransportConfig) -> Vec<OsString> {
+    let bind = config.tuning.bind_addrs.iter().flatten().next().unwrap_or(&config.bind_addr);
+    let mut flags = vec![format!("--transport={}", config.kind), format!("--bind={bind}")];
     flags.extend(config.advertise_addr.map(|addr| format!("--advertise={addr}")));
     // The other transports always show crashes, and reject the flag.
     if config.shows_crashes && config.kind == TransportKind::Quic {
@@ -224,7 +230,7 @@ fn transport_flags(table: Value) -> Result<Vec<OsString>, String> {
         flags.extend(files.into_iter().filter_map(flag));
         flags.extend(tls.bind_names.then(|| "--bind-name".to_owned()));
     }
-    Ok(flags.into_iter().map(OsString::from).collect())
+    flags.into_iter().map(OsString::from).collect()
 }
 
 /// Returns whether `agent` sets a flag to `false`.
@@ -273,8 +279,15 @@ fn flags(agent: &Value, known: &[&str]) -> Result<Vec<OsString>, String> {
 }
 
 /// Returns a settings file that results in the given settings and flags.
-pub(crate) fn as_toml(config: &Config, flags: toml::Table) -> Result<String, String> {
-    let settings = serde_json::to_value(config).map_err(|error| error.to_string())?;
+pub(crate) fn as_toml(
+    config: &Config,
+    tuning: &TransportTuning,
+    flags: toml::Table,
+) -> Result<String, String> {
+    let mut settings = serde_json::to_value(config).map_err(|error| error.to_string())?;
+    if *tuning != TransportTuning::default() {
+        settings["transport"] = serde_json::to_value(tuning).map_err(|error| error.to_string())?;
+    }
     let Some(toml::Value::Table(mut table)) = toml_value("", settings)? else {
         return Err("the settings are no table".to_owned());
     };

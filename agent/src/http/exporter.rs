@@ -6,29 +6,11 @@
 
 use std::sync::Arc;
 
-use memberlist::metrics::{CATALOGUE, MetricKind, Metrics};
+use memberlist::metrics::{BUCKETS, Metrics};
 use memberlist::{AnyTransport, Memberlist};
-use metrics::Unit;
 use metrics_exporter_prometheus::{
     Matcher, PrometheusBuilder, PrometheusHandle, PrometheusRecorder,
 };
-
-/// The histogram buckets for durations: from a round trip within one machine to an exchange that almost times out.
-const SECONDS: &[f64] = &[
-    1e-4, 2.5e-4, 5e-4, 1e-3, 2.5e-3, 5e-3, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,
-    30.0,
-];
-/// The histogram buckets for sizes: from a small packet to the largest state.
-const BYTES: &[f64] =
-    &[256.0, 512.0, 1024.0, 1452.0, 4096.0, 16384.0, 65536.0, 262_144.0, 1_048_576.0, 16_777_216.0];
-/// The histogram buckets for the share of lost packets.
-const SHARE: &[f64] = &[0.0, 0.001, 0.01, 0.05, 0.1, 0.25, 0.5];
-/// The histograms of the QUIC transport. The catalogue of the library does not have them.
-const QUIC: [(&str, &[f64]); 3] = [
-    ("memberlist.quic.rtt", SECONDS),
-    ("memberlist.quic.mtu", BYTES),
-    ("memberlist.quic.loss", SHARE),
-];
 
 /// The naming scheme of the metrics.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -54,11 +36,8 @@ impl Exporter {
             .with_recommended_naming(naming == Naming::Recommended)
             .add_global_label("node", name)
             .add_global_label("cluster", label);
-        let catalogue = CATALOGUE.iter().filter(|metric| metric.kind == MetricKind::Histogram);
-        let catalogue = catalogue
-            .map(|metric| (metric.name, if metric.unit == Unit::Bytes { BYTES } else { SECONDS }));
         // Prometheus can add the buckets of several nodes. It cannot combine their quantiles.
-        for (name, bounds) in catalogue.chain(QUIC) {
+        for &(name, bounds) in BUCKETS {
             builder = builder
                 .set_buckets_for_metric(Matcher::Full(name.to_owned()), bounds)
                 .map_err(|error| error.to_string())?;
@@ -71,11 +50,6 @@ impl Exporter {
     /// Returns the settings with which a node writes to this exporter.
     pub(crate) fn metrics(&self) -> Metrics {
         Metrics::default().with_recorder(Arc::clone(&self.recorder))
-    }
-
-    /// Adds the descriptions of the transport's metrics. Call it once, before the first [`render`](Self::render).
-    pub(crate) fn describe(&self, transport: &AnyTransport) {
-        metrics::with_local_recorder(&*self.recorder, || transport.describe_metrics());
     }
 
     /// Returns the present metrics as text.

@@ -123,7 +123,6 @@ impl Http {
 
     /// Starts to answer requests about the node.
     pub(crate) fn serve(self, node: Memberlist<AnyTransport>) -> Result<Server, String> {
-        self.exporter.describe(node.transport());
         let data = Arc::new(PageData::new(node, self.label));
         let exporter = Arc::new(self.exporter);
         let (sender, _) = broadcast::channel(BACKLOG);

@@ -40,6 +40,14 @@ pub enum BindError {
     /// The settings name only some certificate files, or both a directory and files.
     #[error("`tls` needs either `dir`, or all of `cert`, `key` and `ca`")]
     TlsPaths,
+    /// The settings have fields that only other transports use.
+    #[error("the transport {kind} has no setting `{}`; remove it, or use another transport", names.join("`, `"))]
+    UnusedSettings {
+        /// The chosen transport.
+        kind: TransportKind,
+        /// The names of the fields.
+        names: Vec<&'static str>,
+    },
 }
 
 impl AnyTransport {
@@ -61,7 +69,9 @@ impl AnyTransport {
             let files = paths.crl.iter().fold(files, TlsFiles::with_crl);
             let files = files.bind_names(paths.bind_names);
             let transport = Self::bind_with_tls(config, files.load()?)?;
-            transport.reloader().into_iter().for_each(|reloader| reloader.watch(files.clone()));
+            if let Some(reloader) = transport.reloader() {
+                reloader.watch(files);
+            }
             return Ok(transport);
         }
         match config.kind {
@@ -69,6 +79,7 @@ impl AnyTransport {
             TransportKind::Net => {
                 let mut net = crate::net::NetConfig::new(config.bind_addr);
                 net.advertise_addr = config.advertise_addr;
+                config.tuning.clone().apply_to_net(&mut net)?;
                 Ok(crate::net::NetTransport::bind(net)?.into())
             }
             #[cfg(feature = "_tcp")]
@@ -120,6 +131,7 @@ fn bind_tcp(config: &TransportConfig, tls: Option<TlsConfig>) -> Result<AnyTrans
     let mut tcp = crate::tcp::TcpConfig::new(config.bind_addr);
     tcp.advertise_addr = config.advertise_addr;
     tcp.tls = tls;
+    config.tuning.clone().apply_to_tcp(&mut tcp)?;
     Ok(crate::tcp::TcpTransport::bind(tcp)?.into())
 }
 
@@ -130,5 +142,6 @@ fn bind_quic(
 ) -> Result<AnyTransport, BindError> {
     quic.advertise_addr = config.advertise_addr;
     quic.shows_crashes = config.shows_crashes;
+    config.tuning.clone().apply_to_quic(&mut quic)?;
     Ok(crate::quic::QuicTransport::bind(quic)?.into())
 }

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
-use super::BindError;
+use super::{BindError, TransportTuning};
 
 /// One of the library's transports. Its name is also the name of its cargo feature.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default, Debug)]
@@ -67,16 +67,12 @@ impl TryFrom<String> for TransportKind {
 /// kind = "tcp"
 /// bind_addr = "0.0.0.0:7946"
 /// tls = { cert = "node.pem", key = "node.key", ca = "ca.pem" }
+/// max_connections_per_source = 64
 /// ```
 ///
-/// All fields are optional in a file, and an unknown field is an error. Limits and timeouts have their defaults. To change
-/// these, bind the transport itself, and convert it with `into`.
+/// All fields are optional in a file, and an unknown field is an error. The fields of
+/// [`tuning`](Self::tuning) stand directly in the same table.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[cfg_attr(
-    feature = "serde",
-    derive(serde::Serialize, serde::Deserialize),
-    serde(default, deny_unknown_fields)
-)]
 #[non_exhaustive]
 pub struct TransportConfig {
     /// The transport. Default `net`.
@@ -85,24 +81,28 @@ pub struct TransportConfig {
     pub bind_addr: SocketAddr,
     /// The address at which other nodes reach this node. Default `None`: [an address of this
     /// machine](crate::guide::transports#the-default-advertise-address).
-    #[cfg_attr(feature = "serde", serde(skip_serializing_if = "Option::is_none"))]
     pub advertise_addr: Option<SocketAddr>,
     /// Whether QUIC also listens on the TCP port, for crash detection. Default `false`. The other transports always show
     /// crashes.
     pub shows_crashes: bool,
     /// The certificate files. `tcp` and `quic` can have them, and `net` rejects them. Without them, `quic` needs a node
     /// with keys.
-    #[cfg_attr(
-        feature = "serde",
-        serde(skip_serializing_if = "Option::is_none", deserialize_with = "checked_paths")
-    )]
     pub tls: Option<TlsPaths>,
+    /// The limits and timeouts that differ from the transport's defaults. Default: none.
+    pub tuning: TransportTuning,
 }
 
 impl TransportConfig {
     /// Creates the settings of a transport without certificates.
     pub fn new(kind: TransportKind, bind_addr: SocketAddr) -> Self {
-        Self { kind, bind_addr, advertise_addr: None, shows_crashes: false, tls: None }
+        Self {
+            kind,
+            bind_addr,
+            advertise_addr: None,
+            shows_crashes: false,
+            tls: None,
+            tuning: TransportTuning::default(),
+        }
     }
 }
 
@@ -171,11 +171,4 @@ impl TlsPaths {
 
 fn is_empty(path: &Path) -> bool {
     path.as_os_str().is_empty()
-}
-
-#[cfg(feature = "serde")]
-fn checked_paths<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<TlsPaths>, D::Error> {
-    let paths: Option<TlsPaths> = serde::Deserialize::deserialize(from)?;
-    paths.iter().try_for_each(TlsPaths::check).map_err(serde::de::Error::custom)?;
-    Ok(paths)
 }

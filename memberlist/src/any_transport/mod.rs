@@ -2,6 +2,9 @@
 
 mod bind;
 mod config;
+#[cfg(feature = "serde")]
+mod file;
+mod tuning;
 
 use std::io;
 use std::net::SocketAddr;
@@ -18,6 +21,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 pub use self::bind::BindError;
 pub use self::config::{TlsPaths, TransportConfig, TransportKind};
+pub use self::tuning::TransportTuning;
 #[cfg(all(feature = "_quic", not(feature = "_tcp")))]
 use crate::quic as tls;
 #[cfg(feature = "_tcp")]

@@ -5,7 +5,7 @@
 //! in `handle::builder::check`.
 
 #[cfg(feature = "serde")]
-mod serde;
+pub(crate) mod serde;
 pub(crate) mod validate;
 
 #[cfg(feature = "encryption")]

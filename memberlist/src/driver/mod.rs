@@ -48,7 +48,7 @@ use crate::exchange::reliable::inbox::Inbox;
 use crate::exchange::shared::Shared;
 use crate::layers::Wrapping;
 use crate::log::RateLimitedLog;
-use crate::metrics::sample::Sample;
+use crate::metrics::sample::{Sample, StreamCounts};
 use crate::stream::open::destination;
 
 /// The maximum number of commands that are handled before the next packets.
@@ -226,6 +226,7 @@ impl<T: Transport> Driver<T> {
             commands: self.commands.len(),
             messages,
             events: self.shared.hub.waiting_events(),
+            streams: self.shared.context.meter.stream_counts(),
             keys: self.shared.context.layers.sealing.key_counts(),
             keyring: Default::default(),
             certificates: self
@@ -242,8 +243,15 @@ impl<T: Transport> Driver<T> {
         self.shared.context.meter.write_metrics_of(&*self.transport);
         if is_last {
             // A gauge keeps its last value for ever, so it is set to zero.
-            let (gauges, keys) = (Default::default(), Vec::new());
-            let nothing = Sample { gauges, keys, commands: 0, messages: 0, events: 0, ..sample };
+            let nothing = Sample {
+                gauges: Default::default(),
+                keys: Vec::new(),
+                commands: 0,
+                messages: 0,
+                events: 0,
+                streams: StreamCounts { open: [0, 0], ..sample.streams },
+                ..sample
+            };
             self.shared.context.meter.publish(&nothing);
         }
     }

@@ -1,20 +1,14 @@
 //! A stream of inserts, updates and removals, over the members that pass a filter.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::fmt;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use futures_util::{Stream, StreamExt};
-use memberlist_protocol::{Member, MemberState, NodeId, RunId};
+use memberlist_protocol::{Member, MemberState};
 
+use super::member_values::{MemberValues, ValueChange};
 use super::member_watch::looks_the_same;
-use crate::events::follow::{Current, Follower};
-
-/// The run id in a member's last record that had extensions, or `None` if no record had any. Release 0.1.1 has extensions
-/// without a run id. A record without any extensions may have lost them on the way.
-type Run = Option<Option<RunId>>;
-type Filter = Box<dyn FnMut(&Member, &MemberState) -> bool + Send>;
+use crate::events::follow::Follower;
 
 /// A change of the set of members that pass a filter: see [`Memberlist::member_changes`](crate::Memberlist::member_changes).
 #[derive(Clone, PartialEq, Debug)]
@@ -30,16 +24,28 @@ pub enum MemberChange {
 /// The changes of the members that pass a filter: see [`Memberlist::member_changes`](crate::Memberlist::member_changes).
 ///
 /// It is also a [`Stream`] of these changes.
-pub struct MemberChanges {
-    follower: Follower,
-    filter: Filter,
-    members: BTreeMap<NodeId, (Member, Run)>,
-    ready: VecDeque<MemberChange>,
+#[derive(Debug)]
+pub struct MemberChanges(MemberValues<Record>);
+
+/// A member whose changes count only if [`MemberChange::Update`] names them.
+#[derive(Clone)]
+struct Record(Member);
+
+impl PartialEq for Record {
+    fn eq(&self, other: &Self) -> bool {
+        looks_the_same(&self.0, &other.0)
+    }
 }
 
 impl MemberChanges {
-    pub(crate) fn new(follower: Follower, filter: Filter) -> Self {
-        Self { follower, filter, members: BTreeMap::new(), ready: VecDeque::new() }
+    pub(crate) fn new(
+        follower: Follower,
+        mut filter: impl FnMut(&Member, &MemberState) -> bool + Send + 'static,
+    ) -> Self {
+        let derive = move |member: &Member, state: &MemberState| {
+            filter(member, state).then(|| Record(member.clone()))
+        };
+        Self(MemberValues::new(follower, Box::new(derive)))
     }
 
     /// Waits for the next change. Returns `None` after shutdown.
@@ -48,49 +54,17 @@ impl MemberChanges {
     pub async fn next(&mut self) -> Option<MemberChange> {
         StreamExt::next(self).await
     }
-
-    /// Queues the changes that lead from the stored record of a name to the current one.
-    fn compare(&mut self, Current { name, member, state }: Current) {
-        let new = member.filter(|member| member.state.is_live() && (self.filter)(member, &state));
-        let mut old = self.members.remove(&name);
-        let run = new.as_ref().and_then(run_of);
-        let is_replaced = |(_, known): &mut (Member, Run)| {
-            new.is_none() || known.zip(run).is_some_and(|(a, b)| a != b)
-        };
-        self.ready.extend(old.take_if(is_replaced).map(|(old, _)| MemberChange::Remove(old)));
-        let Some(new) = new else { return };
-        match &old {
-            None => self.ready.push_back(MemberChange::Insert(new.clone())),
-            Some((old, _)) if looks_the_same(old, &new) => {}
-            Some(_) => self.ready.push_back(MemberChange::Update(new.clone())),
-        }
-        let run = run.or(old.and_then(|(_, known)| known));
-        self.members.insert(name, (new, run));
-    }
-}
-
-fn run_of(member: &Member) -> Run {
-    (!member.node.extensions.is_empty()).then(|| member.run_id())
 }
 
 impl Stream for MemberChanges {
     type Item = MemberChange;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<MemberChange>> {
-        while self.ready.is_empty() {
-            let Some(changed) = ready!(self.follower.poll_changed(cx, self.members.keys())) else {
-                break;
-            };
-            changed.into_iter().for_each(|current| self.compare(current));
-        }
-        Poll::Ready(self.ready.pop_front())
-    }
-}
-
-impl fmt::Debug for MemberChanges {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("MemberChanges")
-            .field("members", &self.members.keys())
-            .finish_non_exhaustive()
+        let change = ready!(self.0.poll_next_unpin(cx));
+        Poll::Ready(change.map(|change| match change {
+            ValueChange::Insert(_, Record(member)) => MemberChange::Insert(member),
+            ValueChange::Update(_, Record(member)) => MemberChange::Update(member),
+            ValueChange::Remove(_, Record(member)) => MemberChange::Remove(member),
+        }))
     }
 }

@@ -83,6 +83,18 @@ impl Placement {
     }
 }
 
+/// Creates the placement of these candidates, as a node does, for tests of an application.
+///
+/// Members that are not live are omitted. Of several members with one name, the first counts.
+impl FromIterator<Member> for Placement {
+    fn from_iter<I: IntoIterator<Item = Member>>(members: I) -> Self {
+        let mut live: Vec<_> = members.into_iter().filter(|it| it.state.is_live()).collect();
+        live.sort_by(|a, b| a.id().cmp(b.id()));
+        live.dedup_by(|a, b| a.id() == b.id());
+        Self::new(live)
+    }
+}
+
 impl Hub {
     /// Reads the members and their flags under one lock, so that both are from one moment.
     pub(crate) fn placement(&self, flag: &str) -> Placement {

@@ -11,6 +11,7 @@ use super::Memberlist;
 use crate::error::{Closed, WaitError};
 use crate::events::Notice;
 use crate::events::member_changes::MemberChanges;
+use crate::events::member_values::MemberValues;
 use crate::events::member_watch::MemberWatch;
 use crate::events::queue::Capacity;
 use crate::events::subscription::Subscription;
@@ -47,7 +48,8 @@ impl<T: Transport> Memberlist<T> {
     ///
     /// The filter gets a member and its [state](Self::member_state), whenever one of them changes. It runs in the task
     /// that reads the stream. For a slow reader, the changes of a member are combined. The state of a new member is empty
-    /// at first, so test for a key such as `ready`, and not for its absence.
+    /// at first, so test for a key such as `ready`, and not for its absence. A change of the state alone is not an
+    /// update; [`member_values`](Self::member_values) reports those.
     ///
     /// ```
     /// use memberlist::MemberChange;
@@ -71,7 +73,40 @@ impl<T: Transport> Memberlist<T> {
         &self,
         filter: impl FnMut(&Member, &MemberState) -> bool + Send + 'static,
     ) -> MemberChanges {
-        MemberChanges::new(self.inner.shared.hub.follow(), Box::new(filter))
+        MemberChanges::new(self.inner.shared.hub.follow(), filter)
+    }
+
+    /// Returns the changes of a value that `derive` computes from each live member and its state.
+    ///
+    /// The stream works like [`member_changes`](Self::member_changes), and omits the members for
+    /// which `derive` returns `None`. It reports an update only if the value differs from the last
+    /// one. A restart is a removal and an insert, even if the value is the same.
+    ///
+    /// ```
+    /// use std::net::SocketAddr;
+    ///
+    /// use memberlist::ValueChange;
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let node = memberlist::Memberlist::bind("127.0.0.1:0", memberlist::Config::lan("a")).await?;
+    /// node.set_state("rpc", "10.0.0.7:50051").await?;
+    /// let mut servers = node.member_values(|_, state| state.get_str("rpc")?.parse::<SocketAddr>().ok());
+    /// while let Some(change) = servers.next().await {
+    ///     match change {
+    ///         ValueChange::Insert(name, addr) => println!("connect to {name} at {addr}"),
+    ///         ValueChange::Update(name, addr) => println!("{name} has moved to {addr}"),
+    ///         ValueChange::Remove(name, _) => println!("disconnect from {name}"),
+    ///     }
+    /// #   break;
+    /// }
+    /// # Ok(()) }
+    /// ```
+    pub fn member_values<V: Clone + PartialEq>(
+        &self,
+        derive: impl FnMut(&Member, &MemberState) -> Option<V> + Send + 'static,
+    ) -> MemberValues<V> {
+        MemberValues::new(self.inner.shared.hub.follow(), Box::new(derive))
     }
 
     /// Subscribes to the events of this node.

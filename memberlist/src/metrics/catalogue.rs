@@ -1,16 +1,17 @@
 //! All metrics of a node: one row for each, with its description and the function that reads its value.
 //!
 //! A new counter or gauge needs one row in [`ROWS`], and one in the manual's table. A metric that is written when something
-//! happens, such as a histogram, also needs a method of the `Meter`. Tests compare [`CATALOGUE`] with the manual, the
+//! happens, such as a histogram, also needs a method of the `Meter`, and its `BUCKETS`. Tests compare [`CATALOGUE`] with the manual, the
 //! dashboard, the alerts and the agent. A value comes from a field of `Stats`, `Gauges` or `meter::Sample`.
 
 use std::time::SystemTime;
 
-use memberlist_protocol::{DropReason, MessageKind, PacketKind, Packets};
+use memberlist_protocol::{DropReason, MessageKind, NodeState, PacketKind, Packets};
 use metrics::Unit::{Bytes, Seconds};
 
 use super::row::MetricKind::{Counter, Gauge, Histogram};
 use super::row::{Metric, Row, Series, counter, counter_list, counters, gauge, gauges, recorded};
+use super::sample::Role;
 
 /// All metrics of a node, whatever its settings.
 ///
@@ -27,7 +28,18 @@ pub const CATALOGUE: &[Metric] = &{
 
 pub(super) const ROWS: &[Row] = &[
     // ---- members
-    MEMBERS,
+    gauges(
+        "memberlist.members",
+        &["state"],
+        &[
+            ("alive", |s| s.gauges.members[NodeState::Alive as usize] as f64),
+            ("suspect", |s| s.gauges.members[NodeState::Suspect as usize] as f64),
+            ("dead", |s| s.gauges.members[NodeState::Dead as usize] as f64),
+            ("left", |s| s.gauges.members[NodeState::Left as usize] as f64),
+        ],
+    )
+    .help("known members by state: alive, suspect, dead, left")
+    .go("memberlist.node.instances"),
     gauge("memberlist.members.unsteady", |s| s.gauges.unsteady_members as f64)
         .help("live members that are suspected again and again, including this node"),
     gauge("memberlist.has_left", |s| f64::from(s.has_left))
@@ -196,9 +208,32 @@ pub(super) const ROWS: &[Row] = &[
     counter_list("memberlist.messages", &["kind", "direction"], by_message_kind)
         .help("messages in packets, by kind"),
     counter("memberlist.send.errors", |s| s.send_errors).help("packets that could not be sent"),
-    STREAMS,
-    STREAMS_OPEN,
-    STREAM_BYTES,
+    counter_list("memberlist.streams", &["role"], || {
+        vec![
+            Series::new(&["asked"], |s| s.streams.opened[Role::Asked as usize]),
+            Series::new(&["served"], |s| s.streams.opened[Role::Served as usize]),
+        ]
+    })
+    .help("streams: asked (opened by this node), served (opened by a peer)")
+    .go("memberlist.tcp.accept, memberlist.tcp.connect"),
+    gauges(
+        "memberlist.streams.open",
+        &["role"],
+        &[
+            ("asked", |s| s.streams.open[Role::Asked as usize] as f64),
+            ("served", |s| s.streams.open[Role::Served as usize] as f64),
+        ],
+    )
+    .help("open streams"),
+    counter_list("memberlist.stream.bytes", &["direction"], || {
+        vec![
+            Series::new(&["sent"], |s| s.streams.bytes_sent),
+            Series::new(&["received"], |s| s.streams.bytes_received),
+        ]
+    })
+    .unit(Bytes)
+    .help("bytes on streams, as on the wire")
+    .go("memberlist.tcp.sent"),
     counter_list("memberlist.drops", &["reason"], by_drop_reason)
         .help("dropped or rejected packets, messages, updates and streams, by reason"),
     // ---- keys
@@ -303,9 +338,6 @@ pub(super) const ROWS: &[Row] = &[
 ];
 
 // The rows that methods of the `Meter` refer to.
-pub(super) const MEMBERS: Row = recorded("memberlist.members", Gauge, &["state"])
-    .help("known members by state: alive, suspect, dead, left")
-    .go("memberlist.node.instances");
 pub(super) const HEALTH_STALL: Row = recorded("memberlist.health.stall", Histogram, &[])
     .unit(Seconds)
     .help("delay of this node's timers, if 0.1 s or more");
@@ -330,15 +362,6 @@ pub(super) const PUSH_PULL_SIZE: Row =
         .unit(Bytes)
         .help("size of push/pulls on the wire: sent, received")
         .go("memberlist.size.local, memberlist.size.remote");
-pub(super) const STREAMS: Row = recorded("memberlist.streams", Counter, &["role"])
-    .help("streams: asked (opened by this node), served (opened by a peer)")
-    .go("memberlist.tcp.accept, memberlist.tcp.connect");
-pub(super) const STREAMS_OPEN: Row =
-    recorded("memberlist.streams.open", Gauge, &["role"]).help("open streams");
-pub(super) const STREAM_BYTES: Row = recorded("memberlist.stream.bytes", Counter, &["direction"])
-    .unit(Bytes)
-    .help("bytes on streams, as on the wire")
-    .go("memberlist.tcp.sent");
 pub(super) const KEY_SEALED: Row = recorded("memberlist.key.sealed", Counter, &["key"]).help(
     "messages sealed with a key, by its fingerprint; keys after the first 64 since \
      the start count as other",

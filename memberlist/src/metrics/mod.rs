@@ -19,7 +19,10 @@
 //! config.metrics = Metrics::labelled([("node", "cache-7"), ("cluster", "blue")]);
 //! ```
 
+mod buckets;
 mod catalogue;
+mod keys;
+mod registry;
 mod row;
 pub(crate) mod sample;
 mod series;
@@ -28,9 +31,10 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use memberlist_transport::metrics::{with_local_recorder, with_recorder};
+use memberlist_transport::metrics::with_local_recorder;
 use metrics::Recorder;
 
+pub use buckets::BUCKETS;
 pub use catalogue::CATALOGUE;
 pub use row::{Metric, MetricKind};
 pub(crate) use series::{Meter, Open, Stamp};
@@ -41,7 +45,8 @@ pub(crate) use series::{Meter, Open, Stamp};
 pub struct Metrics {
     /// Labels on all metrics of this node, such as the names of the node and its cluster. Default: none.
     ///
-    /// If several nodes of one process share a recorder, they need different labels.
+    /// If several nodes of one process share a recorder, they need different labels. On a metric
+    /// that has its own label of the same name, such as `role`, the node's label is `node_role`.
     pub labels: Vec<(String, String)>,
     /// A recorder of `metrics` 0.24 for this node only. Default: the global recorder at the start of the
     /// node.
@@ -74,7 +79,7 @@ impl Metrics {
 
     /// Sets a recorder for this node only, of any version of `metrics` that a cargo feature supports.
     ///
-    /// The node calls `scope` each time it registers metrics, or writes those of its transport. `scope` must call the given function within
+    /// The node calls `scope` each time it writes metrics. `scope` must call the given function within
     /// `metrics::with_local_recorder`. For a version whose recorder `scope` does not set, the global recorder
     /// is used. A [`recorder`](Self::recorder) takes precedence.
     ///
@@ -92,18 +97,14 @@ impl Metrics {
     }
 
     /// Calls `write` with this node's recorder as the current one.
-    fn in_scope<R>(&self, write: impl Fn() -> R) -> R {
+    fn in_scope<R>(&self, mut write: impl FnMut() -> R) -> R {
         let mut written = None;
         match (&self.recorder, &self.scope) {
-            (Some(recorder), _) => written = Some(with_local_recorder(&**recorder, &write)),
+            (Some(recorder), _) => written = Some(with_local_recorder(&**recorder, &mut write)),
             (None, Some(scope)) => scope(&mut || written = Some(write())),
             (None, None) => {}
         }
         written.unwrap_or_else(write)
-    }
-
-    fn with_recorder_of_node<R>(&self, register: impl Fn(&dyn Recorder) -> R) -> R {
-        self.in_scope(|| with_recorder(&register))
     }
 }
 

@@ -45,10 +45,21 @@ pub(crate) struct Sample<'a> {
     pub(crate) commands: usize,
     pub(crate) messages: usize,
     pub(crate) events: usize,
+    pub(crate) streams: StreamCounts,
     /// The primary key is first.
     pub(crate) keys: Vec<KeyCounts>,
     pub(crate) keyring: KeyringStatus,
     pub(crate) certificates: memberlist_transport::CertificateStatus,
+}
+
+/// The streams of a node. The arrays are indexed by [`Role`].
+#[derive(Clone, Copy, Default)]
+#[cfg_attr(not(feature = "metrics"), allow(dead_code, reason = "nobody reads it then"))]
+pub(crate) struct StreamCounts {
+    pub(crate) opened: [u64; 2],
+    pub(crate) open: [u64; 2],
+    pub(crate) bytes_sent: u64,
+    pub(crate) bytes_received: u64,
 }
 
 /// How often a key was used.
@@ -74,7 +85,8 @@ pub struct KeyringStatus {
     ///
     /// It assumes that all members send as much as this one. The mean of all members' estimates needs no such assumption.
     pub primary_messages: u64,
-    /// Whether a restart would undo a change, because the node has no keyring file or cannot write it.
+    /// Whether a restart would undo a change, because the node cannot write its keyring file, or
+    /// has neither that file nor a join key.
     pub is_unsaved: bool,
     /// Why the last outside change of the keyring file is not in effect.
     pub reload_error: Option<String>,

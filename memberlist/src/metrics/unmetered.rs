@@ -4,7 +4,7 @@ pub(crate) mod sample;
 
 use std::time::{Duration, Instant};
 
-use self::sample::{Role, Sample};
+use self::sample::{Role, Sample, StreamCounts};
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Stamp;
@@ -34,6 +34,9 @@ impl Meter {
         Open
     }
     pub(crate) fn stream_bytes(&self, _: usize, _: usize) {}
+    pub(crate) fn stream_counts(&self) -> StreamCounts {
+        StreamCounts::default()
+    }
     pub(crate) fn push_pull(&self, _: Role, _: Duration, _: usize, _: usize) {}
 }
 

@@ -2,17 +2,17 @@
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
-use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
-use std::task::{Context, Poll};
-use std::time::Duration;
+use std::task::{Context, Poll, ready};
 
 use memberlist::Transport;
-use memberlist::memory::{MemoryProcess, MemoryStream, MemoryTransport};
-use memberlist::transport::{Destination, OpenError, RecvError, SendError, Source, lock};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use memberlist::memory::{MemoryStream, MemoryTransport};
+use memberlist::transport::{
+    Destination, ReadWrite, SendError, StreamInfo, StreamWrapper, Wrapped, WrappedStream, Wrapper,
+    lock,
+};
 use tokio::time::Instant;
 
 use crate::scenario::Settings;
@@ -50,115 +50,59 @@ impl Meter {
     }
 }
 
-pub(crate) struct Metered {
-    inner: MemoryTransport,
+pub(crate) type Metered = Wrapped<MemoryTransport, Metering>;
+pub(crate) type MeteredStream = WrappedStream<MemoryStream>;
+
+pub(crate) struct Metering {
     meter: Arc<Meter>,
     has_mesh: bool,
 }
 
-impl Metered {
-    pub(super) fn new(inner: MemoryTransport, meter: Arc<Meter>, settings: &Settings) -> Self {
-        Self { inner, meter, has_mesh: settings.has_mesh }
-    }
-
-    fn metered(&self, inner: MemoryStream) -> MeteredStream {
-        self.meter.open_streams.fetch_add(1, Ordering::Relaxed);
-        MeteredStream { inner, meter: Arc::clone(&self.meter) }
+impl Metering {
+    pub(super) fn new(meter: Arc<Meter>, settings: &Settings) -> Self {
+        Self { meter, has_mesh: settings.has_mesh }
     }
 }
 
-impl Transport for Metered {
-    type Stream = MeteredStream;
-
-    fn advertise_addr(&self) -> SocketAddr {
-        self.inner.advertise_addr()
-    }
-
-    async fn send_packet(&self, to: &Destination, packet: &[u8]) -> Result<(), SendError> {
-        self.meter.sent_bytes.fetch_add(packet.len(), Ordering::Relaxed);
-        self.inner.send_packet(to, packet).await
-    }
-
-    fn poll_recv_packet(
+impl Wrapper<MemoryTransport> for Metering {
+    async fn send_packet(
         &self,
-        cx: &mut Context<'_>,
-        buf: &mut [u8],
-    ) -> Poll<Result<(usize, Source), RecvError>> {
-        self.inner.poll_recv_packet(cx, buf)
-    }
-
-    async fn open_stream(
-        &self,
+        inner: &MemoryTransport,
         to: &Destination,
-        timeout: Duration,
-    ) -> Result<MeteredStream, OpenError> {
-        Ok(self.metered(self.inner.open_stream(to, timeout).await?))
+        packet: &[u8],
+    ) -> Result<(), SendError> {
+        self.meter.sent_bytes.fetch_add(packet.len(), Ordering::Relaxed);
+        inner.send_packet(to, packet).await
     }
 
-    async fn accept_stream(&self) -> Result<(MeteredStream, Source), RecvError> {
-        let (stream, source) = self.inner.accept_stream().await?;
-        Ok((self.metered(stream), source))
+    fn wrap_stream(&self, _: StreamInfo) -> Box<dyn StreamWrapper> {
+        self.meter.open_streams.fetch_add(1, Ordering::Relaxed);
+        Box::new(OpenStream(Arc::clone(&self.meter)))
     }
 
-    fn shows_crashes(&self) -> bool {
-        self.inner.shows_crashes()
-    }
-
-    fn needs_connections(&self) -> bool {
+    fn needs_connections(&self, _: &MemoryTransport) -> bool {
         self.has_mesh
     }
-
-    fn max_packet_bytes(&self, to: &Destination) -> usize {
-        self.inner.max_packet_bytes(to)
-    }
-
-    fn memory_process(&self) -> Option<MemoryProcess> {
-        self.inner.memory_process()
-    }
-
-    async fn close(&self) {
-        self.inner.close().await;
-    }
 }
 
-pub(crate) struct MeteredStream {
-    inner: MemoryStream,
-    meter: Arc<Meter>,
-}
+/// Counts one end of a stream, and its writes.
+struct OpenStream(Arc<Meter>);
 
-impl Drop for MeteredStream {
-    fn drop(&mut self) {
-        self.meter.open_streams.fetch_sub(1, Ordering::Relaxed);
-    }
-}
-
-impl AsyncRead for MeteredStream {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.inner).poll_read(cx, buf)
-    }
-}
-
-impl AsyncWrite for MeteredStream {
+impl StreamWrapper for OpenStream {
     fn poll_write(
-        mut self: Pin<&mut Self>,
+        &mut self,
+        inner: Pin<&mut dyn ReadWrite>,
         cx: &mut Context<'_>,
-        buf: &[u8],
+        bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.inner).poll_write(cx, buf).map_ok(|written| {
-            self.meter.count_write(written);
-            written
-        })
+        let written = ready!(inner.poll_write(cx, bytes))?;
+        self.0.count_write(written);
+        Poll::Ready(Ok(written))
     }
+}
 
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.inner).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.inner).poll_shutdown(cx)
+impl Drop for OpenStream {
+    fn drop(&mut self) {
+        self.0.open_streams.fetch_sub(1, Ordering::Relaxed);
     }
 }

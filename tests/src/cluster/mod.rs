@@ -87,7 +87,7 @@ impl Cluster {
     }
 
     fn wrap(&self, inner: Inner) -> TestTransport {
-        TestTransport::new(inner, Arc::new(self.rules.clone()))
+        inner.with_hooks(Arc::new(self.rules.clone()))
     }
 
     /// Returns whether this address can be bound.
@@ -126,7 +126,7 @@ impl Cluster {
 
     /// Starts a node at a free port, with these hooks instead of the cluster's rules.
     pub async fn start_with_hooks(&self, builder: Builder, hooks: Arc<dyn Hooks>) -> TestNode {
-        let transport = TestTransport::new(self.bind(self.any_port(), None), hooks);
+        let transport = self.bind(self.any_port(), None).with_hooks(hooks);
         self.try_start(builder, transport).await.unwrap()
     }
 

@@ -237,7 +237,23 @@ fn the_transport_table_of_the_library_sets_the_flags() {
     fs::write(&file, format!("{settings}bind_names = false\n")).unwrap();
     assert!(!printed_twice(&file)[0].contains("bind_name"));
     let error = refusal(&file, "name = \"a\"\n[transport]\nport = 1\n");
-    assert!(error.contains("`transport`: unknown field `port`"), "{error}");
+    assert!(error.contains("`transport`: unknown setting `port`"), "{error}");
+}
+
+#[test]
+fn the_transport_table_has_the_limits_of_the_transport() {
+    let dir = TempDir::new("transport-limits");
+    let file = dir.file("a.toml");
+    let settings =
+        "name = \"a\"\n[transport]\nbind_addr = \"127.0.0.1:0\"\nallowed = [\"10.0.0.0/8\"]\n";
+    fs::write(&file, settings).unwrap();
+    let [first, second] = printed_twice(&file);
+    assert_eq!(first, second);
+    assert!(first.contains("[transport]\nallowed = [\"10.0.0.0/8\"]\n"), "{first}");
+
+    let output = run_to_end(&["--config", &file, "--transport", "tcp"]);
+    let error = text(&output.stderr);
+    assert!(error.contains("the transport tcp has no setting `allowed`"), "{error}");
 }
 
 fn refusal(file: &str, settings: &str) -> String {

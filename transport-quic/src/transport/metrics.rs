@@ -1,9 +1,17 @@
 //! Writes the transport's metrics to the `metrics` facade.
 
-use memberlist_transport::Transport;
-use memberlist_transport::metrics::{Description, Reading};
+use memberlist_transport::metrics::{Catalogue, Description, Reading};
+use memberlist_transport::{CountDocs, Transport};
 
 use super::QuicTransport;
+use crate::QuicStats;
+
+pub(super) const CATALOGUE: Catalogue = Catalogue {
+    prefix: "memberlist.quic.",
+    counters: QuicStats::help_texts,
+    gauges: &GAUGES,
+    histograms: &HISTOGRAMS,
+};
 
 const GAUGES: [Description; 3] = [
     Description { name: "connections", unit: "count", help: "open connections" },
@@ -29,7 +37,7 @@ impl QuicTransport {
     ///
     /// | name | kind | value |
     /// |---|---|---|
-    /// | `memberlist.quic.` and a field of [`QuicStats`](crate::QuicStats) | counter | increase since the last call |
+    /// | `memberlist.quic.` and a field of [`QuicStats`] | counter | increase since the last call |
     /// | `memberlist.quic.connections` | gauge | open connections |
     /// | `memberlist.quic.streams` | gauge | open streams of both sides |
     /// | `memberlist.quic.queued_bytes` | gauge | bytes of packets that are waiting to be sent |
@@ -53,10 +61,11 @@ impl QuicTransport {
         self.series.record(self.own_name(), self.local_addr(), counts, self.readings());
     }
 
-    /// Describes the metrics and their units to the recorder. Call it once, before the first
-    /// [`record_metrics`](Self::record_metrics).
+    /// Describes the metrics and their units to the current recorder.
+    ///
+    /// The first call of [`record_metrics`](Self::record_metrics) does that too.
     pub fn describe_metrics(&self) {
-        self.series.describe(self.stats().counts(), &GAUGES, &HISTOGRAMS);
+        self.series.describe();
     }
 
     fn readings(&self) -> Vec<Reading> {

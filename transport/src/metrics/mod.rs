@@ -20,6 +20,57 @@ use crate::{EcoString, lock};
 pub const METADATA: Metadata<'static> =
     Metadata::new("memberlist", Level::INFO, Some("memberlist"));
 
+/// The labels that the Prometheus exporter adds to a histogram.
+pub const HISTOGRAM_LABELS: [&str; 2] = ["le", "quantile"];
+
+/// Identifies the current recorders of this thread, of both versions, by their addresses.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct RecorderId([usize; 2]);
+
+impl RecorderId {
+    /// Returns the identity of the recorders that [`with_recorder`] would use now.
+    pub fn current() -> Self {
+        let older = metrics::with_recorder(|recorder| std::ptr::from_ref(recorder).addr());
+        #[cfg(feature = "metrics-0-25")]
+        let newer = metrics_0_25::with_recorder(|recorder| std::ptr::from_ref(recorder).addr());
+        #[cfg(not(feature = "metrics-0-25"))]
+        let newer = 0;
+        Self([older, newer])
+    }
+}
+
+/// Returns the node's labels for a metric that uses the label names `taken` itself.
+///
+/// With two labels of one name, an exporter would merge series. So such a label of the node gets
+/// the prefix `node_`, as often as is needed for a free name.
+pub fn node_labels(labels: &[Label], taken: &[&str]) -> Vec<Label> {
+    let is_used = |name: &str| labels.iter().any(|label| label.key() == name);
+    let renamed = |label: &Label| {
+        if !taken.contains(&label.key()) {
+            return label.clone();
+        }
+        let mut name = label.key().to_owned();
+        while is_used(&name) {
+            name.insert_str(0, "node_");
+        }
+        Label::new(name, label.value().to_owned())
+    };
+    labels.iter().map(renamed).collect()
+}
+
+/// All metrics of a transport.
+#[derive(Debug)]
+pub struct Catalogue {
+    /// The start of all names, such as `memberlist.quic.`.
+    pub prefix: &'static str,
+    /// Returns the name of each counter, with its help text.
+    pub counters: fn() -> Vec<(&'static str, String)>,
+    /// The gauges.
+    pub gauges: &'static [Description],
+    /// The histograms.
+    pub histograms: &'static [Description],
+}
+
 /// A gauge or histogram of a transport.
 #[derive(Clone, Copy, Debug)]
 pub struct Description {
@@ -46,33 +97,36 @@ pub enum Reading {
 /// one continues its series.
 #[derive(Debug)]
 pub struct Series {
-    prefix: &'static str,
+    catalogue: &'static Catalogue,
     labels: Mutex<Vec<(String, String)>>,
     recorded: Mutex<HashMap<&'static str, u64>>,
     is_manual: AtomicBool,
+    is_described: AtomicBool,
 }
 
 impl Series {
-    /// Returns the series of a transport. All names begin with `prefix`, such as `memberlist.quic.`.
-    pub fn new(prefix: &'static str) -> Self {
-        let is_manual = AtomicBool::new(false);
-        Self { prefix, labels: Mutex::default(), recorded: Mutex::default(), is_manual }
+    /// Returns the series of a transport.
+    pub fn new(catalogue: &'static Catalogue) -> Self {
+        Self {
+            catalogue,
+            labels: Mutex::default(),
+            recorded: Mutex::default(),
+            is_manual: AtomicBool::new(false),
+            is_described: AtomicBool::new(false),
+        }
     }
 
-    /// Records that the application writes the series itself. Its recorder may differ from the node's, and must get all
-    /// further increases.
+    /// Records that the application writes the series itself. Its recorder may differ from the
+    /// node's, and must get the descriptions and all further increases.
     pub fn set_manual(&self) {
-        self.is_manual.store(true, Ordering::Relaxed);
+        if !self.is_manual.swap(true, Ordering::Relaxed) {
+            self.is_described.store(false, Ordering::Relaxed);
+        }
     }
 
-    /// Writes the series for a node, unless the application does that. The first call also describes them.
-    pub fn write_for_node(&self, describe: impl FnOnce(), record: impl FnOnce()) {
-        if lock(&self.recorded).is_empty() {
-            describe();
-        }
-        if !self.is_manual.load(Ordering::Relaxed) {
-            record();
-        }
+    /// Returns whether the application writes the series itself, so that the node must not.
+    pub fn is_manual(&self) -> bool {
+        self.is_manual.load(Ordering::Relaxed)
     }
 
     /// Sets the labels, which are those of the node.
@@ -90,17 +144,13 @@ impl Series {
     }
 
     /// Describes the metrics and their units to the current recorder.
-    pub fn describe(
-        &self,
-        counts: impl Iterator<Item = (&'static str, u64)>,
-        gauges: &[Description],
-        histograms: &[Description],
-    ) {
-        let full = |name: &str| format!("{}{name}", self.prefix).into();
+    pub fn describe(&self) {
+        let Catalogue { prefix, counters, gauges, histograms } = *self.catalogue;
+        let full = |name: &str| format!("{prefix}{name}").into();
         with_recorder(|recorder| {
-            for (name, _) in counts {
+            for (name, help) in counters() {
                 let unit = if name.contains("bytes") { Unit::Bytes } else { Unit::Count };
-                recorder.describe_counter(full(name), Some(unit), name.replace('_', " ").into());
+                recorder.describe_counter(full(name), Some(unit), help.into());
             }
             for Description { name, unit, help } in gauges {
                 recorder.describe_gauge(full(name), Unit::from_string(unit), (*help).into());
@@ -121,21 +171,29 @@ impl Series {
         counts: impl Iterator<Item = (&'static str, u64)>,
         readings: impl IntoIterator<Item = Reading>,
     ) {
+        // An exporter for OpenTelemetry takes the unit and the help only before the first value.
+        if !self.is_described.swap(true, Ordering::Relaxed) {
+            self.describe();
+        }
+
         let labels = self.labels(name, addr);
-        let key = |name: &str| Key::from_parts(format!("{}{name}", self.prefix), labels.clone());
+        let key = |name: &str, taken: &[&str]| {
+            Key::from_parts(format!("{}{name}", self.catalogue.prefix), node_labels(&labels, taken))
+        };
         with_recorder(|recorder| {
             for (name, now) in counts {
                 let before = lock(&self.recorded).insert(name, now).unwrap_or(0);
                 let increase = now.saturating_sub(before);
-                recorder.register_counter(&key(name), &METADATA).increment(increase);
+                recorder.register_counter(&key(name, &[]), &METADATA).increment(increase);
             }
             for reading in readings {
                 match reading {
                     Reading::Level(name, now) => {
-                        recorder.register_gauge(&key(name), &METADATA).set(now)
+                        recorder.register_gauge(&key(name, &[]), &METADATA).set(now);
                     }
                     Reading::Measurement(name, value) => {
-                        recorder.register_histogram(&key(name), &METADATA).record(value);
+                        let key = key(name, &HISTOGRAM_LABELS);
+                        recorder.register_histogram(&key, &METADATA).record(value);
                     }
                 }
             }

@@ -8,6 +8,8 @@
 
 #[cfg(feature = "encryption")]
 mod encryption;
+#[cfg(any(feature = "net", feature = "_tcp", feature = "_quic"))]
+pub(crate) mod settings_file;
 #[cfg(any(feature = "dns", feature = "metrics"))]
 mod tables;
 
@@ -93,54 +95,76 @@ impl<'de> Visitor<'de> for ReadConfig {
         f.write_str("a table with the settings of a node")
     }
 
-    fn visit_map<M: MapAccess<'de>>(self, mut map: M) -> Result<Config, M::Error> {
-        let (mut config, mut errors) = (Config::lan(""), SettingErrors::default());
-        let known: Vec<&str> = Config::FIELDS.iter().chain(OTHERS).copied().chain([ZONE]).collect();
-        let mut zone: Option<String> = None;
-        read_map(&mut map, "", &known, &mut errors, |name, map, errors| {
-            match name {
-                "name" => config.name = map.next_value()?,
-                "meta" => config.meta = map.next_value::<Meta>()?.0,
-                ZONE => zone = Some(map.next_value()?),
-                "protocol" => {
-                    let seed = ConfigSeed { path: "protocol.", errors };
-                    config.protocol = map.next_value_seed(seed)?;
-                }
-                #[cfg(feature = "encryption")]
-                "encryption" => config.encryption = Some(map.next_value()?),
-                #[cfg(feature = "metrics")]
-                "metrics" => config.metrics = map.next_value()?,
-                #[cfg(feature = "dns")]
-                "dns" => config.dns = map.next_value()?,
-                PRESET => {
-                    map.next_value::<IgnoredAny>()?;
-                    errors.rule("", PRESET, "belongs in the table `protocol`");
-                }
-                _ => return config.read_field(name, map),
+    fn visit_map<M: MapAccess<'de>>(self, map: M) -> Result<Config, M::Error> {
+        read_config(map, &[], |name, map, errors| {
+            if !["transport", "agent"].contains(&name) {
+                return Ok(false);
             }
+            map.next_value::<IgnoredAny>()?;
+            errors.rule("", name, "is not a part of `Config`; read this file as a `SettingsFile`");
             Ok(true)
-        })?;
-        if let Some(zone) = zone {
-            if !config.protocol.zone.is_empty() && config.protocol.zone != zone {
-                errors.rule("", ZONE, "differs from `protocol.zone`; write only one of them");
+        })
+    }
+}
+
+/// Reads the top level of a file. `read_other` gets the entries that are not fields of [`Config`],
+/// and returns `false` for an unknown one. `other_names` has their names, for suggestions.
+fn read_config<'de, M: MapAccess<'de>>(
+    mut map: M,
+    other_names: &[&str],
+    mut read_other: impl FnMut(&str, &mut M, &mut SettingErrors) -> Result<bool, M::Error>,
+) -> Result<Config, M::Error> {
+    let mut config = Config::lan("");
+    let mut errors = SettingErrors::default();
+    let mut zone: Option<String> = None;
+    let known = [Config::FIELDS, OTHERS, &[ZONE], other_names].concat();
+    read_map(&mut map, "", &known, &mut errors, |name, map, errors| {
+        match name {
+            "name" => config.name = map.next_value()?,
+            "meta" => config.meta = map.next_value::<Meta>()?.0,
+            ZONE => zone = Some(map.next_value()?),
+            "protocol" => {
+                let seed = ConfigSeed { path: "protocol.", errors };
+                config.protocol = map.next_value_seed(seed)?;
             }
-            config.protocol.zone = zone;
-            let all = config.protocol.validate().err().into_iter().flat_map(|error| error.faults);
-            for error in all.filter(|error| error.field == ZONE) {
-                errors.rule("", error.field, error.rule);
+            #[cfg(feature = "encryption")]
+            "encryption" => config.encryption = Some(map.next_value()?),
+            #[cfg(feature = "metrics")]
+            "metrics" => config.metrics = map.next_value()?,
+            #[cfg(feature = "dns")]
+            "dns" => config.dns = map.next_value()?,
+            PRESET => {
+                map.next_value::<IgnoredAny>()?;
+                errors.rule("", PRESET, "belongs in the table `protocol`");
             }
+            _ => return Ok(config.read_field(name, map)? || read_other(name, map, errors)?),
         }
-        // Errors in `seeds` are added below, because their texts name the invalid entry.
-        for error in config.own_errors().into_iter().filter(|error| error.field != "seeds") {
-            errors.rule("", error.field, error.rule);
-        }
-        for error in split_lists(&config.seeds)
-            .iter()
-            .filter_map(|seed| seed_error(seed, config.default_port))
-        {
+        Ok(true)
+    })?;
+
+    if let Some(zone) = zone {
+        set_zone(&mut config, zone, &mut errors);
+    }
+    // Errors in `seeds` are added below, because their texts name the invalid entry.
+    for error in config.own_errors().into_iter().filter(|error| error.field != "seeds") {
+        errors.rule("", error.field, error.rule);
+    }
+    for seed in split_lists(&config.seeds) {
+        if let Some(error) = seed_error(&seed, config.default_port) {
             errors.rule("", "seeds", &format!("has an invalid entry: {error}"));
         }
-        errors.into_result().map(|()| config)
+    }
+    errors.into_result().map(|()| config)
+}
+
+fn set_zone(config: &mut Config, zone: String, errors: &mut SettingErrors) {
+    if !config.protocol.zone.is_empty() && config.protocol.zone != zone {
+        errors.rule("", ZONE, "differs from `protocol.zone`; write only one of them");
+    }
+    config.protocol.zone = zone;
+    let all = config.protocol.validate().err().into_iter().flat_map(|error| error.faults);
+    for error in all.filter(|error| error.field == ZONE) {
+        errors.rule("", error.field, error.rule);
     }
 }
 

@@ -97,8 +97,15 @@ impl Builder {
     }
 
     /// Sets the callbacks of the application.
-    pub fn delegate(mut self, delegate: impl Delegate) -> Self {
-        self.delegate = Arc::new(delegate);
+    pub fn delegate(self, delegate: impl Delegate) -> Self {
+        self.shared_delegate(Arc::new(delegate))
+    }
+
+    /// Works like [`delegate`](Self::delegate), for a value that the application also keeps.
+    ///
+    /// Pass `delegate.clone()` for an `Arc` of your own type.
+    pub fn shared_delegate(mut self, delegate: Arc<dyn Delegate>) -> Self {
+        self.delegate = delegate;
         self.observed = true;
         self
     }

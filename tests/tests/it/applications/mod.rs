@@ -11,3 +11,4 @@ mod runtimes;
 mod short_programs;
 mod singleton;
 mod typed;
+mod values;

@@ -12,7 +12,7 @@ use memberlist::{
 use memberlist_tests::cluster::addr_on_one_host as addr;
 use memberlist_tests::keys::keyring;
 use memberlist_tests::transport::{Hooks, Inner};
-use memberlist_tests::{Cluster, MAX_WAIT, TestNode, TestTransport, agree};
+use memberlist_tests::{Cluster, MAX_WAIT, TestNode, agree};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -361,10 +361,7 @@ async fn nested_requests_succeed_with_keys_label_mesh_zones_and_packet_loss() {
         config.protocol.zone = format!("zone-{}", i % 2);
         let (builder, requests) = Builder::new(config).requests();
         let transport = Inner::Memory(cluster.network().bind(addr(i)).unwrap());
-        let node = cluster
-            .try_start(builder, TestTransport::new(transport, Arc::new(Mesh)))
-            .await
-            .unwrap();
+        let node = cluster.try_start(builder, transport.with_hooks(Arc::new(Mesh))).await.unwrap();
         // Two members of different zones are each other's replicas.
         tokio::spawn(copy_each_put(node.clone(), format!("n{}", i ^ 1), requests));
         if i > 0 {

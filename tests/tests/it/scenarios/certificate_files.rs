@@ -86,7 +86,10 @@ impl Files {
             .await
             .unwrap();
         let (sender, results) = mpsc::unbounded_channel();
-        node.transport().reloader().watch_with(files, move |result| drop(sender.send(result)));
+        node.transport()
+            .inner()
+            .reloader()
+            .watch_with(files, move |result| drop(sender.send(result)));
         (node, results)
     }
 }
@@ -111,7 +114,10 @@ pub(crate) async fn unusable_renewals_are_refused(setup: Setup) {
     assert_refused("its issuer is not in").await;
     files[0].write("ca", other.cert_pem());
     assert_refused("would cut off b").await;
-    assert_eq!(a.transport().reloader().reload_files(&files[0].tls()).await.unwrap(), Reload::Now);
+    assert_eq!(
+        a.transport().inner().reloader().reload_files(&files[0].tls()).await.unwrap(),
+        Reload::Now
+    );
     assert_eq!(a.transport().certificate_status().unwrap().reload_error, None);
 }
 
@@ -128,7 +134,7 @@ pub(crate) async fn an_early_certificate_takes_effect_at_its_time(setup: Setup) 
             it.not_before = start.into();
             it.not_after = (start + DAY).into();
         });
-        a.transport().reloader().reload_files(&files.tls()).await.unwrap()
+        a.transport().inner().reloader().reload_files(&files.tls()).await.unwrap()
     };
     assert!(matches!(renew(DAY).await, Reload::At(_)));
     assert_eq!(status(), first);
@@ -170,14 +176,14 @@ pub(crate) async fn a_revocation_ends_open_streams(setup: Setup) {
     let ca = TlsConfig::cluster_ca().unwrap();
     let files = ["a", "b"].map(|name| Files::new(name, &ca));
     let [a, b] = [cluster.transport(), cluster.transport()];
-    a.reload(files[0].tls().load().unwrap()).unwrap();
-    b.reload(files[1].tls().load().unwrap()).unwrap();
+    a.inner().reload(files[0].tls().load().unwrap()).unwrap();
+    b.inner().reload(files[1].tls().load().unwrap()).unwrap();
     let mut opened = b.open_stream(&a.advertise_addr().into(), MAX_WAIT).await.unwrap();
     opened.write_all(b"x").await.unwrap();
     opened.flush().await.unwrap();
     let (mut accepted, _) = within("a stream", a.accept_stream()).await.unwrap();
     accepted.read_u8().await.unwrap();
-    a.reloader().watch(files[0].tls());
+    a.inner().reloader().watch(files[0].tls());
     files[0].write("crl", revoking(&ca, &["b"]).der());
     let error = within("the end of the stream", accepted.read_u8()).await.unwrap_err();
     assert_ne!(error.kind(), std::io::ErrorKind::TimedOut);
@@ -213,6 +219,6 @@ pub(crate) async fn metrics_show_expiries_and_a_failed_reload(setup: Setup) {
     metrics.until("memberlist.tls.expiry", &[("of", "ca")], |at| at > end).await;
     metrics.until("memberlist.reload.failed", &[("of", "certificates")], |it| it == 0.0).await;
     files.write("node", "broken");
-    node.transport().reloader().reload_files(&files.tls()).await.unwrap_err();
+    node.transport().inner().reloader().reload_files(&files.tls()).await.unwrap_err();
     metrics.until("memberlist.reload.failed", &[("of", "certificates")], |it| it == 1.0).await;
 }

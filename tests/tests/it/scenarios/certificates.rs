@@ -105,9 +105,9 @@ pub(crate) async fn a_failed_reload_keeps_the_current_certificate(setup: Setup) 
     let cluster = Cluster::new(setup);
     let ca = ca();
     let a = start(&cluster, "a", tls("a", &ca, &[&ca])).await;
-    let renamed = a.transport().reload(tls("x", &ca, &[&ca]));
+    let renamed = a.transport().inner().reload(tls("x", &ca, &[&ca]));
     assert!(matches!(renamed, Err(TlsError::OtherName { .. })), "{renamed:?}");
-    let expired = a.transport().reload(expired("a", &ca).await);
+    let expired = a.transport().inner().reload(expired("a", &ca).await);
     assert!(matches!(expired, Err(TlsError::Expired { .. })), "{expired:?}");
     join_all(&[a, start(&cluster, "b", tls("b", &ca, &[&ca])).await]).await;
 }
@@ -118,9 +118,9 @@ pub(crate) async fn connections_survive_a_certificate_that_peers_reject(setup: S
     let nodes = pair(&cluster, &own).await;
     let [a, b] = &nodes;
     let logs = [EventLog::of(a).await, EventLog::of(b).await];
-    a.transport().reload(tls("a", &foreign, &[&own, &foreign])).unwrap();
+    a.transport().inner().reload(tls("a", &foreign, &[&own, &foreign])).unwrap();
     outlast_reload(&nodes).await;
-    a.transport().reload(tls("a", &own, &[&own])).unwrap();
+    a.transport().inner().reload(tls("a", &own, &[&own])).unwrap();
     a.send_reliable("b", "repaired").await.unwrap();
     agree(&[a, b]).await;
     assert!(logs.iter().all(|log| log.gone().is_empty()));
@@ -134,7 +134,7 @@ pub(crate) async fn the_ca_is_replaced_in_three_steps(setup: Setup) {
     let logs = [EventLog::of(a).await, EventLog::of(b).await];
     let step = async |issuer, trusted: &[&ClusterCa]| {
         for node in &nodes {
-            node.transport().reload(tls(node.name(), issuer, trusted)).unwrap();
+            node.transport().inner().reload(tls(node.name(), issuer, trusted)).unwrap();
             a.send_reliable("b", "ping").await.unwrap();
             b.send_reliable("a", "pong").await.unwrap();
         }
@@ -151,9 +151,9 @@ pub(crate) async fn a_member_of_a_removed_ca_returns_with_a_new_certificate(setu
     let cluster = Cluster::new(setup);
     let [old, new] = [ca(), ca()];
     let [a, b] = pair(&cluster, &old).await;
-    a.transport().reload(tls("a", &new, &[&new])).unwrap();
+    a.transport().inner().reload(tls("a", &new, &[&new])).unwrap();
     until_state(&[&a], "b", NodeState::Dead).await;
-    b.transport().reload(tls("b", &new, &[&new])).unwrap();
+    b.transport().inner().reload(tls("b", &new, &[&new])).unwrap();
     until_async("the member has joined", async || b.join(a.addr()).await.is_ok()).await;
     agree(&[&a, &b]).await;
 }

@@ -14,7 +14,7 @@ async fn watching(setup: Setup, change: impl Fn(&mut Config)) -> (Cluster, Vec<T
         other => other,
     });
     let nodes = cluster.joined_with(4, change).await;
-    let is_watching = |node: &TestNode| node.transport().idle_streams_made() >= 2 * 3;
+    let is_watching = |node: &TestNode| node.transport().wrapper().idle_streams_made() >= 2 * 3;
     until("the idle streams are open", || nodes.iter().all(is_watching)).await;
     (cluster, nodes)
 }

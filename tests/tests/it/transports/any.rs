@@ -1,11 +1,12 @@
 //! Transports that a settings file chooses.
 
 use std::fs;
+use std::time::Duration;
 
 use memberlist::any_transport::{BindError, TlsPaths};
 use memberlist::quic::TlsConfig;
 use memberlist::transport::conformance;
-use memberlist::{AnyTransport, Transport, TransportConfig, TransportKind};
+use memberlist::{AnyTransport, Config, SettingsFile, Transport, TransportConfig, TransportKind};
 use memberlist_tests::until;
 use serde_json::{from_value, json};
 
@@ -71,4 +72,90 @@ async fn wrong_settings_are_errors() {
     let tls = json!(TlsPaths::new("missing.pem", "missing.key", "missing.ca"));
     assert!(matches!(unbound(json!({ "tls": tls })), BindError::UnusedTls));
     assert!(unbound(json!({ "kind": "tcp", "tls": tls })).to_string().contains("missing.pem"));
+}
+
+#[tokio::test]
+async fn wrong_limits_are_errors() {
+    let error = from_value::<TransportConfig>(json!({
+        "max_conections": 1,
+        "allowed": ["10.0.0.0/33"],
+        "congestion_control": "reno",
+        "stream_timeout": "never",
+    }));
+    let error = error.unwrap_err().to_string();
+    for part in
+        ["did you mean `max_connections`?", "\"10.0.0.0/33\" is not", "\"bbr\"", "or \"off\""]
+    {
+        assert!(error.contains(part), "{part}: {error}");
+    }
+
+    let unbound = |settings| AnyTransport::bind(&from_value(settings).unwrap()).unwrap_err();
+    let error = unbound(json!({ "kind": "quic", "allowed": [] })).to_string();
+    assert!(error.starts_with("the transport quic has no setting `allowed`"), "{error}");
+    let error = unbound(json!({ "kind": "quic", "idle_timeout": "0s" })).to_string();
+    assert!(error.contains("idle_timeout"), "{error}");
+}
+
+#[tokio::test]
+async fn a_list_of_networks_in_the_settings_rejects_other_sources() {
+    for (allowed, is_accepted) in [("10.0.0.0/8", false), ("127.0.0.1", true)] {
+        let settings =
+            json!({ "bind_addr": "127.0.0.1:0", "allowed": [allowed], "stream_timeout": "OFF" });
+        let transport = AnyTransport::bind(&from_value(settings).unwrap()).unwrap();
+        let AnyTransport::Net(net) = &transport else { panic!("the default is UDP and TCP") };
+        let _stream =
+            net.open_stream(&net.advertise_addr().into(), Duration::from_secs(30)).await.unwrap();
+
+        let is_rejected = || net.stats().streams_dropped_not_allowed > 0;
+        let has_accepted = tokio::select! {
+            accepted = net.accept_stream() => accepted.is_ok(),
+            () = until("the stream is rejected", is_rejected) => false,
+        };
+        assert_eq!(has_accepted, is_accepted, "{allowed}");
+    }
+}
+
+#[test]
+fn a_program_reads_the_file_of_the_agent() {
+    let file = json!({
+        "name": "a",
+        "protocol": { "preset": "wan" },
+        "transport": { "kind": "quic", "max_connections_per_source": 4 },
+        "agent": { "http": "127.0.0.1:8080" },
+    });
+    let SettingsFile { config, transport, .. } = from_value(file.clone()).unwrap();
+    assert_eq!(config.protocol, Config::wan("a").protocol);
+    assert_eq!(transport.kind, TransportKind::Quic);
+    assert_eq!(transport.tuning.max_connections_per_source, Some(4));
+
+    let error = from_value::<Config>(file).unwrap_err().to_string();
+    assert!(error.contains("read this file as a `SettingsFile`"), "{error}");
+}
+
+#[test]
+fn a_program_with_own_settings_gets_errors_for_misspelt_fields() {
+    #[derive(serde::Deserialize, Debug)]
+    struct Settings {
+        workers: usize,
+        #[serde(flatten)]
+        cluster: SettingsFile,
+    }
+
+    let settings: Settings = from_value(json!({ "name": "a", "workers": 4 })).unwrap();
+    assert_eq!((settings.workers, settings.cluster.config.name.as_str()), (4, "a"));
+
+    let file = json!({
+        "name": "a",
+        "workers": 4,
+        "lable": "blue",
+        "tls": { "dir": "certs" },
+        "transport": { "knid": "tcp" },
+        "agent": { "keyring": "keys.json", "tls_dir": "certs" },
+    });
+    let error = from_value::<Settings>(file).unwrap_err().to_string();
+    for part in
+        ["`label`?", "unknown setting `tls`", "`kind`?", "`agent.keyring`", "`agent.tls_dir`"]
+    {
+        assert!(error.contains(part), "{part}: {error}");
+    }
 }

@@ -40,7 +40,7 @@ async fn behind_sidecars(setup: Setup) -> (Vec<TestNode>, Vec<Middlebox>) {
         proxies.push(proxy);
     }
     join_all(&nodes).await;
-    let is_watching = |node: &TestNode| node.transport().idle_streams_made() >= 4;
+    let is_watching = |node: &TestNode| node.transport().wrapper().idle_streams_made() >= 4;
     until("the idle streams are open", || nodes.iter().all(is_watching)).await;
     (nodes, proxies)
 }

@@ -9,7 +9,7 @@ use memberlist::{
 use memberlist_tests::keys::{encrypted, keys};
 use memberlist_tests::transport::Inner;
 use memberlist_tests::wait::until_async;
-use memberlist_tests::{Cluster, Setup, TestNode, TestTransport, quick};
+use memberlist_tests::{Cluster, Setup, TestNode, quick};
 
 /// Starts a node over the transport that the default settings of this kind give.
 async fn start(kind: TransportKind, config: Config) -> Result<TestNode, StartError> {
@@ -20,7 +20,7 @@ async fn start(kind: TransportKind, config: Config) -> Result<TestNode, StartErr
         AnyTransport::Quic(transport) => (Setup::Quic, Inner::Quic(transport)),
         other => panic!("unknown transport: {other:?}"),
     };
-    let transport = TestTransport::new(inner, Arc::new(()));
+    let transport = inner.with_hooks(Arc::new(()));
     Cluster::new(setup).try_start(Builder::new(config), transport).await
 }
 

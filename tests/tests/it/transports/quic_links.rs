@@ -12,7 +12,7 @@ use memberlist::transport::{Destination, OpenError};
 use memberlist::{Builder, Config, Encryption, Event, Transport};
 use memberlist_tests::cluster::addr;
 use memberlist_tests::keys::{FirstKey, keyring};
-use memberlist_tests::transport::{Fate, Hooks, Inner, TestTransport};
+use memberlist_tests::transport::{Fate, Hooks, Inner};
 use memberlist_tests::{Cluster, Setup, TestNode};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -280,7 +280,7 @@ async fn an_idle_cluster_sends_few_bytes_despite_loss() {
     for number in 0..MEMBERS {
         let host = cluster.network().bind(addr(number)).unwrap();
         let process = host.memory_process().unwrap();
-        let host = TestTransport::new(Inner::Memory(host), sent.clone());
+        let host = Inner::Memory(host).with_hooks(sent.clone());
         let transport = QuicTransport::bind(QuicConfig::in_memory(host, process).unwrap()).unwrap();
         let builder = Builder::new(Config::wan(format!("n{number}")));
         nodes.push(cluster.start_over(Inner::Quic(transport), builder).await);

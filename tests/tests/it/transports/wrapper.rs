@@ -1,11 +1,23 @@
-//! The wrapper around the transports of the tests, and its rules.
+//! Wrapped transports: those of the tests with their rules, and one of an application.
 
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use memberlist::Transport;
 use memberlist::memory::MemoryTransport;
-use memberlist::transport::{Destination, OpenError};
-use memberlist_tests::{Cluster, Rules, Setup, TestTransport, Traffic};
+use memberlist::quic::{QuicConfig, QuicTransport};
+use memberlist::transport::{
+    Destination, OpenError, ReadWrite, SendError, StreamInfo, StreamWrapper, Wrapped, Wrapper,
+};
+use memberlist::{Builder, Encryption, Transport};
+use memberlist_tests::keys::keyring;
+use memberlist_tests::transport::Inner;
+use memberlist_tests::{Cluster, Rules, Setup, TestTransport, Traffic, until};
+
+use crate::node::metrics::recorded;
 
 #[tokio::test]
 async fn nodes_of_a_cluster_have_the_features_of_their_transport() {
@@ -69,4 +81,61 @@ async fn a_blocked_dial_waits_until_the_rules_end_or_it_times_out() {
     let (opened, ()) = tokio::join!(a.open_stream(&to, second), heal);
     opened.unwrap();
     assert_eq!(rules.dials_held(), 2);
+}
+
+#[derive(Clone, Default)]
+struct SentBytes(Arc<AtomicU64>);
+
+impl<T: Transport> Wrapper<T> for SentBytes {
+    async fn send_packet(
+        &self,
+        inner: &T,
+        to: &Destination,
+        packet: &[u8],
+    ) -> Result<(), SendError> {
+        self.0.fetch_add(packet.len() as u64, Relaxed);
+        inner.send_packet(to, packet).await
+    }
+
+    fn wrap_stream(&self, _: StreamInfo) -> Box<dyn StreamWrapper> {
+        Box::new(self.clone())
+    }
+}
+
+impl StreamWrapper for SentBytes {
+    fn poll_write(
+        &mut self,
+        inner: Pin<&mut dyn ReadWrite>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        let written = ready!(inner.poll_write(cx, bytes))?;
+        self.0.fetch_add(written as u64, Relaxed);
+        Poll::Ready(Ok(written))
+    }
+}
+
+fn quic_with_crashes() -> QuicTransport {
+    let mut config = QuicConfig::without_certificates(([127, 0, 0, 1], 0).into()).unwrap();
+    config.shows_crashes = true;
+    QuicTransport::bind(config).unwrap()
+}
+
+#[tokio::test]
+async fn a_wrapper_that_counts_bytes_keeps_the_keys_crash_detection_and_metrics_of_quic() {
+    let (mut config, metrics) = recorded("wrapped");
+    config.encryption = Some(Encryption::new(keyring(&[1])));
+    let transport = Wrapped::new(quic_with_crashes(), SentBytes::default());
+    let wrapped = Builder::new(config).start(transport).await.unwrap();
+    let (builder, _inbox) =
+        Builder::new(memberlist_tests::keys::encrypted("seed", &[1])).messages();
+    let seed =
+        Cluster::new(Setup::Quic).start_over(Inner::Quic(quic_with_crashes()), builder).await;
+
+    wrapped.join(seed.addr()).await.unwrap();
+    wrapped.send_reliable("seed", crate::scenarios::requests::noise(1, 100_000)).await.unwrap();
+    assert!(wrapped.transport().wrapper().0.load(Relaxed) > 100_000);
+    metrics.until("memberlist.quic.connections_dialled", &[], |dials| dials >= 1.0).await;
+    let is_watching = || cfg!(windows) || seed.transport().wrapper().idle_streams_made() > 0;
+    until("the nodes watch each other's processes", is_watching).await;
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use memberlist::quic::{ClusterCa, TlsConfig, TlsFiles};
 use memberlist::{Builder, Config, Transport};
+use memberlist_tests::keys::encrypted;
 use memberlist_tests::transport::Inner;
 use memberlist_tests::{Cluster, Setup, TestNode, until};
 
@@ -57,6 +58,25 @@ pub(super) async fn quic_rejects_a_certificate_of_another_ca() -> Scraper {
     rejecting(Setup::Quic).await
 }
 
+pub(super) async fn quic_without_certificates_rejects_another_key() -> Scraper {
+    let cluster = Cluster::new(Setup::QuicWithKeys);
+    let mut scraper = Scraper::new(Clock::Stretched);
+    let mut config = encrypted("n0", &[1]);
+    let exporter = scraper.exporter(&mut config);
+    let node = cluster.start(Builder::new(config)).await;
+    scraper.add(&node, exporter);
+    scraper.run(1).await;
+
+    let join = async || {
+        let before = handshakes_failed(&node);
+        let joining = cluster.start(Builder::new(encrypted("foreign", &[2]))).await;
+        joining.join(node.addr()).await.unwrap_err();
+        until("the handshake is counted", || handshakes_failed(&node) > before).await;
+    };
+    scraper.run_with(11, join).await;
+    scraper
+}
+
 pub(super) async fn tcp_rejects_a_certificate_of_another_ca() -> Scraper {
     rejecting(Setup::TcpWithTls).await
 }
@@ -83,7 +103,7 @@ pub(super) async fn a_broken_certificate_file_is_a_failed_reload() -> Scraper {
     let directory = tempfile::tempdir().unwrap();
     let files = write_files(directory.path(), &TlsConfig::cluster_ca().unwrap(), 8 * DAY);
     let (mut scraper, node) = start(&Cluster::new(Setup::TcpWithTls), files.load().unwrap()).await;
-    node.transport().reloader().watch(files);
+    node.transport().inner().reloader().watch(files);
     fs::write(directory.path().join("cert.pem"), "broken").unwrap();
     let has_failed = || node.transport().certificate_status().unwrap().reload_error.is_some();
     until("the reload has failed", has_failed).await;

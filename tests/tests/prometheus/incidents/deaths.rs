@@ -16,7 +16,7 @@ pub(super) async fn a_killed_process_is_lost() -> Scraper {
     let mut scraper = Scraper::new(Clock::Stretched);
     let cluster = Cluster::new(Setup::Net);
     let nodes = scraper.joined_with(&cluster, 3, without_expiry).await;
-    let is_watching = |node: &TestNode| node.transport().idle_streams_made() >= 2 * 2;
+    let is_watching = |node: &TestNode| node.transport().wrapper().idle_streams_made() >= 2 * 2;
     until("the idle streams are open", || nodes.iter().all(is_watching)).await;
     scraper.run(5).await;
 

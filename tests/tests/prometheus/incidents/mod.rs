@@ -97,6 +97,8 @@ incidents! {
     keys::a_key_is_old_while_two_processes_have_one_name => [KeyIsOld];
 
     certificates::quic_rejects_a_certificate_of_another_ca => [QuicHandshakes at "n0"];
+    certificates::quic_without_certificates_rejects_another_key => [QuicHandshakes at "n0"]
+        or [EncryptionFailures];
     certificates::tcp_rejects_a_certificate_of_another_ca => [TcpHandshakes at "n0"];
     certificates::a_certificate_of_six_days_expires => [CertificateExpires at "n0"];
     certificates::a_broken_certificate_file_is_a_failed_reload => [ReloadFailed at "n0"];

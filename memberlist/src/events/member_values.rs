@@ -1,0 +1,106 @@
+//! A stream of inserts, updates and removals of a value that is derived from each member.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::fmt;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use futures_util::{Stream, StreamExt};
+use memberlist_protocol::{Member, MemberState, NodeId, RunId};
+
+use crate::events::follow::{Current, Follower};
+
+/// The run id in a member's last record that had extensions, or `None` if no record had any.
+///
+/// Release 0.1.1 has extensions without a run id. A record without any extensions may have lost
+/// them on the way.
+type Run = Option<Option<RunId>>;
+type Derive<V> = Box<dyn FnMut(&Member, &MemberState) -> Option<V> + Send>;
+
+/// A change of a member's value: see [`Memberlist::member_values`](crate::Memberlist::member_values).
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum ValueChange<V> {
+    /// The member has a value now. It has joined, has restarted, or had no value before.
+    Insert(NodeId, V),
+    /// The member has this value instead of the one that was reported last.
+    Update(NodeId, V),
+    /// The member is gone, has restarted, or has no value any more. This was its last value.
+    Remove(NodeId, V),
+}
+
+/// The changes of the members' values: see [`Memberlist::member_values`](crate::Memberlist::member_values).
+///
+/// It is also a [`Stream`] of these changes.
+pub struct MemberValues<V> {
+    follower: Follower,
+    derive: Derive<V>,
+    values: BTreeMap<NodeId, (V, Run)>,
+    ready: VecDeque<ValueChange<V>>,
+}
+
+impl<V: Clone + PartialEq> MemberValues<V> {
+    pub(crate) fn new(follower: Follower, derive: Derive<V>) -> Self {
+        Self { follower, derive, values: BTreeMap::new(), ready: VecDeque::new() }
+    }
+
+    /// Waits for the next change. Returns `None` after shutdown.
+    ///
+    /// If the future is dropped, no change is lost.
+    pub async fn next(&mut self) -> Option<ValueChange<V>> {
+        StreamExt::next(self).await
+    }
+
+    /// Queues the changes that lead from the stored value of a name to the current one.
+    fn compare(&mut self, Current { name, member, state }: Current) {
+        let live = member.filter(|member| member.state.is_live());
+        let value = live.as_ref().and_then(|member| (self.derive)(member, &state));
+        let run = live.as_ref().and_then(run_of);
+
+        let mut old = self.values.remove(&name);
+        let known_run = old.as_ref().and_then(|(_, run)| *run);
+        let has_restarted = known_run.zip(run).is_some_and(|(known, run)| known != run);
+        if value.is_none() || has_restarted {
+            if let Some((old, _)) = old.take() {
+                self.ready.push_back(ValueChange::Remove(name.clone(), old));
+            }
+        }
+
+        let Some(value) = value else { return };
+        match old {
+            None => self.ready.push_back(ValueChange::Insert(name.clone(), value.clone())),
+            Some((old, _)) if old == value => {}
+            Some(_) => self.ready.push_back(ValueChange::Update(name.clone(), value.clone())),
+        }
+        self.values.insert(name, (value, run.or(known_run)));
+    }
+}
+
+fn run_of(member: &Member) -> Run {
+    if member.node.extensions.is_empty() { None } else { Some(member.run_id()) }
+}
+
+// No value is ever pinned.
+impl<V> Unpin for MemberValues<V> {}
+
+impl<V: Clone + PartialEq> Stream for MemberValues<V> {
+    type Item = ValueChange<V>;
+
+    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<ValueChange<V>>> {
+        let this = self.get_mut();
+        while this.ready.is_empty() {
+            let Some(changed) = ready!(this.follower.poll_changed(cx, this.values.keys())) else {
+                break;
+            };
+            for current in changed {
+                this.compare(current);
+            }
+        }
+        Poll::Ready(this.ready.pop_front())
+    }
+}
+
+impl<V> fmt::Debug for MemberValues<V> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("MemberValues").field("members", &self.values.keys()).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,324 @@
+//! Changes or observes a part of a transport, and forwards everything else.
+
+mod stream;
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+pub use self::stream::{StreamInfo, StreamWrapper, WrappedStream};
+use crate::memory::MemoryProcess;
+use crate::{
+    CertificateStatus, ClusterKeys, Destination, EcoString, IdleStream, OpenError, RecvError,
+    SendError, Source, Transport,
+};
+
+/// The parts of a transport that a [`Wrapped`] transport changes.
+///
+/// Each method stands for the method of [`Transport`] with its name, and by default calls it on
+/// `inner`. `Wrapped` forwards all other methods, also those of later releases. So the node keeps
+/// the keys, the crash detection and the metrics of the inner transport.
+///
+/// This wrapper counts the bytes that a node sends:
+///
+/// ```
+/// use std::io;
+/// use std::pin::Pin;
+/// use std::sync::Arc;
+/// use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+/// use std::task::{Context, Poll, ready};
+///
+/// use memberlist_transport::{
+///     Destination, ReadWrite, SendError, StreamInfo, StreamWrapper, Transport, Wrapped, Wrapper,
+/// };
+///
+/// #[derive(Clone, Default)]
+/// struct SentBytes(Arc<AtomicUsize>);
+///
+/// impl<T: Transport> Wrapper<T> for SentBytes {
+///     async fn send_packet(&self, inner: &T, to: &Destination, packet: &[u8]) -> Result<(), SendError> {
+///         self.0.fetch_add(packet.len(), Relaxed);
+///         inner.send_packet(to, packet).await
+///     }
+///
+///     fn wrap_stream(&self, _: StreamInfo) -> Box<dyn StreamWrapper> {
+///         Box::new(self.clone())
+///     }
+/// }
+///
+/// impl StreamWrapper for SentBytes {
+///     fn poll_write(&mut self, inner: Pin<&mut dyn ReadWrite>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+///         let written = ready!(inner.poll_write(cx, bytes))?;
+///         self.0.fetch_add(written, Relaxed);
+///         Poll::Ready(Ok(written))
+///     }
+/// }
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let inner = memberlist_transport::memory::MemoryNetwork::new(1).bind("10.0.0.1:7946".parse()?)?;
+/// let transport = Wrapped::new(inner, SentBytes::default());
+/// transport.send_packet(&transport.advertise_addr().into(), b"ping").await?;
+/// assert_eq!(transport.wrapper().0.load(Relaxed), 4);
+/// # Ok(()) }
+/// ```
+pub trait Wrapper<T: Transport>: Send + Sync + 'static {
+    /// Sends one packet.
+    ///
+    /// A wrapper that adds bytes to packets must lower the three sizes of packets by as many.
+    fn send_packet(
+        &self,
+        inner: &T,
+        to: &Destination,
+        packet: &[u8],
+    ) -> impl Future<Output = Result<(), SendError>> + Send {
+        inner.send_packet(to, packet)
+    }
+
+    /// Receives one packet.
+    fn poll_recv_packet(
+        &self,
+        inner: &T,
+        cx: &mut Context<'_>,
+        buf: &mut [u8],
+    ) -> Poll<Result<(usize, Source), RecvError>> {
+        inner.poll_recv_packet(cx, buf)
+    }
+
+    /// Returns the size in bytes of the largest packet that can be sent to this peer now.
+    fn max_packet_bytes(&self, inner: &T, to: &Destination) -> usize {
+        inner.max_packet_bytes(to)
+    }
+
+    /// Returns a size in bytes that `max_packet_bytes` is never below.
+    fn assured_packet_bytes(&self, inner: &T) -> usize {
+        inner.assured_packet_bytes()
+    }
+
+    /// Returns the size in bytes up to which packets reach every peer.
+    fn safe_packet_bytes(&self, inner: &T) -> Option<usize> {
+        inner.safe_packet_bytes()
+    }
+
+    /// Opens a stream to a peer.
+    fn open_stream(
+        &self,
+        inner: &T,
+        to: &Destination,
+        timeout: Duration,
+    ) -> impl Future<Output = Result<T::Stream, OpenError>> + Send {
+        inner.open_stream(to, timeout)
+    }
+
+    /// Waits for a stream from a peer.
+    fn accept_stream(
+        &self,
+        inner: &T,
+    ) -> impl Future<Output = Result<(T::Stream, Source), RecvError>> + Send {
+        inner.accept_stream()
+    }
+
+    /// Returns the wrapper for the bytes of a stream that was just opened or accepted.
+    ///
+    /// The default changes nothing. [`Transport`] has no such method.
+    fn wrap_stream(&self, stream: StreamInfo) -> Box<dyn StreamWrapper> {
+        let _ = stream;
+        Box::new(())
+    }
+
+    /// Checks whether a process listens at the peer's address.
+    fn check_process(
+        &self,
+        inner: &T,
+        to: &Destination,
+        timeout: Duration,
+    ) -> impl Future<Output = Result<(), OpenError>> + Send {
+        inner.check_process(to, timeout)
+    }
+
+    /// Returns whether the first packet to a peer costs a connection.
+    fn needs_connections(&self, inner: &T) -> bool {
+        inner.needs_connections()
+    }
+
+    /// Reports that the node no longer needs its connections, except those to these addresses.
+    fn release_connections(&self, inner: &T, except: &[SocketAddr]) {
+        inner.release_connections(except);
+    }
+
+    /// Closes the transport.
+    fn close(&self, inner: &T) -> impl Future<Output = ()> + Send {
+        inner.close()
+    }
+}
+
+/// A transport with the changes of a [`Wrapper`].
+#[derive(Debug)]
+pub struct Wrapped<T, W> {
+    inner: T,
+    wrapper: W,
+}
+
+impl<T: Transport, W: Wrapper<T>> Wrapped<T, W> {
+    /// Wraps a transport.
+    pub fn new(inner: T, wrapper: W) -> Self {
+        Self { inner, wrapper }
+    }
+
+    /// Returns the inner transport, for its own methods such as `stats`.
+    pub fn inner(&self) -> &T {
+        &self.inner
+    }
+
+    /// Returns the wrapper.
+    pub fn wrapper(&self) -> &W {
+        &self.wrapper
+    }
+}
+
+#[deny(clippy::missing_trait_methods, reason = "a default would hide the inner transport's method")]
+impl<T: Transport, W: Wrapper<T>> Transport for Wrapped<T, W> {
+    type Stream = WrappedStream<T::Stream>;
+
+    fn advertise_addr(&self) -> SocketAddr {
+        self.inner.advertise_addr()
+    }
+
+    fn send_packet(
+        &self,
+        to: &Destination,
+        packet: &[u8],
+    ) -> impl Future<Output = Result<(), SendError>> + Send {
+        self.wrapper.send_packet(&self.inner, to, packet)
+    }
+
+    fn poll_recv_packet(
+        &self,
+        cx: &mut Context<'_>,
+        buf: &mut [u8],
+    ) -> Poll<Result<(usize, Source), RecvError>> {
+        self.wrapper.poll_recv_packet(&self.inner, cx, buf)
+    }
+
+    fn max_packet_bytes(&self, to: &Destination) -> usize {
+        self.wrapper.max_packet_bytes(&self.inner, to)
+    }
+
+    async fn open_stream(
+        &self,
+        to: &Destination,
+        timeout: Duration,
+    ) -> Result<Self::Stream, OpenError> {
+        let inner = self.wrapper.open_stream(&self.inner, to, timeout).await?;
+        let wrapper = self.wrapper.wrap_stream(StreamInfo { peer: to.addr, is_inbound: false });
+        Ok(WrappedStream { inner, wrapper })
+    }
+
+    async fn accept_stream(&self) -> Result<(Self::Stream, Source), RecvError> {
+        let (inner, source) = self.wrapper.accept_stream(&self.inner).await?;
+        let wrapper = self.wrapper.wrap_stream(StreamInfo { peer: source.addr, is_inbound: true });
+        Ok((WrappedStream { inner, wrapper }, source))
+    }
+
+    fn close(&self) -> impl Future<Output = ()> + Send {
+        self.wrapper.close(&self.inner)
+    }
+
+    fn renew_advertise_addr(&self) -> io::Result<SocketAddr> {
+        self.inner.renew_advertise_addr()
+    }
+
+    fn set_reached(&self, is_reached: Option<bool>) {
+        self.inner.set_reached(is_reached);
+    }
+
+    fn interfaces_changed(&self) -> impl Future<Output = ()> + Send {
+        self.inner.interfaces_changed()
+    }
+
+    fn assured_packet_bytes(&self) -> usize {
+        self.wrapper.assured_packet_bytes(&self.inner)
+    }
+
+    fn safe_packet_bytes(&self) -> Option<usize> {
+        self.wrapper.safe_packet_bytes(&self.inner)
+    }
+
+    fn shows_crashes(&self) -> bool {
+        self.inner.shows_crashes()
+    }
+
+    async fn make_idle(
+        &self,
+        stream: Self::Stream,
+        to: Option<&Destination>,
+    ) -> io::Result<IdleStream> {
+        let WrappedStream { inner, mut wrapper } = stream;
+        let inner = self.inner.make_idle(inner, to).await?;
+        wrapper.on_idle();
+        Ok(Box::new(WrappedStream { inner, wrapper }))
+    }
+
+    fn check_process(
+        &self,
+        to: &Destination,
+        timeout: Duration,
+    ) -> impl Future<Output = Result<(), OpenError>> + Send {
+        self.wrapper.check_process(&self.inner, to, timeout)
+    }
+
+    fn needs_connections(&self) -> bool {
+        self.wrapper.needs_connections(&self.inner)
+    }
+
+    fn confirm_packet(&self, source: &Source) {
+        self.inner.confirm_packet(source);
+    }
+
+    fn release_connections(&self, except: &[SocketAddr]) {
+        self.wrapper.release_connections(&self.inner, except);
+    }
+
+    fn rtt(&self, to: &Destination) -> Option<Duration> {
+        self.inner.rtt(to)
+    }
+
+    #[allow(deprecated, reason = "programs can still call it")]
+    fn streams_need_connections(&self) -> bool {
+        self.inner.streams_need_connections()
+    }
+
+    fn is_encrypted(&self) -> bool {
+        self.inner.is_encrypted()
+    }
+
+    fn needs_cluster_keys(&self) -> bool {
+        self.inner.needs_cluster_keys()
+    }
+
+    fn set_cluster_keys(&self, keys: Arc<dyn ClusterKeys>) {
+        self.inner.set_cluster_keys(keys);
+    }
+
+    fn own_name(&self) -> Option<EcoString> {
+        self.inner.own_name()
+    }
+
+    fn certificate_status(&self) -> Option<CertificateStatus> {
+        self.inner.certificate_status()
+    }
+
+    fn set_metrics_labels(&self, labels: &[(String, String)]) {
+        self.inner.set_metrics_labels(labels);
+    }
+
+    fn write_metrics(&self) {
+        self.inner.write_metrics();
+    }
+
+    fn memory_process(&self) -> Option<MemoryProcess> {
+        self.inner.memory_process()
+    }
+}
