@@ -36,7 +36,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         let bind = |tls| QuicTransport::bind(QuicConfig::new(([127, 0, 0, 1], 0).into(), tls));
         println!("over QUIC: {:?}", tls.map(|tls| bind(tls).map(drop)));
     }
-    #[cfg(feature = "dev-certs")]
+    #[cfg(any(feature = "dev-certs", feature = "dev-certs-aws-lc-rs"))]
     println!("a CA: {}", memberlist::quic::TlsConfig::cluster_ca().is_ok());
     #[cfg(any(feature = "metrics", feature = "metrics-0-25"))]
     println!("{} metrics", memberlist::metrics::CATALOGUE.len());
