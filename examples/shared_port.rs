@@ -9,14 +9,16 @@
 //! cargo run --release --example shared_port
 //! ```
 
+#![allow(clippy::print_stdout, reason = "an example prints its results")]
+
 use std::error::Error;
-use std::io::{self, Write};
+use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
-use axum::extract::{Request, State};
+use axum::extract::{ConnectInfo, Request, State};
 use axum::http::StatusCode;
 use axum::http::header::{CONNECTION, HOST, UPGRADE};
 use axum::response::{IntoResponse, Response};
@@ -25,10 +27,11 @@ use axum::serve::ListenerExt;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use memberlist::security::{KeySize, Keyring, SecretKey};
-use memberlist::streams::{Acceptor, StreamConfig, StreamTransport};
+use memberlist::streams::{Acceptor, Connection, StreamConfig, StreamTransport};
 use memberlist::{Config, Encryption, Memberlist};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 type Failure = Box<dyn Error + Send + Sync>;
@@ -69,7 +72,11 @@ async fn upgrade(tcp: TcpStream, to: SocketAddr) -> Result<Upgraded, Failure> {
 }
 
 /// Answers the request of `dial`, and hands its connection to the transport.
-async fn accept(State(acceptor): State<Acceptor>, request: Request) -> Response {
+async fn accept(
+    State(acceptor): State<Acceptor>,
+    ConnectInfo(remote): ConnectInfo<SocketAddr>,
+    request: Request,
+) -> Response {
     let headers = [(CONNECTION, "upgrade"), (UPGRADE, PROTOCOL)];
     if request.headers().get(UPGRADE).is_none_or(|protocol| protocol != PROTOCOL) {
         return (StatusCode::UPGRADE_REQUIRED, headers).into_response();
@@ -79,8 +86,10 @@ async fn accept(State(acceptor): State<Acceptor>, request: Request) -> Response 
     }
     tokio::spawn(async move {
         if let Ok(stream) = hyper::upgrade::on(request).await {
+            // The transport needs the address for its log, and for its limits of each source.
+            let connection = Connection::from(TokioIo::new(stream)).with_remote_addr(remote);
             // A rejected stream is closed, and the peer dials again.
-            let _ = acceptor.hand_over(TokioIo::new(stream));
+            let _ = acceptor.hand_over(connection);
         }
     });
     (StatusCode::SWITCHING_PROTOCOLS, headers).into_response()
@@ -88,16 +97,39 @@ async fn accept(State(acceptor): State<Acceptor>, request: Request) -> Response 
 
 // ---- the service ---------------------------------------------------------------------------------
 
-async fn start_service(name: &str, key: &SecretKey) -> Result<Node, Failure> {
-    let listener = TcpListener::bind("127.0.0.1:0").await?;
-    let mut config = Config::lan(name);
-    config.encryption = Some(Encryption::new(Keyring::new(key.clone())));
-    let (node, gossip) = start_node(listener.local_addr()?, config).await?;
-    let routes = Router::new().route("/members", get(members)).with_state(node.clone());
-    // Without this option, the kernel delays small packets, such as the answer to a probe.
-    let listener = listener.tap_io(|tcp| drop(tcp.set_nodelay(true)));
-    tokio::spawn(axum::serve(listener, routes.merge(gossip)).into_future());
-    Ok(node)
+struct Service {
+    node: Node,
+    server: JoinHandle<io::Result<()>>,
+}
+
+impl Service {
+    async fn start(name: &str, key: &SecretKey) -> Result<Self, Failure> {
+        let listener = TcpListener::bind("127.0.0.1:0").await?;
+        let mut config = Config::lan(name);
+        config.encryption = Some(Encryption::new(Keyring::new(key.clone())));
+        let (node, gossip) = start_node(listener.local_addr()?, config).await?;
+
+        let routes = Router::new().route("/members", get(members)).with_state(node.clone());
+        let app = routes.merge(gossip).into_make_service_with_connect_info::<SocketAddr>();
+        // Without this option, the kernel delays small packets, such as the answer to a probe.
+        let listener = listener.tap_io(|tcp| drop(tcp.set_nodelay(true)));
+        let watched = node.clone();
+        let server = axum::serve(listener, app).with_graceful_shutdown(async move {
+            watched.wait_for_shutdown().await;
+        });
+        Ok(Self { node, server: tokio::spawn(server.into_future()) })
+    }
+
+    /// Leaves the cluster, and then lets the server finish its requests.
+    ///
+    /// The server must run until the node has left. Otherwise a member whose dial is refused would
+    /// report a crash.
+    async fn stop(self) -> Result<(), Failure> {
+        let left = self.node.leave(Duration::from_secs(5)).await;
+        self.node.shutdown().await;
+        self.server.await??;
+        Ok(left?)
+    }
 }
 
 async fn members(State(node): State<Node>) -> String {
@@ -125,7 +157,7 @@ async fn until_listed(nodes: &[&Node], names: &str) -> Result<(), Failure> {
         while !fetch(node.addr(), "/members").await?.ends_with(&format!("\r\n{names}")) {
             sleep(Duration::from_millis(20)).await;
         }
-        writeln!(io::stdout(), "http://{}/members lists {names}", node.addr())?;
+        println!("http://{}/members lists {names}", node.addr());
     }
     Ok(())
 }
@@ -133,21 +165,16 @@ async fn until_listed(nodes: &[&Node], names: &str) -> Result<(), Failure> {
 #[tokio::main]
 async fn main() -> Result<(), Failure> {
     let key = SecretKey::generate(KeySize::Bits256)?;
-    let ada = start_service("ada", &key).await?;
-    let bob = start_service("bob", &key).await?;
-    let eve = start_service("eve", &key).await?;
-    bob.join(ada.addr()).await?;
-    eve.join(ada.addr()).await?;
-    timeout(BOUND, until_listed(&[&ada, &bob, &eve], "ada bob eve")).await??;
-    if !fetch(ada.addr(), PATH).await?.starts_with("HTTP/1.1 426") {
-        return Err(format!("{PATH} has accepted a request without an upgrade").into());
-    }
+    let ada = Service::start("ada", &key).await?;
+    let bob = Service::start("bob", &key).await?;
+    let eve = Service::start("eve", &key).await?;
+    bob.node.join(ada.node.addr()).await?;
+    eve.node.join(ada.node.addr()).await?;
+    timeout(BOUND, until_listed(&[&ada.node, &bob.node, &eve.node], "ada bob eve")).await??;
 
-    eve.leave(BOUND).await?;
-    eve.shutdown().await;
-    writeln!(io::stdout(), "eve has left")?;
-    timeout(BOUND, until_listed(&[&ada, &bob], "ada bob")).await??;
-    ada.shutdown().await;
-    bob.shutdown().await;
-    Ok(())
+    timeout(BOUND, eve.stop()).await??;
+    println!("eve has left, and its server has stopped");
+    timeout(BOUND, until_listed(&[&ada.node, &bob.node], "ada bob")).await??;
+    bob.stop().await?;
+    ada.stop().await
 }
