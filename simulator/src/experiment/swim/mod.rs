@@ -231,7 +231,7 @@ fn detection_table(results: &Results) -> Table {
     table.note(
         "Formula: e/(e-1) for N of 128 and more, 1/(1-(1-1/(n-1))^(n-1)) below. It assumes that \
          each probe selects a random member. Round robin: the exact mean if every member probes a \
-         shuffled ring in order, as in SWIM 4.3 and this library. It is lower in small clusters.",
+         shuffled ring in order, as in SWIM 4.3. It is lower in small clusters.",
     );
     table
 }
