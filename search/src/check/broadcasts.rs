@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use super::limits::MINUTE;
 use super::sample::Sample;
-use super::{Promise, report};
-use crate::run::{Process, World};
+use super::{Promise, World, report};
 use crate::scenario::Slots;
+use crate::world::Process;
 
 /// The time in which a broadcast must arrive. It covers a late copy, and the queues after the largest step.
 const DELIVERY_TIME: Duration = Duration::from_secs(15);

@@ -5,8 +5,8 @@ use std::time::Duration;
 use super::Promise;
 use super::limits::MINUTE;
 use super::sample::{Sample, View};
-use crate::run::Process;
 use crate::scenario::Slots;
+use crate::world::Process;
 
 /// How long a fault can affect the health of a node. The mark of a node that is not steady lasts five minutes.
 pub(crate) const FAULT_EFFECT_TIME: Duration = Duration::from_secs(330);

@@ -10,9 +10,9 @@ use memberlist::{KeyReport, KeysError, NodeId};
 
 use super::limits::MINUTE;
 use super::sample::Sample;
-use super::{Promise, report};
-use crate::run::{Process, World};
+use super::{Promise, World, report};
 use crate::scenario::{KeyCommand, Reach};
+use crate::world::Process;
 
 /// The number of stream timeouts that a command may take. Each of its rounds can wait for a silent member.
 const COMMAND_TIMEOUTS: u32 = 20;

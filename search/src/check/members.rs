@@ -9,8 +9,8 @@ use memberlist::{Member, WireFormat};
 use super::limits::MINUTE;
 use super::sample::{Sample, View};
 use super::{Promise, health, report};
-use crate::run::Process;
 use crate::scenario::Reach;
+use crate::world::Process;
 
 /// How long a stopped process may stay in member lists, if a last survivor lists it.
 const MAX_STALE_TIME: Duration = Duration::from_secs(240);

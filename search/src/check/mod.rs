@@ -4,7 +4,7 @@
 //! a [`Sample`] of all nodes four times a second, and time each such condition. A fault suspends the promises between the
 //! members that it affects. Some limits are tighter while the whole cluster has no fault.
 //!
-//! A new promise needs a variant of [`Promise`], a check, and a [plant](crate::run::Plant) that breaks it.
+//! A new promise needs a variant of [`Promise`], a check, and a [plant](crate::world::Plant) that breaks it.
 
 mod broadcasts;
 pub(crate) mod calls;
@@ -28,8 +28,8 @@ use tokio::time::sleep;
 
 use self::limits::Limits;
 use self::sample::{History, Sample};
-use crate::run::{Process, World};
 use crate::scenario::Settings;
+use crate::world::Process;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 /// The interval from [`SLOW_SAMPLES_AFTER`] after the last step on. Only long limits remain by then.
@@ -126,6 +126,9 @@ pub(crate) struct Violation {
     pub(crate) promise: Promise,
     pub(crate) text: String,
 }
+
+/// The world of a run, with its checks.
+pub(crate) type World = crate::world::World<Checks>;
 
 /// The state of all checks of one run.
 pub(crate) struct Checks {

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use super::limits::{MINUTE, transfer};
 use super::sample::{Pair, Sample, View};
-use super::{Parties, Promise, health, report};
-use crate::run::{Node, Process, World};
+use super::{Parties, Promise, World, health, report};
 use crate::scenario::{Reach, SMALL_BYTES};
+use crate::world::{Node, Process};
 
 /// The key under which each process publishes its id. It shows whose map a copy is, in any wire format.
 pub(crate) const PROCESS_KEY: &str = "process";

@@ -9,9 +9,9 @@ use rand::{Rng, SeedableRng};
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 
-use super::process::{Node, Process};
-use super::{Plant, World, broadcasts, calls};
-use crate::check::state;
+use super::{broadcasts, calls};
+use crate::check::{World, state};
+use crate::world::{Node, Plant, Process};
 
 const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval at which a stalled application checks whether it may continue.

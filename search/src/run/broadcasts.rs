@@ -3,7 +3,8 @@
 use std::rc::Rc;
 
 use super::application::noise;
-use super::{Process, World};
+use crate::check::World;
+use crate::world::Process;
 
 /// The first bytes of a broadcast. A call has its number there, which is never this large.
 const MARK: [u8; 8] = [0xff; 8];

@@ -6,12 +6,11 @@ use std::time::Duration;
 use memberlist::{Bytes, IncomingRequest};
 use tokio::time::{sleep, timeout};
 
-use super::World;
 use super::application::noise;
-use super::plant::Plant;
-use super::process::Process;
+use crate::check::World;
 use crate::check::calls::{Call, End};
 use crate::scenario::{CallKind, Calls, Handler};
+use crate::world::{Plant, Process};
 
 const NUMBER_BYTES: usize = size_of::<u64>();
 

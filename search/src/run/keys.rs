@@ -6,11 +6,11 @@ use std::time::Duration;
 use memberlist::security::{Fingerprint, Keyring, SecretKey};
 use memberlist::{Encryption, KeyReport, Keys, KeysError};
 
-use super::pool::ProcessTransport;
-use super::process::Process;
-use super::{Plant, World};
+use crate::check::World;
 use crate::check::keys::Command;
 use crate::scenario::{Action, KeyCommand};
+use crate::world::pool::ProcessTransport;
+use crate::world::{Plant, Process};
 
 /// The time that a member needs to get the new key after its return, with a lost seed check.
 const RETURN_TIME: Duration = Duration::from_secs(15);

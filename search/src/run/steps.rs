@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use futures::future::join_all;
 
-use super::{World, application, broadcasts, calls, keys};
+use super::{application, broadcasts, calls, keys};
+use crate::check::World;
 use crate::scenario::{Action, Effect, Ending, LinkFault, Restart, Settings, Step};
 
 pub(super) async fn perform(world: Rc<World>, step: Step) {

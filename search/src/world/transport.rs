@@ -38,7 +38,7 @@ impl Meter {
     }
 
     /// Returns a hash of the time and the size of each write to a stream so far.
-    pub(super) fn digest_of_writes(&self) -> u64 {
+    pub(crate) fn digest_of_writes(&self) -> u64 {
         lock(&self.writes).as_ref().map_or(0, |(_, hasher)| hasher.finish())
     }
 
@@ -59,7 +59,7 @@ pub(crate) struct Metering {
 }
 
 impl Metering {
-    pub(super) fn new(meter: Arc<Meter>, settings: &Settings) -> Self {
+    pub(crate) fn new(meter: Arc<Meter>, settings: &Settings) -> Self {
         Self { meter, has_mesh: settings.has_mesh }
     }
 }

@@ -48,7 +48,7 @@ macro_rules! dispatch {
 
 impl ProcessTransport {
     /// Creates a pool that uses only the streams of `host`.
-    pub(super) fn pooled(host: Metered) -> Self {
+    pub(crate) fn pooled(host: Metered) -> Self {
         let host = Arc::new(host);
         let mut config = StreamConfig::new(host.advertise_addr());
         config.shows_crashes = host.shows_crashes();
@@ -61,7 +61,7 @@ impl ProcessTransport {
     }
 
     /// Creates a QUIC transport that uses only the packets of `host`.
-    pub(super) fn quic(host: Metered) -> Self {
+    pub(crate) fn quic(host: Metered) -> Self {
         let process = host.memory_process().expect("the transport is in memory");
         let config = QuicConfig::in_memory(host, process).expect("the cryptography is built in");
         Self::Quic(Box::new(QuicTransport::bind(config).expect("the settings are valid")))

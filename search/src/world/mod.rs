@@ -1,4 +1,10 @@
-//! The network and the processes of one run.
+//! The network and the processes of one run. The module `check` reads them, and `run` changes them.
+
+mod journal;
+mod plant;
+pub(crate) mod pool;
+mod process;
+pub(crate) mod transport;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -9,32 +15,27 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use memberlist::memory::{LinkConfig, MemoryNetwork};
-use memberlist::{Builder, Transport};
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep_until};
 
-use super::application;
-use super::journal::{Detail, Journal};
-use super::plant::{Plant, RefuseJoiner};
-use super::pool::ProcessTransport;
-use super::process::Process;
-use super::transport::{Meter, Metered, Metering};
-use crate::check::Checks;
-use crate::scenario::{Action, Address, Ending, Period, Scenario, Settings, Slots, TransportKind};
+pub(crate) use self::journal::{Detail, Journal};
+pub(crate) use self::plant::Plant;
+pub(crate) use self::process::{Node, Process};
+use self::transport::Meter;
+use crate::scenario::{Action, Address, Period, Scenario, Settings, Slots, TransportKind};
 
-/// The time limit of a leave.
-const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The largest UDP payload on Ethernet.
 const ETHERNET_PAYLOAD_BYTES: usize = 1472;
 
-pub(crate) struct World {
+/// `C` is the state of the checks, which the world only carries.
+pub(crate) struct World<C> {
     pub(crate) scenario: Scenario,
-    pub(crate) checks: Checks,
+    pub(crate) checks: C,
     pub(crate) meter: Arc<Meter>,
-    pub(super) network: MemoryNetwork,
-    pub(super) plant: Option<Plant>,
+    pub(crate) network: MemoryNetwork,
+    pub(crate) plant: Option<Plant>,
     /// The directory of the keyring files.
-    pub(super) keyrings: TempDir,
+    pub(crate) keyrings: TempDir,
     began: Instant,
     journal: RefCell<Journal>,
     /// All processes so far, including the stopped ones.
@@ -47,8 +48,13 @@ pub(crate) struct World {
     new_addresses: Cell<usize>,
 }
 
-impl World {
-    pub(super) fn new(scenario: Scenario, journal: Journal, plant: Option<Plant>) -> Rc<Self> {
+impl<C> World<C> {
+    pub(crate) fn new(
+        scenario: Scenario,
+        checks: C,
+        journal: Journal,
+        plant: Option<Plant>,
+    ) -> Rc<Self> {
         let network = MemoryNetwork::new(scenario.seed);
         network.set_shows_crashes(scenario.settings.shows_crashes);
         if scenario.settings.uses_quic() {
@@ -56,7 +62,7 @@ impl World {
         }
         let hosts = (0..scenario.settings.members).map(|slot| (Settings::address(slot), slot));
         let world = Self {
-            checks: Checks::new(&scenario.settings),
+            checks,
             meter: Arc::default(),
             network,
             plant,
@@ -77,12 +83,19 @@ impl World {
         self.began.elapsed()
     }
 
+    /// Adds a process that has started, and applies the faults of its slot.
+    pub(crate) fn add(&self, process: &Rc<Process>) {
+        self.processes.borrow_mut().push(Rc::clone(process));
+        self.hosts.borrow_mut().insert(process.addr, process.slot);
+        self.apply_faults();
+    }
+
     /// Returns the period of this length that ends now.
     pub(crate) fn last(&self, length: Duration) -> Period {
         self.now().saturating_sub(length)..=self.now()
     }
 
-    pub(super) async fn sleep_until(&self, time: Duration) {
+    pub(crate) async fn sleep_until(&self, time: Duration) {
         sleep_until(self.began + time).await;
     }
 
@@ -90,11 +103,11 @@ impl World {
         self.journal.borrow_mut().add(Detail::Events, self.now(), text);
     }
 
-    pub(super) fn log_call(&self, text: impl Display) {
+    pub(crate) fn log_call(&self, text: impl Display) {
         self.journal.borrow_mut().add(Detail::Calls, self.now(), text);
     }
 
-    pub(super) fn digest(&self) -> u64 {
+    pub(crate) fn digest(&self) -> u64 {
         let traffic = match self.scenario.settings.transport {
             TransportKind::Pool => self.meter.digest_of_writes(),
             TransportKind::Memory | TransportKind::Quic => self.network.digest(),
@@ -117,7 +130,7 @@ impl World {
     }
 
     /// Returns the latest process of a slot. It may have stopped.
-    pub(super) fn in_slot(&self, slot: usize) -> Option<Rc<Process>> {
+    pub(crate) fn in_slot(&self, slot: usize) -> Option<Rc<Process>> {
         self.processes.borrow().iter().rev().find(|process| process.slot == slot).cloned()
     }
 
@@ -146,8 +159,9 @@ impl World {
     }
 
     /// Gives the network the faults that are active now.
-    pub(super) fn apply_faults(&self) {
-        let (now, hosts) = (self.now(), self.hosts.borrow());
+    pub(crate) fn apply_faults(&self) {
+        let now = self.now();
+        let hosts = self.hosts.borrow();
         for (&from, &from_slot) in hosts.iter() {
             for (&to, &to_slot) in hosts.iter().filter(|(to, _)| **to != from) {
                 let link = self.scenario.link(from_slot, to_slot, now);
@@ -173,7 +187,7 @@ impl World {
     }
 
     /// Returns the address for the successor of a stopped process.
-    pub(super) fn address_after(&self, old: &Process, address: Address) -> SocketAddr {
+    pub(crate) fn address_after(&self, old: &Process, address: Address) -> SocketAddr {
         let processes = self.processes.borrow();
         let is_free = |addr: &SocketAddr| {
             !processes.iter().any(|it| it.addr == *addr && it.node.borrow().is_some())
@@ -187,72 +201,5 @@ impl World {
         free.unwrap_or_else(|| {
             Settings::address(Slots::MAX + self.new_addresses.replace(self.new_addresses.get() + 1))
         })
-    }
-
-    /// Starts a process. `earlier` is the stopped process whose disk it gets.
-    pub(super) async fn start(
-        self: &Rc<Self>,
-        slot: usize,
-        name: String,
-        addr: SocketAddr,
-        earlier: Option<&Process>,
-    ) {
-        let settings = &self.scenario.settings;
-        let mut config = settings.config(slot, &name);
-        config.encryption = settings.has_keys.then(|| self.encryption(slot, &name, earlier));
-        let transport = self.network.bind(addr).expect("the address is free");
-        let memory_process = transport.memory_process().expect("the transport is in memory");
-        let transport = Metered::new(transport, Metering::new(Arc::clone(&self.meter), settings));
-        let transport = match settings.transport {
-            TransportKind::Memory => ProcessTransport::Direct(transport),
-            TransportKind::Pool => ProcessTransport::pooled(transport),
-            TransportKind::Quic => ProcessTransport::quic(transport),
-        };
-        let (builder, requests) = Builder::new(config).requests();
-        let (mut builder, messages) = builder.messages();
-        if RefuseJoiner::is_for(self, slot) {
-            builder = builder.delegate(RefuseJoiner);
-        }
-        let node = builder.start(transport).await.expect("the settings are valid");
-        let is_established =
-            earlier.is_some_and(|it| it.is_established.get() && self.keeps_keys(it));
-        let process = Rc::new(Process {
-            id: self.processes.borrow().len(),
-            slot,
-            name,
-            addr,
-            started: self.now(),
-            stopped: Cell::new(None),
-            trouble: RefCell::default(),
-            last_heavy_write: Cell::new(None),
-            is_established: Cell::new(is_established),
-            node: RefCell::new(Some(node.clone())),
-            tasks: RefCell::default(),
-            memory_process,
-        });
-        self.log(format_args!("{process} starts in slot {slot}"));
-        self.processes.borrow_mut().push(Rc::clone(&process));
-        self.hosts.borrow_mut().insert(addr, slot);
-        self.apply_faults();
-        application::start(self, &process, node, messages, requests);
-    }
-
-    /// Ends a running process, and waits until its address is free.
-    pub(super) async fn stop(&self, process: &Process, how: Ending) {
-        let Some(node) = process.node() else { return };
-        process.stopped.set(Some((self.now(), how)));
-        self.log(format_args!("{process} {how}"));
-        if how == Ending::Leave {
-            let left = node.leave(LEAVE_TIMEOUT).await;
-            self.log(format_args!("{process} has left: {left:?}"));
-        }
-        match how {
-            _ if self.plant == Some(Plant::Survival) && how == Ending::Crash => return,
-            Ending::Leave | Ending::Crash => self.network.crash(process.addr),
-            Ending::Vanish => self.network.vanish(process.addr),
-        }
-        process.node.take();
-        drop(process.tasks.take());
-        node.shutdown().await;
     }
 }

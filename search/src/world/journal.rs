@@ -17,7 +17,7 @@ pub(crate) enum Detail {
 }
 
 #[derive(Default)]
-pub(super) struct Journal {
+pub(crate) struct Journal {
     hasher: DefaultHasher,
     printed: Detail,
     /// The fingerprints of keys in the order of their appearance.
@@ -25,11 +25,11 @@ pub(super) struct Journal {
 }
 
 impl Journal {
-    pub(super) fn new(printed: Detail) -> Self {
+    pub(crate) fn new(printed: Detail) -> Self {
         Self { printed, ..Self::default() }
     }
 
-    pub(super) fn add(&mut self, detail: Detail, at: Duration, text: impl Display) {
+    pub(crate) fn add(&mut self, detail: Detail, at: Duration, text: impl Display) {
         let line = format!("{:9.3} {}", at.as_secs_f64(), self.name_keys(&text.to_string()));
         line.hash(&mut self.hasher);
         if detail <= self.printed {
@@ -52,7 +52,7 @@ impl Journal {
     }
 
     /// Returns a hash of all lines, and of the digest of the traffic.
-    pub(super) fn digest(&self, traffic: u64) -> u64 {
+    pub(crate) fn digest(&self, traffic: u64) -> u64 {
         let mut hasher = self.hasher.clone();
         traffic.hash(&mut hasher);
         hasher.finish()

@@ -31,9 +31,9 @@ pub(crate) struct Process {
     pub(crate) last_heavy_write: Cell<Option<Duration>>,
     /// Whether a rotation must wait for this process: members have listed it, or an earlier run of it that did not leave.
     pub(crate) is_established: Cell<bool>,
-    pub(super) node: RefCell<Option<Node>>,
-    pub(super) tasks: RefCell<JoinSet<()>>,
-    pub(super) memory_process: MemoryProcess,
+    pub(crate) node: RefCell<Option<Node>>,
+    pub(crate) tasks: RefCell<JoinSet<()>>,
+    pub(crate) memory_process: MemoryProcess,
 }
 
 impl Process {

@@ -1,0 +1,87 @@
+//! Starts and stops processes.
+
+use std::cell::{Cell, RefCell};
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use memberlist::{Builder, Transport};
+
+use super::application;
+use super::plant::RefuseJoiner;
+use crate::check::World;
+use crate::scenario::{Ending, TransportKind};
+use crate::world::pool::ProcessTransport;
+use crate::world::transport::{Metered, Metering};
+use crate::world::{Plant, Process};
+
+/// The time limit of a leave.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
+
+impl World {
+    /// Starts a process. `earlier` is the stopped process whose disk it gets.
+    pub(super) async fn start(
+        self: &Rc<Self>,
+        slot: usize,
+        name: String,
+        addr: SocketAddr,
+        earlier: Option<&Process>,
+    ) {
+        let settings = &self.scenario.settings;
+        let mut config = settings.config(slot, &name);
+        config.encryption = settings.has_keys.then(|| self.encryption(slot, &name, earlier));
+        let transport = self.network.bind(addr).expect("the address is free");
+        let memory_process = transport.memory_process().expect("the transport is in memory");
+        let transport = Metered::new(transport, Metering::new(Arc::clone(&self.meter), settings));
+        let transport = match settings.transport {
+            TransportKind::Memory => ProcessTransport::Direct(transport),
+            TransportKind::Pool => ProcessTransport::pooled(transport),
+            TransportKind::Quic => ProcessTransport::quic(transport),
+        };
+        let (builder, requests) = Builder::new(config).requests();
+        let (mut builder, messages) = builder.messages();
+        if RefuseJoiner::is_for(self, slot) {
+            builder = builder.delegate(RefuseJoiner);
+        }
+        let node = builder.start(transport).await.expect("the settings are valid");
+        let is_established =
+            earlier.is_some_and(|it| it.is_established.get() && self.keeps_keys(it));
+        let process = Rc::new(Process {
+            id: self.processes().len(),
+            slot,
+            name,
+            addr,
+            started: self.now(),
+            stopped: Cell::new(None),
+            trouble: RefCell::default(),
+            last_heavy_write: Cell::new(None),
+            is_established: Cell::new(is_established),
+            node: RefCell::new(Some(node.clone())),
+            tasks: RefCell::default(),
+            memory_process,
+        });
+        self.log(format_args!("{process} starts in slot {slot}"));
+        self.add(&process);
+        application::start(self, &process, node, messages, requests);
+    }
+
+    /// Ends a running process, and waits until its address is free.
+    pub(super) async fn stop(&self, process: &Process, how: Ending) {
+        let Some(node) = process.node() else { return };
+        process.stopped.set(Some((self.now(), how)));
+        self.log(format_args!("{process} {how}"));
+        if how == Ending::Leave {
+            let left = node.leave(LEAVE_TIMEOUT).await;
+            self.log(format_args!("{process} has left: {left:?}"));
+        }
+        match how {
+            _ if self.plant == Some(Plant::Survival) && how == Ending::Crash => return,
+            Ending::Leave | Ending::Crash => self.network.crash(process.addr),
+            Ending::Vanish => self.network.vanish(process.addr),
+        }
+        process.node.take();
+        drop(process.tasks.take());
+        node.shutdown().await;
+    }
+}

@@ -1,0 +1,34 @@
+//! The bugs that a run can have on purpose. The module `run::plant` introduces them.
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Plant {
+    /// A killed process keeps running.
+    Survival,
+    /// A member loses all its links.
+    Cut,
+    /// A member loses its streams.
+    NoStreams,
+    /// The links of a member are slower than the scenario says.
+    SlowLinks,
+    /// A member never admits the joiner.
+    Refusal,
+    /// The application waits only for members, and not until its node has settled.
+    EarlySettling,
+    DoubleDelivery,
+    LostDelivery,
+    /// Calls and key commands return minutes too late.
+    LateReturn,
+    /// A member replaces its key by one that no other member has.
+    ForeignKey,
+    /// A member gets the first key back after the rotation.
+    RestoredKey,
+    /// A member keeps tasks, streams and memory, and sends for ever.
+    Leak,
+    Panic,
+    /// Two processes with one name cannot reach each other.
+    SeparateTwins,
+    /// A member has no keyring file, and so blocks the schedule.
+    NoKeyringFile,
+    /// A rotation ends with a key of a member that was given up.
+    ReusedKey,
+}
