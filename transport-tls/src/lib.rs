@@ -19,6 +19,9 @@ mod dev;
 mod error;
 mod files;
 mod formats;
+#[cfg(feature = "fuzzing")]
+#[doc(hidden)]
+pub mod fuzzing;
 mod own;
 #[cfg(feature = "quic")]
 mod quic;

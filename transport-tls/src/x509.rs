@@ -36,7 +36,10 @@ impl<'a> Signed<'a> {
 
     /// Returns whether this key has signed. `None` if the signature's algorithm is not supported.
     pub(crate) fn is_signed_by(&self, mut key: &[u8], algorithms: Algorithms) -> Option<bool> {
-        let Some((kind, key)) = contents(&mut key).zip(bits(&mut key)) else { return Some(false) };
+        let Some(kind) = contents(&mut key) else { return Some(false) };
+        let Some(key) = bits(&mut key) else { return Some(false) };
+
+        // Several algorithms share one signature identifier, such as ECDSA on different curves.
         let matching = algorithms.iter().filter(|it| *it.signature_alg_id() == *self.algorithm);
         let verified = matching.map(|it| {
             *it.public_key_alg_id() == *kind
@@ -49,7 +52,10 @@ impl<'a> Signed<'a> {
     fn extension(&self, tag: u8, id: &[u8]) -> Option<&'a [u8]> {
         let (_, mut field) = elements(self.fields).find(|(found, _)| *found == tag)?;
         elements(contents(&mut field)?).find_map(|(_, mut extension)| {
-            contents(&mut extension).filter(|found| *found == id)?;
+            if contents(&mut extension)? != id {
+                return None;
+            }
+            // The optional flag `critical` stands between the identifier and the value.
             contents(&mut elements(extension).last()?.1)
         })
     }
@@ -121,6 +127,7 @@ fn bits<'a>(der: &mut &'a [u8]) -> Option<&'a [u8]> {
 /// Reads the next DER element, and returns its tag and contents (X.690 section 8.1).
 pub(crate) fn take<'a>(der: &mut &'a [u8]) -> Option<(u8, &'a [u8])> {
     let (&[tag, length], rest) = der.split_first_chunk()?;
+    // From 0x80 on, the low bits are the number of further bytes that hold the length.
     let (length, rest) = if length < 0x80 {
         (usize::from(length), rest)
     } else {
@@ -130,6 +137,7 @@ pub(crate) fn take<'a>(der: &mut &'a [u8]) -> Option<(u8, &'a [u8])> {
         })?;
         (length, rest)
     };
+
     let (contents, rest) = rest.split_at_checked(length)?;
     *der = rest;
     Some((tag, contents))
