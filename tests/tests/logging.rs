@@ -189,3 +189,13 @@ async fn a_label_that_collides_with_those_of_metrics_is_one_warning() {
     let fields: Vec<_> = log.take(Level::WARN).into_iter().map(|line| line.fields).collect();
     assert_eq!(fields, [[r#"label="role""#, r#"renamed="node_role""#]]);
 }
+
+#[test]
+fn an_address_that_only_the_agent_would_use_is_a_warning() {
+    let (log, _guard) = record_log();
+    let file = serde_json::json!({ "name": "a", "agent": { "bind": "127.0.0.1:0", "json": true } });
+    serde_json::from_value::<memberlist::SettingsFile>(file).unwrap();
+
+    let fields: Vec<_> = log.take(Level::WARN).into_iter().map(|line| line.fields).collect();
+    assert_eq!(fields, [[r#"flag="bind""#]]);
+}

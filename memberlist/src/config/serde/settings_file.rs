@@ -7,14 +7,18 @@ use memberlist_protocol::config_serde::SettingErrors;
 use serde::de::{Deserialize, Deserializer, IgnoredAny, MapAccess, Visitor};
 
 use super::read_config;
+use crate::log::macros::warn;
 use crate::{Config, TransportConfig};
+
+/// The flags of the agent that override common settings of the library.
+const NODE_FLAGS: [&str; 7] = ["advertise", "bind", "join", "preset", "transport", "wire", "zone"];
 
 /// The settings of a node and of its transport, from one file (cargo feature `serde`).
 ///
 /// The file has the fields of [`Config`] at its top, and those of [`TransportConfig`] in the table
 /// `transport`. An unknown field is an error. The table `agent` has flags of the agent, and is
-/// skipped. If it has flags for keys or certificates, that is an error too, since a program would
-/// start without them.
+/// skipped. Flags for keys, certificates or a label are an error too, since a program would start
+/// without them. Flags for addresses, seeds or the protocol cause a warning.
 ///
 /// [The manual](crate::guide::operating#loading-the-file-in-a-program) has an example.
 #[derive(Clone, Debug)]
@@ -61,6 +65,13 @@ fn check_flags(flags: &BTreeMap<String, IgnoredAny>, errors: &mut SettingErrors)
             errors.rule("agent.", name, "works only in the agent; use the table `transport.tls`");
         } else if name.starts_with("key") || name.starts_with("join_key") {
             errors.rule("agent.", name, "works only in the agent; use the table `encryption`");
+        } else if name == "label" {
+            errors.rule("agent.", name, "works only in the agent; write it at the top of the file");
+        } else if NODE_FLAGS.contains(&name.as_str()) {
+            warn!(
+                flag = name,
+                "only the agent uses this setting in `[agent]`; this program skips it"
+            );
         }
     }
 }

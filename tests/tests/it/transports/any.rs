@@ -150,12 +150,17 @@ fn a_program_with_own_settings_gets_errors_for_misspelt_fields() {
         "lable": "blue",
         "tls": { "dir": "certs" },
         "transport": { "knid": "tcp" },
-        "agent": { "keyring": "keys.json", "tls_dir": "certs" },
+        "agent": { "keyring": "keys.json", "tls_dir": "certs", "label": "blue" },
     });
     let error = from_value::<Settings>(file).unwrap_err().to_string();
-    for part in
-        ["`label`?", "unknown setting `tls`", "`kind`?", "`agent.keyring`", "`agent.tls_dir`"]
-    {
+    for part in [
+        "`label`?",
+        "unknown setting `tls`",
+        "`kind`?",
+        "`agent.keyring`",
+        "`agent.tls_dir`",
+        "`agent.label`",
+    ] {
         assert!(error.contains(part), "{part}: {error}");
     }
 }
