@@ -9,7 +9,6 @@
 
 use std::convert::Infallible;
 use std::future::ready;
-use std::io::Write;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -48,11 +47,11 @@ fn discover(
     changes.filter_map(move |change| {
         ready(match change {
             MemberChange::Insert(member) => {
-                say(&format!("insert {}", member.id()));
+                println!("insert {}", member.id());
                 Some(Ok(Change::Insert(member.id().clone(), client(node.clone(), member))))
             }
             MemberChange::Remove(member) => {
-                say(&format!("remove {}", member.id()));
+                println!("remove {}", member.id());
                 Some(Ok(Change::Remove(member.id().clone())))
             }
             // A request finds the member's current address by its name.
@@ -92,7 +91,7 @@ async fn main() -> Result<(), BoxError> {
                     _ => sleep(Duration::from_millis(10)).await,
                 }
             }
-            say(&format!("{} has answered the client for its run {run}", server.name()));
+            println!("{} has answered the client for its run {run}", server.name());
             Ok::<(), BoxError>(())
         };
         timeout(BOUND, asking).await?
@@ -107,9 +106,4 @@ async fn main() -> Result<(), BoxError> {
     b.shutdown().await;
     let b = serve("b", b.addr(), front.addr()).await?;
     until_answered_by(&b).await
-}
-
-fn say(line: &str) {
-    // An error means that standard output is closed.
-    let _ = writeln!(std::io::stdout(), "{line}");
 }

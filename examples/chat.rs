@@ -18,7 +18,7 @@
 //! | `/quit` | Leaves the chat. |
 
 use std::error::Error;
-use std::io::{BufRead, Write};
+use std::io::BufRead;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
@@ -104,12 +104,12 @@ async fn chat(name: &str, bind: SocketAddr, seed: Option<String>) -> Result<(), 
     if let Some(seed) = seed {
         person.node.join([seed]).await?;
     }
-    say(&format!("You are {name} at {}. /to NAME text, /who, /quit", person.node.addr()));
+    println!("You are {name} at {}. /to NAME text, /who, /quit", person.node.addr());
     let mut typed = typed_lines();
     loop {
         let line = tokio::select! {
             Some(line) = person.lines.recv() => {
-                say(&line);
+                println!("{}", line);
                 continue;
             }
             typed = typed.recv() => typed.unwrap_or_else(|| "/quit".to_owned()),
@@ -119,7 +119,7 @@ async fn chat(name: &str, bind: SocketAddr, seed: Option<String>) -> Result<(), 
             Ok(true) => {}
             Ok(false) => return Ok(()),
             // The chat continues after errors, for example an unknown name or a line that does not fit a packet.
-            Err(error) => say(&format!("! {error}")),
+            Err(error) => println!("! {error}"),
         }
     }
 }
@@ -148,7 +148,7 @@ impl Person {
             }
             ("/who", _) => {
                 let members = self.node.members();
-                members.iter().for_each(|m| say(&format!("  {} is {}", m.id(), m.state)));
+                members.iter().for_each(|m| println!("  {} is {}", m.id(), m.state));
             }
             ("/to", rest) => {
                 let (name, text) = rest.split_once(' ').ok_or("/to NAME text")?;
@@ -172,7 +172,7 @@ impl Person {
                 }
             }
         }
-        say(&format!("[{name}'s screen] {wanted}"));
+        println!("[{name}'s screen] {wanted}");
         Ok(())
     }
 }
@@ -221,9 +221,4 @@ fn typed_lines() -> mpsc::Receiver<String> {
         lines.map_while(Result::ok).try_for_each(|line| sender.blocking_send(line))
     });
     receiver
-}
-
-fn say(line: &str) {
-    // An error means that standard output is closed.
-    let _ = writeln!(std::io::stdout(), "{line}");
 }

@@ -16,7 +16,6 @@
 //!
 //! `start_paused` needs tokio's feature `test-util`; put it into your dev-dependencies.
 
-use std::io::Write;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -170,17 +169,12 @@ async fn packet_loss_does_not_change_the_member_on_duty() {
 async fn main() {
     let (real, virtual_clock) = (std::time::Instant::now(), Instant::now());
     another_member_takes_over_when_the_one_on_duty_dies().await;
-    say("another member takes over when the one on duty dies: ok");
+    println!("another member takes over when the one on duty dies: ok");
     two_members_are_on_duty_during_a_partition().await;
-    say("two members are on duty during a partition: ok");
+    println!("two members are on duty during a partition: ok");
     packet_loss_does_not_change_the_member_on_duty().await;
-    say("packet loss does not change the member on duty: ok");
-    say(&format!("{:?} of virtual time took {:?}", virtual_clock.elapsed(), real.elapsed()));
-}
-
-fn say(line: &str) {
-    // An error means that standard output is closed.
-    let _ = writeln!(std::io::stdout(), "{line}");
+    println!("packet loss does not change the member on duty: ok");
+    println!("{:?} of virtual time took {:?}", virtual_clock.elapsed(), real.elapsed());
 }
 
 #[cfg(test)]

@@ -16,7 +16,6 @@
 
 use std::collections::BTreeMap;
 use std::error::Error;
-use std::io::Write;
 use std::time::Duration;
 
 use memberlist::typed::msgpack;
@@ -63,7 +62,7 @@ impl Replica {
         while let Some(changes) = watch.next().await {
             for change in changes {
                 if let Err(error) = self.merge(change).await {
-                    say(&format!("ignored a change: {error}"));
+                    println!("ignored a change: {error}");
                 }
             }
         }
@@ -140,11 +139,6 @@ async fn expect(what: &str, replicas: &[&Replica], map: &[(&str, &str)]) -> Resu
         let waiting = timeout(BOUND, entries.wait_for(is_expected));
         drop(waiting.await.map_err(|_| format!("{what}: not within {BOUND:?}"))??);
     }
-    say(what);
+    println!("{}", what);
     Ok(())
-}
-
-fn say(line: &str) {
-    // An error means that standard output is closed.
-    let _ = writeln!(std::io::stdout(), "{line}");
 }

@@ -17,7 +17,6 @@
 //! `docs` has a dashboard and alerts for these metrics.
 
 use std::error::Error;
-use std::io::Write;
 use std::net::SocketAddr;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -62,7 +61,7 @@ async fn main() -> ExitCode {
     match run(&args).await {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            say(&format!("FAILED: {error}"));
+            println!("FAILED: {error}");
             ExitCode::FAILURE
         }
     }
@@ -75,7 +74,7 @@ async fn run(args: &Args) -> Result<(), Failure> {
     let (node, handle) = start("node-1").await?;
     let app = Router::new().route("/metrics", get(async move || handle.render()));
     let server = async { axum::serve(listener, app).await };
-    say(&format!("metrics of {} at http://{at}/metrics", node.name()));
+    println!("metrics of {} at http://{at}/metrics", node.name());
     if args.serve.is_some() {
         return Ok(server.await?);
     }
@@ -137,9 +136,9 @@ async fn demonstrate(node: &Memberlist<NetTransport>, at: SocketAddr) -> Result<
         return Err(format!("{name} is documented and not on the page").into());
     }
     for line in page.lines().filter(|line| SHOWN.iter().any(|name| line.starts_with(name))) {
-        say(line);
+        println!("{}", line);
     }
-    say(&format!("the page has {} lines", page.lines().count()));
+    println!("the page has {} lines", page.lines().count());
     node.shutdown().await;
     other.shutdown().await;
     Ok(())
@@ -155,9 +154,4 @@ async fn fetch(at: SocketAddr) -> Result<String, Failure> {
         Some((head, page)) if head.contains(" 200 ") => Ok(page.to_owned()),
         _ => Err(format!("unexpected answer: {answer}").into()),
     }
-}
-
-fn say(line: &str) {
-    // An error means that standard output is closed.
-    let _ = writeln!(std::io::stdout(), "{line}");
 }

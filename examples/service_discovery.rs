@@ -13,7 +13,6 @@
 
 use std::error::Error;
 use std::fmt::Write as _;
-use std::io::Write as _;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
@@ -113,7 +112,7 @@ async fn main() -> Result<(), Failure> {
         service.join(consumer.addr()).await?;
         services.push(service);
     }
-    say(&format!("http://{at}/ and http://{at}/services.json"));
+    println!("http://{at}/ and http://{at}/services.json");
     if flags.serve.is_some() {
         return Ok(tokio::signal::ctrl_c().await?);
     }
@@ -121,13 +120,13 @@ async fn main() -> Result<(), Failure> {
     let listed = ["10.0.0.1:8080", "10.0.0.2:8080", "10.0.0.3:6379"];
     let all =
         until_page(at, "all services are listed", |page| listed.iter().all(|s| page.contains(s)));
-    say(&all.await?);
+    println!("{}", all.await?);
     // This sends no leave message, as if the process had crashed. The page changes when the member is declared dead.
     services[1].shutdown().await;
     let gone = until_page(at, "web-2 is not listed any more", |page| !page.contains("web-2"));
-    say(&gone.await?);
+    println!("{}", gone.await?);
     let json = fetch(at, "/services.json").await?;
-    say(&json);
+    println!("{}", json);
     match (json.contains("web-2"), json.contains("10.0.0.1:8080")) {
         (false, true) => Ok(()),
         _ => Err("the page and the JSON have different content".into()),
@@ -150,7 +149,8 @@ async fn until_page(
         }
     };
     let page = timeout(BOUND, waiting).await.unwrap_or_else(|_| Err("not in time".into()));
-    page.inspect(|_| say(what)).map_err(|error: Failure| format!("{what}: {error}").into())
+    page.inspect(|_| println!("{}", what))
+        .map_err(|error: Failure| format!("{what}: {error}").into())
 }
 
 /// Sends a minimal HTTP request.
@@ -164,9 +164,4 @@ async fn fetch(at: SocketAddr, path: &str) -> Result<String, Failure> {
         Some((head, body)) if head.starts_with("HTTP/1.1 200 ") => Ok(body.to_owned()),
         _ => Err(format!("unexpected answer: {answer}").into()),
     }
-}
-
-fn say(line: &str) {
-    // An error means that standard output is closed.
-    let _ = writeln!(std::io::stdout(), "{line}");
 }

@@ -9,8 +9,6 @@
 //! cargo run --release --example shared_port
 //! ```
 
-#![allow(clippy::print_stdout, reason = "an example prints its results")]
-
 use std::error::Error;
 use std::io;
 use std::net::SocketAddr;

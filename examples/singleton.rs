@@ -13,7 +13,6 @@
 //! ```
 
 use std::error::Error;
-use std::io::Write;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -153,7 +152,7 @@ pub(crate) async fn trial(size: usize, minority: usize, seed: u64) -> Result<[us
 async fn main() -> Result<()> {
     let steps = ["after the start", "during a partition", "after its end", "after a restart"];
     for (step, runner) in steps.into_iter().zip(trial(5, 2, 1).await?) {
-        writeln!(std::io::stdout(), "{step}, only n{runner} runs the job")?;
+        println!("{step}, only n{runner} runs the job");
     }
     Ok(())
 }

@@ -10,7 +10,6 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::io::Write;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::rc::Rc;
 use std::time::Duration;
@@ -109,7 +108,8 @@ fn split_and_merge(seed: u64) -> Result<[Duration; 3]> {
 fn main() -> Result {
     let [formed, split, merged] = split_and_merge(1)?;
     let times = format!("formed at {formed:?}, split at {split:?}, and merged at {merged:?}");
-    Ok(writeln!(std::io::stdout(), "in virtual time, the cluster {times}")?)
+    println!("in virtual time, the cluster {times}");
+    Ok(())
 }
 
 #[test]

@@ -22,7 +22,6 @@ mod trial;
 
 use std::collections::HashMap;
 use std::error::Error;
-use std::io::Write;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -135,7 +134,7 @@ async fn serve(name: String, flags: Flags) -> Result<(), Failure> {
     let (builder, messages) = Builder::new(config).messages();
     let node = builder.bind(flags.bind).await?;
     node.set_state("http", http.to_string()).await?;
-    say(&format!("ready http={http} cluster={}", node.addr()));
+    println!("ready http={http} cluster={}", node.addr());
 
     let service = Arc::new(Service { node, data: flags.data, cache: Mutex::default() });
     tokio::spawn(receive(Arc::clone(&service), messages));
@@ -147,11 +146,11 @@ async fn serve(name: String, flags: Flags) -> Result<(), Failure> {
         stopped().await;
         // The other processes take over the pages at once. Meanwhile, this one still answers.
         if let Err(error) = service.node.leave(Duration::from_secs(5)).await {
-            say(&format!("could not leave: {error}"));
+            println!("could not leave: {error}");
         }
     };
     axum::serve(listener, routes).with_graceful_shutdown(end).await?;
-    say("stopped");
+    println!("stopped");
     Ok(())
 }
 
@@ -179,9 +178,4 @@ async fn main() -> Result<(), Failure> {
         Some(name) => serve(name, flags).await,
         None => trial::run().await,
     }
-}
-
-fn say(line: &str) {
-    // An error means that standard output is closed.
-    let _ = writeln!(std::io::stdout(), "{line}");
 }

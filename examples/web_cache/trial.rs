@@ -9,7 +9,7 @@ use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
 use tokio::time::sleep;
 
-use crate::{Failure, say};
+use crate::Failure;
 
 /// The longest time to wait. It is sufficient on a busy machine.
 const BOUND: Duration = Duration::from_secs(60);
@@ -76,12 +76,12 @@ async fn start(name: &str, data: &std::path::Path, seed: Option<&str>) -> Result
     let output = child.stdout.take().ok_or("no output")?;
     let mut lines = BufReader::new(output).lines();
     let ready = lines.next_line().await?.ok_or("the process has exited")?;
-    say(&format!("{name}: {ready}"));
+    println!("{name}: {ready}");
     // Its further lines are shown, too.
     let name = name.to_owned();
     tokio::spawn(async move {
         while let Ok(Some(line)) = lines.next_line().await {
-            say(&format!("{name}: {line}"));
+            println!("{name}: {line}");
         }
     });
     let value = |field: &str| {
@@ -123,6 +123,6 @@ async fn until(what: &str, holds: impl AsyncFn() -> Result<bool, Failure>) -> Re
 }
 
 fn check(what: &str, holds: bool) -> Result<(), Failure> {
-    say(&format!("{} {what}", if holds { "ok    " } else { "FAILED" }));
+    println!("{} {what}", if holds { "ok    " } else { "FAILED" });
     if holds { Ok(()) } else { Err(what.into()) }
 }

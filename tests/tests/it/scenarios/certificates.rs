@@ -17,7 +17,7 @@ fn ca() -> ClusterCa {
 }
 
 /// Returns a certificate with a bound name, and trust in these CAs.
-fn tls(name: &str, issuer: &ClusterCa, trusted: &[&ClusterCa]) -> TlsConfig {
+pub(crate) fn tls(name: &str, issuer: &ClusterCa, trusted: &[&ClusterCa]) -> TlsConfig {
     let own = issuer.issue(name).unwrap();
     let trusted: String = trusted.iter().map(|ca| ca.cert_pem()).collect();
     let tls =

@@ -2,6 +2,7 @@
 
 mod addresses;
 mod any;
+mod ca_change;
 mod faulty;
 mod packet_limits;
 mod proxies;

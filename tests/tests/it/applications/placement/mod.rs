@@ -1,6 +1,7 @@
 //! The owners of keys, and the programs of the manual that build on them, in virtual time.
 
-#[allow(unreachable_pub, reason = "the manual shows this file as a part of an application")]
+#[allow(unreachable_pub, clippy::print_stderr, reason = "the file is an example")]
+#[path = "../../../../../examples/replicas/cache.rs"]
 mod cache;
 mod programs;
 

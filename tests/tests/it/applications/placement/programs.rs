@@ -1,4 +1,4 @@
-//! The cache of the manual's page on replicas.
+//! The cache of the example `replicas`.
 
 use std::cell::Cell;
 use std::sync::Arc;

@@ -1,8 +1,25 @@
-use std::{collections::BTreeMap, sync::Arc, sync::Mutex, time::Duration};
+//! A replicated cache. It needs the cargo feature `typed`.
+//!
+//! - The writer chooses the version. With several writers of one key, use the time of day or a
+//!   counter that they share.
+//! - A read waits for all three owners. If a host is lost, reads of its keys take 1 s, and `put`
+//!   returns `false` for them, until the member is declared dead.
+//! - A failed pull is repeated only at the next snapshot. The new member still gets each entry,
+//!   unless its pulls from all three holders fail.
+//! - An answer may have 20 MiB and take 1 s. Pull a larger cache in pages, and only if the member
+//!   has gained keys.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use futures::future::join_all;
 use memberlist::typed::msgpack::{decode, encode};
 use memberlist::{IncomingRequests, Memberlist, StateError, Transport};
+
+const REPLICAS: usize = 3;
+/// The first request to a member takes three round trips, which must fit this time.
+const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A version and a value. The highest version wins.
 pub type Entry = (u64, String);
@@ -22,15 +39,23 @@ pub struct Cache<T: Transport> {
 }
 
 impl<T: Transport> Cache<T> {
+    /// Starts the cache on a node that has joined its cluster.
     pub fn start(node: Memberlist<T>, requests: IncomingRequests) -> Arc<Self> {
         let cache = Arc::new(Self { node, entries: Mutex::default(), readers: Mutex::default() });
         tokio::spawn(cache.clone().serve(requests));
-        tokio::spawn(cache.clone().hand_over());
+        let handing_over = cache.clone().hand_over();
+        tokio::spawn(async move {
+            match handing_over.await {
+                Ok(()) | Err(StateError::Closed) => {}
+                Err(error) => eprintln!("the cache could not set a flag: {error}"),
+            }
+        });
         cache
     }
 
+    /// Returns the newest entry, or `None` if no owner has one or answers.
     pub async fn get(&self, key: &str) -> Option<Entry> {
-        let owners = self.node.placement("read").owners(key, 3);
+        let owners = self.node.placement("read").owners(key, REPLICAS);
         let calls = owners.iter().map(|owner| self.call(owner.name(), Call::Get(key.into())));
         join_all(calls).await.into_iter().flatten().max()?
     }
@@ -46,21 +71,25 @@ impl<T: Transport> Cache<T> {
     fn holders(&self, key: &str) -> Vec<String> {
         let writers = self.node.placement("write");
         let joiners = writers.members().len().saturating_sub(*self.readers.lock().unwrap());
-        writers.owners(key, 3 + joiners).iter().map(|owner| owner.name().into()).collect()
+        writers.owners(key, REPLICAS + joiners).iter().map(|owner| owner.name().into()).collect()
     }
 
     async fn hand_over(self: Arc<Self>) -> Result<(), StateError> {
         self.node.set_state("write", "").await?;
         // In this time, the flag spreads, and earlier writes end.
         tokio::time::sleep(Duration::from_secs(2)).await;
+
         let mut watch = self.node.watch_placement("read");
         while let Some(readers) = watch.next().await {
             *self.readers.lock().unwrap() = readers.members().len();
             for reader in readers.members() {
                 let pulled: Vec<_> = self.call(reader.name(), Call::Pull).await.unwrap_or_default();
-                pulled.into_iter().for_each(|(key, entry)| self.store(key, entry));
+                for (key, entry) in pulled {
+                    self.store(key, entry);
+                }
             }
             self.node.set_state("read", "").await?;
+
             let own = self.node.name().to_owned();
             self.entries.lock().unwrap().retain(|key, _| self.holders(key).contains(&own));
         }
@@ -85,11 +114,13 @@ impl<T: Transport> Cache<T> {
 
     fn store(&self, key: String, new: Entry) {
         let mut entries = self.entries.lock().unwrap();
-        entries.entry(key).and_modify(|old| *old = new.clone().max(old.clone())).or_insert(new);
+        if entries.get(&key).is_none_or(|old| *old < new) {
+            entries.insert(key, new);
+        }
     }
 
     async fn call<R: serde::de::DeserializeOwned>(&self, name: &str, call: Call) -> Option<R> {
-        let answer = self.node.request(name, encode(&call).ok()?, Duration::from_secs(1)).await;
+        let answer = self.node.request(name, encode(&call).ok()?, CALL_TIMEOUT).await;
         decode(&answer.ok()?).ok()
     }
 }

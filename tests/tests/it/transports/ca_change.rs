@@ -1,0 +1,97 @@
+//! A change of the CA while all members send messages to each other.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use futures::future::join_all;
+use memberlist::quic::{ClusterCa, TlsConfig};
+use memberlist::{Builder, Config, Messages};
+use memberlist_tests::cluster::join_all as join_cluster;
+use memberlist_tests::transport::Inner;
+use memberlist_tests::{Cluster, Setup, TestNode, until};
+use tokio::time::sleep;
+
+use crate::scenarios::certificates::tls;
+
+const NAMES: [&str; 3] = ["a", "b", "c"];
+
+/// Returns the payloads of all messages, after the node has shut down.
+async fn collect(mut messages: Messages) -> Vec<String> {
+    let mut payloads = Vec::new();
+    while let Some(message) = messages.next().await {
+        payloads.push(String::from_utf8(message.payload.to_vec()).unwrap());
+    }
+    payloads
+}
+
+/// Returns whether the node has one connection to each other member, and none that is older.
+fn has_only_new_connections(node: &TestNode, handshakes_before: u64) -> bool {
+    let Inner::Quic(quic) = node.transport().inner() else { panic!("the nodes use QUIC") };
+    let others = NAMES.len() - 1;
+    handshakes(node) >= handshakes_before + others as u64 && quic.connections().len() == others
+}
+
+fn handshakes(node: &TestNode) -> u64 {
+    let Inner::Quic(quic) = node.transport().inner() else { panic!("the nodes use QUIC") };
+    quic.stats().connections_dialled + quic.stats().connections_accepted
+}
+
+async fn reload(nodes: &[TestNode], issuer: &ClusterCa, trusted: &[&ClusterCa]) {
+    let before: Vec<_> = nodes.iter().map(handshakes).collect();
+    for node in nodes {
+        node.transport().inner().reload(tls(node.name(), issuer, trusted)).unwrap();
+    }
+    let is_renewed =
+        || nodes.iter().zip(&before).all(|(node, n)| has_only_new_connections(node, *n));
+    until("the old connections are closed", is_renewed).await;
+}
+
+#[tokio::test]
+async fn a_change_of_the_ca_under_load_loses_no_message_and_raises_no_suspicion() {
+    let cluster = Cluster::new(Setup::Quic);
+    let [old, new] = [(); 2].map(|()| TlsConfig::cluster_ca().unwrap());
+    let mut nodes = Vec::new();
+    let mut inboxes = Vec::new();
+    for name in NAMES {
+        let (builder, messages) = Builder::new(Config::wan(name)).messages();
+        nodes.push(cluster.start_with_tls(builder, tls(name, &old, &[&old])).await.unwrap());
+        inboxes.push(tokio::spawn(collect(messages)));
+    }
+    join_cluster(&nodes).await;
+
+    let is_done = Cell::new(false);
+    let send = async |from: &TestNode, to: &str| {
+        let mut sent = Vec::new();
+        while !is_done.get() {
+            let text = format!("{} to {to}: {}", from.name(), sent.len());
+            from.send_reliable(to, text.clone()).await.unwrap();
+            sent.push(text);
+            sleep(Duration::from_millis(20)).await;
+        }
+        sent
+    };
+    let pairs = [(0, "b"), (0, "c"), (1, "a"), (1, "c"), (2, "a"), (2, "b")];
+    let sending = join_all(pairs.map(|(from, to)| send(&nodes[from], to)));
+    let changing = async {
+        reload(&nodes, &old, &[&old, &new]).await;
+        reload(&nodes, &new, &[&old, &new]).await;
+        reload(&nodes, &new, &[&new]).await;
+        is_done.set(true);
+    };
+    let (sent, ()) = tokio::join!(sending, changing);
+
+    let late = Builder::new(Config::wan("late"));
+    let late = cluster.start_with_tls(late, tls("late", &old, &[&old, &new])).await.unwrap();
+    late.join(nodes[0].addr()).await.unwrap_err();
+    for node in &nodes {
+        assert_eq!(node.stats().await.unwrap().suspicions, 0, "{}", node.name());
+    }
+
+    join_all(nodes.iter().map(TestNode::shutdown)).await;
+    let mut arrived: Vec<_> =
+        join_all(inboxes).await.into_iter().flat_map(Result::unwrap).collect();
+    let mut sent = sent.concat();
+    arrived.sort();
+    sent.sort();
+    assert_eq!(arrived, sent);
+}
