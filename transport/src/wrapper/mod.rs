@@ -21,7 +21,8 @@ use crate::{
 /// `inner`. `Wrapped` forwards all other methods, also those of later releases. So the node keeps
 /// the keys, the crash detection and the metrics of the inner transport.
 ///
-/// This wrapper counts the bytes that a node sends:
+/// This wrapper counts the bytes that a node sends. With the crate `memberlist`, import the types
+/// from `memberlist::transport`.
 ///
 /// ```
 /// use std::io;
