@@ -48,9 +48,9 @@ pub(crate) struct QueuedPushPull {
     pub(crate) started: oneshot::Sender<()>,
 }
 
-/// A peer that used another key than this node's primary key in an exchange of states.
+/// A peer that has used another key than this node's primary key, and may need the primary key.
 #[cfg(feature = "encryption")]
-pub(crate) struct Newcomer {
+pub(crate) struct PeerWithOtherKey {
     pub(crate) peer: Peer,
     /// The key that the peer used.
     pub(crate) key: memberlist_security::Fingerprint,
@@ -90,7 +90,7 @@ pub(crate) enum Command {
     ServePushPull(QueuedPushPull),
     /// Requests that the primary key is sent to a peer that used another key.
     #[cfg(feature = "encryption")]
-    SendPrimaryKey(Newcomer),
+    SendPrimaryKey(PeerWithOtherKey),
     /// A packet of this peer has arrived over a stream: see `exchange::large_packet`.
     LargePacket(Peer, Vec<u8>),
 }

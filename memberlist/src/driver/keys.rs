@@ -7,7 +7,7 @@ use memberlist_transport::Transport;
 use tracing::Instrument;
 
 use super::Driver;
-use crate::command::Newcomer;
+use crate::command::PeerWithOtherKey;
 use crate::keys::{self, mismatches::Mismatch};
 use crate::stream::refused::Refused;
 
@@ -17,7 +17,8 @@ impl<T: Transport> Driver<T> {
         if self.shared.keys.is_none() {
             return;
         }
-        let (transport, shared) = (Arc::clone(&self.transport), Arc::clone(&self.shared));
+        let transport = Arc::clone(&self.transport);
+        let shared = Arc::clone(&self.shared);
         let task = async move {
             let Some(local) = &shared.keys else { return };
             keys::maintain(&*transport, &shared.context, local).await;
@@ -30,28 +31,29 @@ impl<T: Transport> Driver<T> {
         let StreamResponse::Failed(ExchangeError::Refused { message, peer }) = response else {
             return;
         };
-        if let Some(keys) =
-            self.shared.keys.as_ref().filter(|_| Refused::parse(message) == Refused::WrongKey)
-        {
+        let Some(keys) = &self.shared.keys else { return };
+        if Refused::parse(message) == Refused::WrongKey {
             keys.mismatches.push(Mismatch::Rejected(peer.clone()));
         }
     }
 
     /// Sends the primary key to a peer. A failed member is then joined at once, without waiting for a reconnect.
-    pub(super) fn send_primary_key(&mut self, newcomer: Newcomer) {
+    pub(super) fn send_primary_key(&mut self, receiver: PeerWithOtherKey) {
         // If too many keys are being sent, this peer gets none now. Its next mismatch causes another attempt.
         let Ok(permit) = Arc::clone(&self.key_transfers).try_acquire_owned() else { return };
-        let peer = newcomer.peer.clone();
+
+        let peer = receiver.peer.clone();
         let state = peer.name.as_ref().and_then(|name| match self.machine.member(name) {
             Some(member) => Some(member.state),
             None => self.machine.tombstone(name).map(|tombstone| tombstone.state),
         });
-        let (transport, shared) = (Arc::clone(&self.transport), Arc::clone(&self.shared));
+        let transport = Arc::clone(&self.transport);
+        let shared = Arc::clone(&self.shared);
         let task = async move {
             let _permit = permit;
             let Some(local) = &shared.keys else { return };
             let is_sent =
-                keys::send_primary_key(&*transport, &shared.context, local, newcomer).await;
+                keys::send_primary_key(&*transport, &shared.context, local, receiver).await;
             if is_sent && state == Some(NodeState::Dead) {
                 shared.commands.check_seeds(vec![peer]).await;
             }

@@ -167,6 +167,7 @@ impl<T: Transport> Driver<T> {
                 Flow::Shutdown(reply) => break reply,
             }
         };
+
         self.publish_metrics(true);
         self.accepting.abort();
         self.streams.abort_all();
@@ -177,10 +178,13 @@ impl<T: Transport> Driver<T> {
         self.transport.close().await;
         // The transport's gauges are zero now.
         self.shared.context.meter.write_metrics_of(&*self.transport);
+
         // All resources must be free before the caller continues.
         drop(self);
-        // The caller may have stopped waiting.
-        let _ = reply.map(|reply| reply.send(()));
+        if let Some(reply) = reply {
+            // The caller may have stopped waiting.
+            let _ = reply.send(());
+        }
     }
 
     /// Waits for the next input and handles it.
@@ -202,7 +206,10 @@ impl<T: Transport> Driver<T> {
     /// Releases the connections to all other peers when the node has its first partners. A join needs about as many
     /// connections as the mesh, and most of them only once.
     fn release_join_connections(&mut self) {
-        if let Some(partners) = (!self.has_partners).then(|| self.machine.partners()).flatten() {
+        if self.has_partners {
+            return;
+        }
+        if let Some(partners) = self.machine.partners() {
             self.has_partners = true;
             self.transport.release_connections(&partners);
         }
@@ -215,8 +222,8 @@ impl<T: Transport> Driver<T> {
             return;
         }
         self.metered_at = Some(now);
+
         let messages = self.inbox.max_capacity() - self.inbox.capacity();
-        #[cfg_attr(not(feature = "encryption"), allow(unused_mut))]
         let mut sample = Sample {
             stats: self.machine.stats(),
             gauges: self.machine.gauges(now),
@@ -229,16 +236,18 @@ impl<T: Transport> Driver<T> {
             streams: self.shared.context.meter.stream_counts(),
             keys: self.shared.context.layers.sealing.key_counts(),
             keyring: Default::default(),
-            certificates: self
-                .transport
-                .certificate_status()
-                .filter(|_| !is_last)
-                .unwrap_or_default(),
+            certificates: self.transport.certificate_status().unwrap_or_default(),
         };
-        #[cfg(feature = "encryption")]
-        if let Some(keys) = self.shared.keys.as_ref().filter(|_| !is_last) {
-            sample.keyring = keys.status();
+        // A node that has ended reports neither certificates nor keys.
+        if is_last {
+            sample.certificates = Default::default();
+        } else {
+            #[cfg(feature = "encryption")]
+            if let Some(keys) = &self.shared.keys {
+                sample.keyring = keys.status();
+            }
         }
+
         self.shared.context.meter.publish(&sample);
         self.shared.context.meter.write_metrics_of(&*self.transport);
         if is_last {
@@ -316,13 +325,14 @@ impl<T: Transport> Driver<T> {
             Command::UpdateMeta(meta, reply) => _ = reply.send(self.update_meta(meta, now)),
             Command::UpdateState(batch, reply) => _ = reply.send(self.update_state(&batch, now)),
             Command::Ping(peer, reply) => {
-                _ = self.waiting.pings.insert(self.machine.ping(peer, now), reply)
+                let id = self.machine.ping(peer, now);
+                self.waiting.pings.insert(id, reply);
             }
             Command::Shutdown(reply) => return Flow::Shutdown(Some(reply)),
             Command::StreamDone(id, response) => self.finish_stream(id, response, now),
             Command::ServePushPull(queued) => self.push_pulls.push(queued, &mut self.machine, now),
             #[cfg(feature = "encryption")]
-            Command::SendPrimaryKey(newcomer) => self.send_primary_key(newcomer),
+            Command::SendPrimaryKey(receiver) => self.send_primary_key(receiver),
             Command::LargePacket(from, mut packet) => {
                 take_packet(&from, &mut packet, &self.shared, &mut self.machine, &self.log);
             }
@@ -416,6 +426,7 @@ impl<T: Transport> Driver<T> {
             let transport = &*self.transport;
             let mut room = |to: &Peer| wrapping.room(transport.max_packet_bytes(&destination(to)));
             let Some(transmit) = self.machine.poll_transmit(&mut packet, &mut room) else { break };
+
             if let Err(error) = self.shared.context.layers.wrap(&mut packet, wrapping) {
                 self.shared.context.drops.packets.add_one();
                 self.shared.context.layers.warn(
@@ -425,15 +436,20 @@ impl<T: Transport> Driver<T> {
                 );
                 continue;
             }
+
             let to = destination(&transmit.to);
-            if let Some(rtt) = uses_rtt.then(|| self.transport.rtt(&to)).flatten() {
-                self.machine.handle_rtt(&transmit.to, rtt);
+            if uses_rtt {
+                if let Some(rtt) = self.transport.rtt(&to) {
+                    self.machine.handle_rtt(&transmit.to, rtt);
+                }
             }
-            if self.shared.large_packets.is_large(packet.len())
-                && !self.route_large(&transmit.to, &packet)
-            {
-                continue;
+            if self.shared.large_packets.is_large(packet.len()) {
+                let is_sent_as_packet = self.route_large(&transmit.to, &packet);
+                if !is_sent_as_packet {
+                    continue;
+                }
             }
+
             let sending = self.transport.send_packet(&to, &packet);
             match send_within(&mut wait_budget, sending).await {
                 None => self.shared.context.drops.packets.add_one(),
@@ -450,6 +466,7 @@ impl<T: Transport> Driver<T> {
     /// Starts a stream for a large packet, if its path needs one. Returns whether the caller must also send the packet
     /// as a packet.
     fn route_large(&mut self, to: &Peer, packet: &[u8]) -> bool {
+        // Go's format cannot carry a packet over a stream.
         if self.machine.dialect_for(to) != Dialect::Native {
             return true;
         }
@@ -462,7 +479,8 @@ impl<T: Transport> Driver<T> {
             Route::Checked(place) => (place, true),
             Route::Stream(place) => (place, false),
         };
-        let (transport, shared) = (Arc::clone(&self.transport), Arc::clone(&self.shared));
+        let transport = Arc::clone(&self.transport);
+        let shared = Arc::clone(&self.shared);
         let sending = large_packet::send(transport, shared, to.clone(), packet.to_vec(), place);
         self.streams.spawn(sending.in_current_span());
         is_also_sent_as_packet

@@ -31,11 +31,14 @@ pub(super) async fn ask(
     let mut channel = context.open_with(transport, peer, dialect, context.timeout, None).await?;
     let failed = |error: ChannelError| error.into_exchange_error(peer.clone());
     let own = own_state(shared, dialect, peer.name.clone(), join, records).map_err(failed)?;
+
     match channel.call(own).await {
         Ok(StreamItem::PushPull(state)) => {
             channel.meter_push_pull(began);
             #[cfg(feature = "encryption")]
-            shared.keys.iter().for_each(|keys| keys.plan.note_push_pull(peer));
+            if let Some(keys) = &shared.keys {
+                keys.plan.note_push_pull(peer);
+            }
             Ok(StreamResponse::PushPull(state))
         }
         Ok(other) => Err(unexpected(peer, &other)),
@@ -69,6 +72,7 @@ pub(super) async fn answer(
     if let StreamQuestion::Sync(body) = &mut question {
         channel.hold_sync(body).await?;
     }
+
     let is_for_this_node = |to: &NodeId| *to == shared.context.own;
     let answer = match question {
         // A state for another node is rejected at once, so it needs no place in the queue.
@@ -77,6 +81,7 @@ pub(super) async fn answer(
         }
         question => ask_at_once(shared, peer, channel.dialect(), question).await,
     };
+
     match answer {
         Some(StreamAnswer::Send(message)) => channel.send(message).await,
         Some(StreamAnswer::SendState { records, merge }) => {
@@ -101,17 +106,17 @@ async fn send_state_and_key(
     #[cfg(feature = "encryption")]
     if let Some(keys) = &shared.keys {
         let used = channel.opened_with();
-        let mut newcomer = crate::keys::newcomer(keys, used, state).await;
+        let mut receiver = crate::keys::peer_with_other_key(keys, used, state).await;
         // The waits in the queue and for a pending removal may have outlasted the key.
         channel.check_key()?;
 
         let sent = send_state(channel, shared, records, state).await;
-        if newcomer.is_none() {
+        if receiver.is_none() {
             // This node may have activated another key meanwhile.
-            newcomer = crate::keys::newcomer(keys, used, state).await;
+            receiver = crate::keys::peer_with_other_key(keys, used, state).await;
         }
-        if let Some(newcomer) = newcomer {
-            shared.commands.tell(Command::SendPrimaryKey(newcomer)).await;
+        if let Some(receiver) = receiver {
+            shared.commands.tell(Command::SendPrimaryKey(receiver)).await;
         }
         return sent;
     }
@@ -155,12 +160,14 @@ async fn ask_via_queue(
         Dialect::Native => shared.context.timeout / 30,
         Dialect::Hashicorp => shared.context.timeout / 3,
     };
+
     let excess = StreamQuestion::excess(&state);
     let (reply, answer) = oneshot::channel();
     let (started, mut start) = oneshot::channel();
     let question = StreamQuestion::PushPull(state);
     let question = Question { peer: peer.clone(), dialect, question, reply };
     shared.commands.tell(Command::ServePushPull(QueuedPushPull { question, started })).await;
+
     if timeout(max_wait, &mut start).await.is_err() {
         let (reply, busy) = oneshot::channel();
         let excess = Question { peer: peer.clone(), dialect, question: excess, reply };
@@ -171,6 +178,7 @@ async fn ask_via_queue(
             }
         };
         shared.commands.queue(reject_unless_started).await;
+        // If the push/pull has started, the command drops this reply.
         if let Ok(busy) = busy.await {
             return Some(busy);
         }

@@ -70,8 +70,8 @@ impl ExpectedMembers {
     pub(super) fn give_up(&mut self, names: &[NodeId], known: &[KnownMember]) {
         let former = std::mem::take(&mut self.given_up);
         for member in known.iter().filter(|member| member.state == NodeState::Dead) {
-            if names.contains(&member.name) || former.get(&member.name) == Some(&member.incarnation)
-            {
+            let is_still_given_up = former.get(&member.name) == Some(&member.incarnation);
+            if names.contains(&member.name) || is_still_given_up {
                 self.given_up.insert(member.name.clone(), member.incarnation);
             }
         }
@@ -95,12 +95,14 @@ impl ExpectedMembers {
                 None if member.state.is_live() || member.may_return() => {
                     Expected::alive(member.name.clone())
                 }
+                // A member that is gone for good gets no new record.
                 None => continue,
             };
             expected.follow(member, now, &recent_keys);
             self.members.insert(member.name.clone(), expected);
         }
 
+        // The member table lacks the remaining members, as it does after a restart of this node.
         for (name, mut expected) in unknown {
             let presence = match expected.presence {
                 Presence::Alive | Presence::Suspect => Presence::Failed(now),
@@ -114,6 +116,7 @@ impl ExpectedMembers {
             self.members.insert(name, expected);
         }
 
+        // A removed key is of no use to an absent member.
         self.members.retain(|_, expected| {
             expected.member.keys.retain(|key| keys.held.contains(key));
             expected.presence != Presence::Expired || !expected.member.keys.is_empty()
@@ -152,6 +155,7 @@ impl ExpectedMembers {
         for member in known {
             unknown.remove(&member.name);
         }
+
         let left = known.iter().filter(|member| member.state == NodeState::Left);
         let gone = left.map(|member| &member.name).chain(self.given_up.keys()).cloned().collect();
         Absent { failed, unknown: unknown.into_iter().collect(), gone, needs }
@@ -174,6 +178,7 @@ impl ExpectedMembers {
                 );
             Some((name, Expected { presence, member }))
         };
+
         let members = text.lines().filter_map(entry).collect();
         Self {
             members,

@@ -9,20 +9,20 @@ use super::exchange::history;
 use super::exchange::requests::ask;
 use super::local::LocalKeys;
 use super::{KeyFailure, KeyRequest};
-use crate::command::Newcomer;
+use crate::command::PeerWithOtherKey;
 use crate::log::macros::{info, warn};
 use crate::stream::context::StreamContext;
 
 /// Returns the sender of a push/pull, if it has used another key than this node's primary key.
-pub(crate) async fn newcomer(
+pub(crate) async fn peer_with_other_key(
     keys: &LocalKeys,
     used: Option<Fingerprint>,
     state: &RemoteState,
-) -> Option<Newcomer> {
+) -> Option<PeerWithOtherKey> {
     let key = used.filter(|key| *key != keys.keyring.primary())?;
     let record = state.nodes.iter().find(|record| Some(&record.node.id) == state.from.as_ref())?;
     let transfer = keys.transfers.begin().await;
-    Some(Newcomer {
+    Some(PeerWithOtherKey {
         peer: Peer::of(&record.node),
         key,
         _transfer: Some(transfer),
@@ -39,17 +39,20 @@ pub(crate) async fn send_primary_key<T: Transport>(
     transport: &T,
     context: &StreamContext,
     keys: &LocalKeys,
-    newcomer: Newcomer,
+    receiver: PeerWithOtherKey,
 ) -> bool {
-    if keys.state().newer_primary(newcomer.key).is_none() {
+    // The peer's key may be the newer one, or the primary key may be one that is never sent.
+    if keys.state().newer_primary(receiver.key).is_none() {
         return false;
     }
-    let given = install_primary_key(transport, context, keys, &newcomer).await;
+
+    let given = install_primary_key(transport, context, keys, &receiver).await;
     if matches!(given, Err(KeyFailure::Exchange(ExchangeError::Cancelled))) {
         return false;
     }
+
     let Some(more) = keys.transfer_log.allow() else { return given.is_ok() };
-    let peer = Shown(&newcomer.peer);
+    let peer = Shown(&receiver.peer);
     match &given {
         Ok(()) => info!(%peer, more, "sent the primary key to a member that used an older one"),
         Err(failure) => {
@@ -63,25 +66,32 @@ async fn install_primary_key<T: Transport>(
     transport: &T,
     context: &StreamContext,
     keys: &LocalKeys,
-    newcomer: &Newcomer,
+    receiver: &PeerWithOtherKey,
 ) -> Result<(), KeyFailure> {
     // An installation would undo a removal of the key that this node has missed.
-    let peer = &newcomer.peer;
-    let under = Some(newcomer.key);
+    let peer = &receiver.peer;
+    let under = Some(receiver.key);
     let own = keys.state().summary();
     history::ask(transport, context, keys, peer, under, own).await?;
 
-    let primary = keys.state().newer_primary(newcomer.key).ok_or(ExchangeError::Cancelled)?;
+    // The peer's history may have changed the keyring, so the check is repeated.
+    let primary = keys.state().newer_primary(receiver.key).ok_or(ExchangeError::Cancelled)?;
     let name = primary.fingerprint();
     let held = ask(transport, context, peer, under, &KeyRequest::Install(primary)).await?;
 
     let given = held.iter().find(|held| held.fingerprint == name && !held.primary);
+
     // No member removes a key with which another member encrypts. So the peer can encrypt with the key as long as this
     // node does.
     let uses_join_key =
         held.iter().any(|held| held.primary && keys.state().is_join_key(&held.fingerprint));
-    let wanted = (newcomer.joins || uses_join_key) && keys.keyring.primary() == name;
-    let (Some(given), true) = (given, wanted) else { return Ok(()) };
+    let wanted = (receiver.joins || uses_join_key) && keys.keyring.primary() == name;
+    // The peer may encrypt with the key already.
+    let Some(given) = given else { return Ok(()) };
+    if !wanted {
+        return Ok(());
+    }
+
     let request = KeyRequest::Activate(name.to_bytes(), Some(given.revision));
     ask(transport, context, peer, Some(name), &request).await.map(drop)
 }

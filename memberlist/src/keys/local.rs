@@ -158,10 +158,12 @@ impl LocalKeys {
         if !self.keyring.contains(&under) {
             return;
         }
+
         let before = self.state().current_keys();
         let concerns_own_keys = self.change(|state| state.merge(theirs, under));
         let replaced = &before - &self.state().current_keys();
         self.expected.lock().await.note_history(&replaced);
+
         self.plan.note_exchange(concerns_own_keys);
         self.save().await;
 
@@ -189,15 +191,18 @@ impl LocalKeys {
 
         let before = expected.render();
         expected.give_up(give_up, &known);
+
         let (started, unix_time) = self.started;
         let now = (unix_time + started.elapsed()).as_secs();
         let keys = keys_now(&self.state());
         expected.update(&known, keys, now, timeout);
+
         let absent = expected.absent(&known);
         let text = expected.render();
-        match &self.store {
-            Some(store) if text != before => store.save_members(text, expected).await,
-            _ => {}
+        if let Some(store) = &self.store {
+            if text != before {
+                store.save_members(text, expected).await;
+            }
         }
         absent
     }
@@ -222,6 +227,7 @@ impl LocalKeys {
         if self.keyring.list().len() == 1 {
             return;
         }
+
         let live = self.roster.hub.live_members();
         let absent =
             seeds.iter().filter(|seed| live.iter().all(|member| member.addr() != seed.addr));
@@ -268,7 +274,8 @@ fn keys_now(state: &KeyState) -> KeysNow {
 impl LocalKeys {
     /// Creates the keys of a node without a driver.
     pub(crate) fn testing(own: &str, encryption: &Encryption) -> Self {
-        let (own, format) = (own.parse().unwrap(), Default::default());
+        let own = own.parse().unwrap();
+        let format = Default::default();
         let roster = Roster { own, format, hub: Arc::default(), commands: Default::default() };
         Self::new(encryption, roster, Duration::from_secs(1), rand::SeedableRng::seed_from_u64(0))
     }

@@ -27,7 +27,7 @@ use memberlist_protocol::keys;
 use memberlist_security::SecretKey;
 use memberlist_transport::Transport;
 
-pub(crate) use self::handover::{newcomer, send_primary_key};
+pub(crate) use self::handover::{peer_with_other_key, send_primary_key};
 use self::local::LocalKeys;
 pub use self::report::{HeldKey, KeyAnswer, KeyFailure, KeyReport, KeyUse, KeysError};
 use crate::stream::context::StreamContext;

@@ -24,7 +24,7 @@ use super::local::LocalKeys;
 use super::mismatches::Mismatch;
 use super::state::Origin;
 use super::{KeyFailure, KeyRequest};
-use crate::command::{Command, Newcomer};
+use crate::command::{Command, PeerWithOtherKey};
 use crate::log::macros::{debug, info};
 use crate::stream::context::StreamContext;
 
@@ -37,33 +37,56 @@ const SPACING: Duration = Duration::from_millis(500);
 pub(super) async fn run<T: Transport>(transport: &T, context: &StreamContext, keys: &LocalKeys) {
     let mismatches = stream::repeat(()).then(|()| keys.mismatches.next());
     let handle = |mismatch| async move {
-        let is_certain = !matches!(mismatch, Mismatch::AbsentSeed(_));
-        let mut held = keys.keyring.list();
-        let peer = match mismatch {
-            Mismatch::Packet(addr) => {
-                keys.roster.at(addr).await.map(|name| Peer::named(addr, name))
-            }
-            // After a rejection, only another key than the primary can help.
-            Mismatch::Rejected(peer) => {
-                held.remove(0);
-                Some(peer)
-            }
-            // A request under a newer key would look like a mismatch to the seed.
-            Mismatch::AbsentSeed(peer) => {
-                held.retain(|held| keys.state().newer_primary(held.fingerprint).is_some());
-                Some(peer).filter(|_| !held.is_empty())
-            }
-        };
-        if let Some(peer) = peer.filter(|peer| !is_certain || keys.mismatches.remember(peer.addr)) {
-            if keys.roster.may_be_native(&peer).await {
-                compare(transport, context, keys, &peer, held).await;
-            }
-        }
+        handle_mismatch(transport, context, keys, mismatch).await;
         sleep(SPACING).await;
     };
     mismatches.for_each_concurrent(CONCURRENCY, handle).await;
 }
 
+/// Finds the peer of a mismatch and the keys that it may have, and starts the comparison.
+async fn handle_mismatch<T: Transport>(
+    transport: &T,
+    context: &StreamContext,
+    keys: &LocalKeys,
+    mismatch: Mismatch,
+) {
+    let is_certain = !matches!(mismatch, Mismatch::AbsentSeed(_));
+    let mut candidates = keys.keyring.list();
+    let peer = match mismatch {
+        Mismatch::Packet(addr) => {
+            // Any host may have sent the packet, so only the address of a member counts.
+            let Some(name) = keys.roster.at(addr).await else { return };
+            Peer::named(addr, name)
+        }
+        Mismatch::Rejected(peer) => {
+            // After a rejection, only another key than the primary can help.
+            candidates.remove(0);
+            peer
+        }
+        Mismatch::AbsentSeed(peer) => {
+            // A request under a newer key would look like a mismatch to the seed.
+            candidates.retain(|held| keys.state().newer_primary(held.fingerprint).is_some());
+            if candidates.is_empty() {
+                return;
+            }
+            peer
+        }
+    };
+
+    // `health` and `explain` report the stored mismatches, and an absent seed may only be down.
+    if is_certain {
+        let is_new = keys.mismatches.remember(peer.addr);
+        if !is_new {
+            return;
+        }
+    }
+
+    if keys.roster.may_be_native(&peer).await {
+        compare(transport, context, keys, &peer, candidates).await;
+    }
+}
+
+/// Requests the peer's status under each candidate key, and repairs a difference that it shows.
 async fn compare<T: Transport>(
     transport: &T,
     context: &StreamContext,
@@ -74,13 +97,18 @@ async fn compare<T: Transport>(
     for held in candidates {
         let key = held.fingerprint;
         let primary = keys.keyring.primary().to_bytes();
+        // The peer's name, if the peer has this key and may lack the primary key.
         let lacking = match status::ask(transport, context, peer, key, true).await {
             Ok(Some(status)) => {
                 let is_lacking = status.keys.iter().all(|key| key.id != primary);
                 let is_peers_primary =
                     status.keys.iter().any(|theirs| theirs.primary && theirs.id == key.to_bytes());
-                if is_lacking && is_peers_primary && activate_if_newer(keys, &held).await {
-                    return keys.roster.commands.check_seeds(vec![peer.clone()]).await;
+                // If the peer encrypts with a newer key, this node has missed the activation.
+                if is_lacking && is_peers_primary {
+                    let has_activated = activate_if_newer(keys, &held).await;
+                    if has_activated {
+                        return keys.roster.commands.check_seeds(vec![peer.clone()]).await;
+                    }
                 }
                 is_lacking.then_some(status.name)
             }
@@ -88,16 +116,19 @@ async fn compare<T: Transport>(
             Ok(None) if held.primary => {
                 return keys.roster.commands.check_seeds(vec![peer.clone()]).await;
             }
+            // An earlier release reports no keys, so it may lack the primary key.
             Ok(None) => peer.name.clone(),
+            // The peer may lack this key, but have the next one.
             Err(KeyFailure::Exchange(ExchangeError::Refused { .. })) => None,
             Err(failure) => {
                 return debug!(failure = %Shown(failure), "could not compare keys with a member");
             }
         };
+
         if let Some(name) = lacking {
             let peer = Peer::named(peer.addr, name);
-            let newcomer = Newcomer { peer, key, _transfer: None, joins: false };
-            keys.roster.commands.tell(Command::SendPrimaryKey(newcomer)).await;
+            let receiver = PeerWithOtherKey { peer, key, _transfer: None, joins: false };
+            keys.roster.commands.tell(Command::SendPrimaryKey(receiver)).await;
         }
     }
 }
@@ -109,6 +140,7 @@ async fn activate_if_newer(keys: &LocalKeys, held: &KeyInfo) -> bool {
     if !is_newer || keys.state().newer_primary(key).is_some() {
         return false;
     }
+
     let request = KeyRequest::Activate(key.to_bytes(), Some(held.revision));
     match keys.apply(&request, Origin::Network).await {
         Ok(_) => info!(%key, "activated a newer key, because a member lacks the primary key"),

@@ -37,7 +37,8 @@ impl HeldKey {
 
     pub(crate) fn to_reported(self) -> keys::HeldKey {
         let Self { fingerprint, size, primary, retired, revision } = self;
-        let (id, len) = (fingerprint.to_bytes(), size.bytes() as u8);
+        let id = fingerprint.to_bytes();
+        let len = size.bytes() as u8;
         keys::HeldKey { id, len, primary, retired, revision }
     }
 }
@@ -212,10 +213,10 @@ impl KeyReport {
     }
 
     pub(crate) fn complete(self, step: &'static str) -> Result<Self, KeysError> {
-        match self.is_complete() {
-            true => Ok(self),
-            false => Err(KeysError::Incomplete { step, report: Box::new(self) }),
+        if !self.is_complete() {
+            return Err(KeysError::Incomplete { step, report: Box::new(self) });
         }
+        Ok(self)
     }
 }
 

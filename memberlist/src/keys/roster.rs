@@ -57,6 +57,7 @@ impl Roster {
             .await
             .into_iter()
             .filter(|known| known.addr == addr && known.state != NodeState::Left);
+        // A live member may have taken over the address of a dead one.
         there.max_by_key(|known| known.state.is_live()).map(|known| known.name)
     }
 
@@ -68,9 +69,14 @@ impl Roster {
         if self.format != WireFormat::Mixed {
             return self.format == WireFormat::Native;
         }
-        self.has_shown_native(peer).await
-            || self.commands.ask(|reply| Command::Ping(peer.clone(), reply)).await == Ok(None)
-            || self.has_shown_native(peer).await
+
+        if self.has_shown_native(peer).await {
+            return true;
+        }
+
+        let round_trip = self.commands.ask(|reply| Command::Ping(peer.clone(), reply)).await;
+        let has_no_ack = round_trip == Ok(None);
+        has_no_ack || self.has_shown_native(peer).await
     }
 
     async fn has_shown_native(&self, peer: &Peer) -> bool {

@@ -61,7 +61,8 @@ pub(super) async fn follow_join_keys(keys: &LocalKeys) {
         sleep(CHECK_INTERVAL).await;
         let error = reload_join_keys(keys, path).await.err();
         let is_new = keys.state().set_join_key_error(error.clone());
-        if let (Some(error), true) = (error, is_new) {
+        let Some(error) = error else { continue };
+        if is_new {
             warn!("the changed file of the join keys is not in effect: {}", Shown(&error));
         }
     }
@@ -100,17 +101,20 @@ impl<T: Transport> Watcher<'_, T> {
                 stored_keys = current_keys;
                 Box::pin(self.keys.absent_members(&[])).await;
             }
+
             let error = match self.read_change(store, waiting.as_ref()).await {
                 Ok(None) => {
                     waiting = None;
                     None
                 }
                 Ok(Some((wanted, saved))) => {
+                    // Each attempt asks the members, so the same content is retried with a backoff.
                     let mut backoff = match waiting.as_ref().filter(|it| it.wanted == wanted) {
                         Some(waiting) if Instant::now() < waiting.retry_at => continue,
                         Some(waiting) => waiting.backoff,
                         None => Backoff::new(CHECK_INTERVAL, MAX_BACKOFF),
                     };
+
                     let error = Box::pin(self.apply(&wanted, saved)).await.err();
                     let retry_at = Instant::now() + backoff.next_delay();
                     waiting =
@@ -140,6 +144,7 @@ impl<T: Transport> Watcher<'_, T> {
         store: &Store,
         waiting: Option<&Waiting>,
     ) -> Result<Option<(Vec<SecretKey>, u64)>, String> {
+        // This node must not take its own write for an outside change.
         let _no_writer = store.writing.lock().await;
         let copy = store.path.clone();
         let loaded = crate::blocking::file_call(|| KeyringFile::load(copy)).await;
@@ -161,13 +166,16 @@ impl<T: Transport> Watcher<'_, T> {
         Ok((has_changed || is_pending).then_some((keys, saved)))
     }
 
+    /// Makes the keyring equal to the `wanted` keys of the file, or fails with the reason to wait.
     async fn apply(&self, wanted: &[SecretKey], saved: u64) -> Result<(), String> {
         let ring = &self.keys.keyring;
         let names = fingerprints(wanted);
         let primary = names[0];
         let mut old = fingerprints(&self.keys.state().keys_for_file());
         old.retain(|key| !names.contains(key));
+
         self.install(wanted, saved)?;
+
         if ring.primary() != primary {
             let lacks_it = |held: &[HeldKey]| held.iter().all(|key| key.fingerprint != primary);
             self.check_members("activate", primary, lacks_it).await?;
@@ -175,6 +183,7 @@ impl<T: Transport> Watcher<'_, T> {
             self.change(&KeyRequest::Install(wanted[0].clone()), saved)?;
             self.change(&KeyRequest::Activate(primary.to_bytes(), None), saved)?;
         }
+
         for key in old {
             let uses_it =
                 |held: &[HeldKey]| held.iter().any(|it| it.primary && it.fingerprint == key);
@@ -184,10 +193,12 @@ impl<T: Transport> Watcher<'_, T> {
                 let members = super::report::names(&failed);
                 warn!(%key, members = %Shown(members), "the keyring file removes a key; these failed members need the new file to return");
             }
+
             // Messages under the old key may still be on their way.
             sleep(CHECK_INTERVAL).await;
             self.change(&KeyRequest::Remove(key.to_bytes(), None), saved)?;
         }
+
         self.note_applied(names, saved);
         info!(%primary, keys = wanted.len(), "reloaded the keyring file");
         Ok(())
@@ -211,6 +222,7 @@ impl<T: Transport> Watcher<'_, T> {
 
     fn note_applied(&self, names: Vec<Fingerprint>, saved: u64) {
         let mut state = self.keys.state();
+        // If a key request has rewritten the file in the meantime, it has another content.
         if state.file().saved() == saved {
             state.note_file_applied(names);
         }
@@ -236,21 +248,13 @@ impl<T: Transport> Watcher<'_, T> {
         let own = &self.context.own;
         let mut others = self.keys.roster.all().await;
         others.retain(|known| known.state.is_live() && known.name != *own);
+        // The list begins after this node's name, so that the nodes take different samples.
         others.sort_by_key(|known| (known.name < *own, known.name.clone()));
         let stride = others.len().div_ceil(MAX_ASKED).max(1);
+
         let list = |known: KnownMember| async move {
             let peer = Peer::named(known.addr, known.name.clone());
-            self.keys.roster.may_be_native(&peer).await.then_some(())?;
-            let primary = self.keys.keyring.primary();
-            let held = match status::ask(self.transport, self.context, &peer, primary, false)
-                .await
-                .ok()?
-            {
-                Some(status) => status.keys.iter().filter_map(HeldKey::from_reported).collect(),
-                None => {
-                    ask(self.transport, self.context, &peer, None, &KeyRequest::List).await.ok()?
-                }
-            };
+            let held = self.keys_of(&peer).await?;
             Some((known.name, held))
         };
         let answers: Vec<_> = stream::iter(others.into_iter().step_by(stride))
@@ -258,6 +262,7 @@ impl<T: Transport> Watcher<'_, T> {
             .buffered(CONCURRENCY)
             .collect()
             .await;
+
         let cut_off: Vec<_> = answers
             .iter()
             .flatten()
@@ -272,5 +277,20 @@ impl<T: Transport> Watcher<'_, T> {
              `keys {step} {key} --here`",
             cut_off.join(", ")
         ))
+    }
+
+    /// Returns the keys of a member, or `None` if it has no key requests or does not answer.
+    async fn keys_of(&self, peer: &Peer) -> Option<Vec<HeldKey>> {
+        if !self.keys.roster.may_be_native(peer).await {
+            return None;
+        }
+
+        let primary = self.keys.keyring.primary();
+        let status = status::ask(self.transport, self.context, peer, primary, false).await.ok()?;
+        match status {
+            Some(status) => Some(status.keys.iter().filter_map(HeldKey::from_reported).collect()),
+            // An earlier release has no status, but lists its keys.
+            None => ask(self.transport, self.context, peer, None, &KeyRequest::List).await.ok(),
+        }
     }
 }

@@ -35,6 +35,7 @@ pub(crate) async fn ask<T: Transport>(
         Err(failure) if is_unknown_topic(&failure, KEY_HISTORY) => return Ok(None),
         Err(failure) => return Err(failure),
     };
+
     drop(channel);
     keys.merge(&theirs, key).await;
     Ok(Some(theirs))
@@ -49,6 +50,7 @@ pub(crate) async fn serve(
     let Some((keys, key)) = keys.zip(channel.opened_with()) else {
         return reject_plaintext(channel).await;
     };
+
     let theirs = Summary::parse(&String::from_utf8_lossy(body));
     keys.merge(&theirs, key).await;
     // In a request, these members come from the operator's command. In an answer, they may also have left.
@@ -57,6 +59,7 @@ pub(crate) async fn serve(
     }
 
     let mut own = keys.state().answer(&theirs);
+    // `absent_members` reads the whole member table, so it runs only if the peer needs the result.
     if theirs.asks_for_absent || !theirs.unknown.is_empty() {
         let absent = keys.absent_members(&[]).await;
         own.gone = theirs.unknown.into_iter().filter(|name| absent.gone.contains(name)).collect();

@@ -41,13 +41,18 @@ pub(crate) async fn ask_over(
     request: &KeyRequest,
 ) -> Result<Vec<HeldKey>, KeyFailure> {
     let bad = |_| KeyFailure::BadAnswer;
+    // A request names its receiver, so that no other member carries it out.
     let Some(to) = &peer.name else { return Err(ExchangeError::Cancelled.into()) };
+
+    // The peer answers the greeting with a challenge, which binds the request to this stream.
     let greeting = random_nonce().map_err(|error| error.into_exchange_error(peer.clone()))?;
     let asking = Asking::new(greeting);
     let (status, body) = exchange(channel, peer, TOPIC, asking.greeting()).await?;
+
     let request = request.try_map(|key| Some(key.expose_bytes())).ok_or(KeyFailure::BadAnswer)?;
     let request = asking.request(status, &body, to, &request).map_err(bad)?;
     let (status, body) = exchange(channel, peer, TOPIC, request).await?;
+
     match asking.read_answer(status, &body).map_err(bad)? {
         KeyResult::Done(keys) => keys
             .iter()
@@ -69,6 +74,8 @@ pub(crate) async fn serve(
     let Some((keys, _)) = keys.zip(channel.opened_with()) else {
         return reject_plaintext(channel).await;
     };
+
+    // The challenge binds the request to this stream, so a recorded request cannot be replayed.
     let Some(answering) = Answering::new(body, random_nonce()?) else {
         let text = "a key request must begin with a greeting";
         return channel.send_error(text).await;
@@ -79,6 +86,7 @@ pub(crate) async fn serve(
         let text = "only a key request may follow the challenge";
         return channel.send_error(text).await;
     };
+
     let request = answering.read_request(&body, &keys.roster.own);
     let request =
         request.and_then(|request| request.try_map(|key| SecretKey::from_bytes(key).ok()));
@@ -94,6 +102,7 @@ pub(crate) async fn serve(
             "the key request is unknown, or meant for another stream or member".to_owned(),
         )),
     };
+
     let result = match done {
         Ok(keys) => KeyResult::Done(keys.into_iter().map(HeldKey::to_reported).collect()),
         Err(KeyFailure::NotSaved(text)) => KeyResult::NotSaved(text),

@@ -8,7 +8,7 @@ use memberlist_security::Fingerprint;
 use memberlist_transport::{ReadWrite, Transport};
 
 use super::{exchange, is_unknown_topic, reject_plaintext};
-use crate::command::{Command, Newcomer};
+use crate::command::{Command, PeerWithOtherKey};
 use crate::keys::local::LocalKeys;
 use crate::keys::mismatches::Mismatch;
 use crate::keys::{HeldKey, KeyFailure};
@@ -65,11 +65,14 @@ pub(crate) async fn serve(
     let Some((keys, key)) = keys.zip(channel.opened_with()) else {
         return reject_plaintext(channel).await;
     };
+
     let question = Question::decode(body)
         .ok_or(StreamError::Malformed("invalid request for the key status"))?;
     if question.to.is_some_and(|to| to != keys.roster.own) {
         return channel.respond(WRONG_NODE, "").await;
     }
+
+    // A peer with a verified name may request the key only for itself.
     let sender = question
         .lacks_key
         .filter(|(name, _)| peer.name.as_ref().is_none_or(|verified| verified == name));
@@ -79,8 +82,9 @@ pub(crate) async fn serve(
             // This node may not send its primary key. It may have to activate the peer's instead.
             keys.mismatches.push(Mismatch::Rejected(peer.clone()));
         }
-        let newcomer = Newcomer { peer, key, _transfer: None, joins: false };
-        keys.roster.commands.tell(Command::SendPrimaryKey(newcomer)).await;
+        let receiver = PeerWithOtherKey { peer, key, _transfer: None, joins: false };
+        keys.roster.commands.tell(Command::SendPrimaryKey(receiver)).await;
     }
+
     channel.respond(DONE, own(keys).await.encode()).await
 }

@@ -33,6 +33,7 @@ impl KeyState {
         let before = self.keyring.list();
         let has_changed = change(&self.keyring, request)
             .map_err(|error| KeyFailure::Refused(error.to_string()))?;
+        // A change that comes from the file needs no saving.
         if has_changed && origin != Origin::File {
             self.file.note_change();
         }
@@ -41,6 +42,7 @@ impl KeyState {
             KeyRequest::Install(key) => self.note_installed(key, &before, origin),
             KeyRequest::Activate(key, revision) => {
                 let key = Fingerprint::from_bytes(*key);
+                // A request from the network lacks a revision only if it is forced.
                 let is_forced = origin == Origin::Network && revision.is_none();
                 if !self.is_join_key(&key) {
                     self.note_activated(key, origin);
@@ -49,6 +51,7 @@ impl KeyState {
                 }
             }
             KeyRequest::Remove(key, _) => self.note_removed(Fingerprint::from_bytes(*key), origin),
+            // Neither request changes the history.
             KeyRequest::Retire(_) | KeyRequest::List => return Ok(()),
         }
 
@@ -87,9 +90,12 @@ impl KeyState {
         // A retired key may be removed at other members already.
         let was_retired = former.is_some_and(|held| held.retired);
         let fate = self.history.fate(&name);
-        if fate == Some(Fate::Removed) || was_retired && fate != Some(Fate::Kept) {
+        let may_be_removed_elsewhere = was_retired && fate != Some(Fate::Kept);
+        if fate == Some(Fate::Removed) || may_be_removed_elsewhere {
             self.history.keep(name);
         }
+
+        // Only a key that has crossed the network may be sent to other peers.
         if origin == Origin::Network {
             self.successors.add(name, &self.keyring.list());
             for join_key in &self.join_keys {
@@ -99,6 +105,7 @@ impl KeyState {
     }
 
     fn note_activated(&mut self, key: Fingerprint, origin: Origin) {
+        // A command uses the key again. A restored file must not end its grace period.
         if origin != Origin::File && self.history.fate(&key) > Some(Fate::Kept) {
             self.history.keep(key);
         }
@@ -122,11 +129,16 @@ impl KeyState {
     ///
     /// Returns whether it had an update about a key of this node.
     pub(crate) fn merge(&mut self, theirs: &Summary, under: Fingerprint) -> bool {
+        // The sender may be a host that the removal was meant to lock out.
         let is_trusted = !self.is_removed(&under);
         let mut concerns_own_keys = false;
         for (key, record) in &theirs.records {
             // Under a removed key, only the update that this key is in use again counts.
-            if (is_trusted || *key == under) && self.history.merge_record(*key, *record) {
+            if !is_trusted && *key != under {
+                continue;
+            }
+            let has_won = self.history.merge_record(*key, *record);
+            if has_won {
                 self.has_unsaved_history = true;
                 concerns_own_keys |= self.keyring.contains(key);
                 self.warn_if_removed(key);
@@ -137,10 +149,12 @@ impl KeyState {
             self.retire_seeds(&theirs.retired_seeds);
         }
 
+        // The peer can decrypt with its primary key and with the key of this stream.
         let common: Vec<_> = theirs.usage.iter().map(|usage| usage.key).chain([under]).collect();
         if self.drop_removed(&common) {
             self.file.note_change();
         }
+
         if let Some(usage) = theirs.usage {
             self.history.merge_usage(usage);
         }
@@ -155,7 +169,11 @@ impl KeyState {
     pub(super) fn drop_removed(&mut self, substitutes: &[Fingerprint]) -> bool {
         if self.is_removed(&self.keyring.primary()) {
             for key in substitutes {
-                if !self.is_removed(key) && self.keyring.activate(key).is_ok() {
+                if self.is_removed(key) {
+                    continue;
+                }
+                // The activation fails if this node lacks the key.
+                if self.keyring.activate(key).is_ok() {
                     break;
                 }
             }
@@ -163,7 +181,11 @@ impl KeyState {
 
         let mut has_changed = false;
         for key in self.held() {
-            if self.is_removed(&key) && self.keyring.remove(&key).is_ok() {
+            if !self.is_removed(&key) {
+                continue;
+            }
+            // The keyring rejects the removal of its primary key.
+            if self.keyring.remove(&key).is_ok() {
                 let primary = self.keyring.primary();
                 info!(%key, %primary, "dropped a key that the cluster has removed");
                 self.forget(key);
@@ -202,6 +224,7 @@ fn change(ring: &Keyring, request: &KeyRequest) -> Result<bool, KeyringError> {
             removed.map(|()| true)
         }
     };
+
     match removed {
         // The key is already missing, as requested.
         Err(KeyringError::NotInstalled(_)) => Ok(false),

@@ -82,6 +82,7 @@ impl KeyState {
     /// one key.
     pub(crate) fn rotation_key(&mut self, is_forced: bool) -> Result<SecretKey, RandomnessError> {
         if let Some(key) = self.unfinished_key(is_forced) {
+            // A key that a given-up member may have would admit that member.
             if self.given_up_holders(&key.fingerprint()).is_empty() {
                 return Ok(key);
             }
@@ -105,6 +106,7 @@ impl KeyState {
             return self.secret(primary);
         }
 
+        // For the same reason, a forced rotation continues only one that was forced too.
         let own = self.rotating.as_ref().filter(|own| own.is_forced || !is_forced)?;
         let new = own.key.fingerprint();
         let has_steps_left = if new == primary {

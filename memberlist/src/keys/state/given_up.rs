@@ -33,7 +33,9 @@ impl GivenUp {
 
         // The keys of a dropped name stay recorded, so that no rotation ends with one of them.
         if self.0.len() >= MAX_NAMES {
-            all.extend(self.0.pop_first().into_iter().flat_map(|(_, keys)| keys));
+            if let Some((_, keys)) = self.0.pop_first() {
+                all.extend(keys);
+            }
         }
         self.0.insert(member.clone(), all);
         has_changed

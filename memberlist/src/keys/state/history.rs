@@ -262,9 +262,10 @@ mod tests {
         let mut current = history();
         let mut outdated = history();
         for is_removal in [true, false, true, false] {
-            match is_removal {
-                true => current.advance(key(1), Fate::Removed, Duration::ZERO),
-                false => current.keep(key(1)),
+            if is_removal {
+                current.advance(key(1), Fate::Removed, Duration::ZERO);
+            } else {
+                current.keep(key(1));
             }
             merge(&mut current, &outdated);
             merge(&mut outdated, &current);

@@ -38,7 +38,8 @@ impl KeyState {
         }
 
         for key in keys {
-            if self.keyring.install(key.clone())? {
+            let is_new = self.keyring.install(key.clone())?;
+            if is_new {
                 warn_if_hex(key);
             }
             self.successors.add_join_key(key.fingerprint());
@@ -49,10 +50,14 @@ impl KeyState {
 
         let new: Vec<_> = keys.iter().map(SecretKey::fingerprint).collect();
         for former in std::mem::replace(&mut self.join_keys, new) {
-            if !self.is_join_key(&former) && self.keyring.remove(&former).is_ok() {
+            if self.is_join_key(&former) {
+                continue;
+            }
+            if self.keyring.remove(&former).is_ok() {
                 self.forget(former);
             }
         }
+
         for key in &self.join_keys {
             self.warn_if_removed(key);
         }

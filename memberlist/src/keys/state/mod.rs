@@ -255,7 +255,9 @@ impl KeyState {
         let mut own = self.summary();
         let Some(Usage { key, .. }) = theirs.usage else { return own };
         if own.records.iter().all(|(recorded, _)| *recorded != key) {
-            own.records.extend(self.history.record(&key).map(|record| (key, record)));
+            if let Some(record) = self.history.record(&key) {
+                own.records.push((key, record));
+            }
         }
         own
     }
@@ -348,12 +350,13 @@ impl KeyState {
         // Such a file would undo the rotation that has begun the grace period.
         let first = content.first()?;
         let is_replaced = *first != self.keyring.primary() && self.grace_left(first).is_some();
-        is_replaced.then(|| {
-            format!(
-                "the cluster has replaced its first key {first}. Copy the file of a current \
-                 member, or use the key again with `keys activate`"
-            )
-        })
+        if !is_replaced {
+            return None;
+        }
+        Some(format!(
+            "the cluster has replaced its first key {first}. Copy the file of a current \
+             member, or use the key again with `keys activate`"
+        ))
     }
 
     /// Records that this content of the keyring file is in effect.

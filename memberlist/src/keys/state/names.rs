@@ -7,8 +7,10 @@ use memberlist_protocol::NodeId;
 /// Returns the bytes of a name in hexadecimal, since a name may contain spaces and line ends.
 pub(crate) fn name_to_hex(name: &NodeId) -> String {
     let mut text = String::new();
-    // Writing to a string cannot fail.
-    let _ = name.as_str().bytes().try_for_each(|byte| write!(text, "{byte:02x}"));
+    for byte in name.as_str().bytes() {
+        // Writing to a string cannot fail.
+        let _ = write!(text, "{byte:02x}");
+    }
     text
 }
 

@@ -35,7 +35,9 @@ impl Successors {
 
     pub(crate) fn remove(&mut self, key: &Fingerprint) {
         self.older.remove(key);
-        self.older.values_mut().for_each(|older| older.retain(|older| older != key));
+        for older in self.older.values_mut() {
+            older.remove(key);
+        }
     }
 
     /// Returns the keys that this key succeeds, or `None` if it must not be sent.

@@ -120,9 +120,11 @@ impl Summary {
         summary
     }
 
+    /// Stores the fact of one line. Returns `None` if the line is invalid or unknown.
     fn read_line(&mut self, line: &str) -> Option<()> {
         let seconds =
             |word: &str| word.parse::<u32>().ok().map(|it| Duration::from_secs(it.into()));
+        // The longest valid line is `absent`, with a name, an address and all keys.
         match line.split_whitespace().take(MAX_KEYS + 3).collect::<Vec<_>>()[..] {
             ["key", key, generation, serial, fate, grace] => {
                 let record = Record {
@@ -155,6 +157,7 @@ impl Summary {
             ["gone", name] => self.gone.push(name_from_hex(name)?),
             ["due"] => self.is_due = true,
             ["stale"] => self.is_stale = true,
+            // The reason is free text, so it matches no pattern of words.
             _ => self.overdue = Some(printable(line.strip_prefix("overdue ")?)),
         }
         Some(())
@@ -206,6 +209,7 @@ impl fmt::Display for Summary {
         }
         write_names(f, "unknown", &self.unknown)?;
         write_names(f, "gone", &self.gone)?;
+
         let flags = [
             ("due", self.is_due),
             ("stale", self.is_stale),

@@ -117,6 +117,7 @@ fn write_keyring(path: &Path, state: &Mutex<KeyState>) -> Result<(), KeyringFile
         lock(state).file().note_skipped(change);
         return Ok(());
     }
+
     if let Err(error) = KeyringFile::save(path, &keys) {
         // A read-only file may already have these keys.
         if !KeyringFile::load(path).is_ok_and(|file| fingerprints(&file.keys) == content) {
