@@ -300,6 +300,7 @@ impl Encryption {
         let path = path.into();
         let path = std::path::absolute(&path)
             .map_err(|error| KeyringFileError::Unreadable { path, error })?;
+
         match KeyringFile::remove_leftovers(&path) {
             Ok(0) => {}
             Ok(removed) => {
@@ -312,6 +313,7 @@ impl Encryption {
                 beside the keyring file")
             }
         }
+
         let keys = match KeyringFile::load(&path) {
             Ok(file) => {
                 if file.open_to_others {
@@ -332,6 +334,7 @@ impl Encryption {
             }
             Err(error) => return Err(error),
         };
+
         let mut keys = keys.into_iter();
         let primary = keys.next().ok_or_else(|| KeyringFileError::Empty { path: path.clone() })?;
         let keyring = Keyring::with_keys(primary, keys)

@@ -24,9 +24,15 @@ impl<T: Transport> Memberlist<T> {
     /// Fails after shutdown.
     pub async fn health(&self) -> Result<Health, Closed> {
         let (mut health, is_outside) = self.commands().call(health_and_side).await?;
-        let cause = self.own_certificate().or_else(|| self.lockout(None).filter(|_| is_outside));
+        let cause = self.own_certificate().or_else(|| {
+            let lockout = self.lockout(None);
+            if is_outside { lockout } else { None }
+        });
         replace_causes(&mut health.findings, cause);
-        health.findings.extend(self.rejected_join());
+
+        if let Some(rejection) = self.rejected_join() {
+            health.findings.push(rejection);
+        }
         #[cfg(feature = "encryption")]
         if let Some(reason) = self.keys().and_then(|keys| keys.status().overdue) {
             health.findings.push(Finding::RotationOverdue(reason.into()));
@@ -68,16 +74,17 @@ impl<T: Transport> Memberlist<T> {
         let found = self.commands().call(move |machine, now| machine.explain(&name, now)).await?;
         let Some(found) = found else { return Ok(None) };
         let mut explanation = self.inner.shared.large_packets.explain(found);
+
         let Explanation { member, tombstone, findings, .. } = &mut explanation;
         let is_alive = member.as_ref().is_some_and(|member| member.state == NodeState::Alive);
         let node = member.as_ref().map(|it| &it.node).or(tombstone.as_ref().map(|it| &it.node));
-        if let Some(node) =
-            node.filter(|_| !is_alive || findings.iter().any(Finding::blames_network))
-        {
-            replace_causes(
-                findings,
-                self.lockout(Some(node.addr)).or_else(|| self.own_certificate()),
-            );
+        // A lockout explains nothing about a member that is alive and reachable.
+        let has_problem = !is_alive || findings.iter().any(Finding::blames_network);
+        if let Some(node) = node {
+            if has_problem {
+                let cause = self.lockout(Some(node.addr)).or_else(|| self.own_certificate());
+                replace_causes(findings, cause);
+            }
         }
         Ok(Some(explanation))
     }
@@ -94,7 +101,8 @@ impl<T: Transport> Memberlist<T> {
         match self.commands().ask(|reply| Command::Ping(peer, reply)).await? {
             Some(rtt) => Ok(rtt),
             None => {
-                let (name, timeout) = (name.to_owned(), self.settings().await?.probe_timeout);
+                let name = name.to_owned();
+                let timeout = self.settings().await?.probe_timeout;
                 Err(PingError::NoAnswer { name, addr, timeout })
             }
         }
@@ -167,6 +175,7 @@ fn health_and_side(machine: &mut Membership, now: Instant) -> (Health, bool) {
     (health, is_outside)
 }
 
+/// Puts the cause first, instead of the findings that blame the network for its symptoms.
 fn replace_causes(findings: &mut Vec<Finding>, cause: Option<Finding>) {
     if let Some(cause) = cause {
         findings.retain(|finding| !finding.blames_network());

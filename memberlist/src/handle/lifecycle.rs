@@ -90,7 +90,7 @@ impl<T: Transport> Memberlist<T> {
     /// ```
     ///
     /// When this method returns, this node has the list of members. The other members learn about this node a
-    /// moment later. The first node of a cluster may reach only itself. That is no error, and
+    /// moment later. The first node of a cluster may reach only itself. That is not an error, and
     /// [`SeedResult::is_own`] reports it.
     ///
     /// A node may restart at another address before the cluster has detected its failure. Its name is then still in
@@ -120,12 +120,16 @@ impl<T: Transport> Memberlist<T> {
     pub async fn leave(&self, timeout: Duration) -> Result<(), LeaveError> {
         // `None` means that the sum is too large for an `Instant`. There is no deadline then.
         let deadline = Instant::now().checked_add(timeout);
-        let rest = timeout.saturating_sub(self.deliver_last_change(timeout / 2).await);
+        let waited = self.deliver_last_change(timeout / 2).await;
+        let rest = timeout.saturating_sub(waited);
+
         let leaving = self.commands().ask(Command::Leave);
         match tokio::time::timeout(rest, leaving).await {
             Ok(done) => done?,
             Err(_) => return Err(LeaveError::Timeout(timeout)),
         }
+
+        // The leave message is sent. A shutdown would still lose queued broadcasts and answers.
         loop {
             let broadcasts = self.commands().call(|machine, _| machine.unsent_broadcasts()).await?;
             let error = match (broadcasts, self.inner.shared.handler.pending_answers()) {
@@ -187,6 +191,7 @@ impl<T: Transport> Memberlist<T> {
     pub async fn seed_results(&self) -> Result<Vec<SeedResult>, Closed> {
         self.check_open()?;
         loop {
+            // This future exists before the check, so no notification in between is lost.
             let changed = self.inner.seed_results_changed.notified();
             if let Some(results) = &lock(&self.inner.seed_tasks).results {
                 return Ok(results.clone());

@@ -42,7 +42,7 @@ impl<T: Transport> Memberlist<T> {
         self.update_state(StateBatch::new().set(key, value)).await
     }
 
-    /// Deletes a key from this node's member state. A missing key is no error.
+    /// Deletes a key from this node's member state. A missing key is not an error.
     ///
     /// # Errors
     /// The same as for [`update_state`](Self::update_state).
@@ -65,9 +65,11 @@ impl<T: Transport> Memberlist<T> {
 
     /// Waits until the members have this node's last change, but at most for `limit`. Returns the time of the wait.
     pub(super) async fn deliver_last_change(&self, limit: Duration) -> Duration {
+        // This node has never published a state.
         if self.member_state(self.name()).version() == 0 {
             return Duration::ZERO;
         }
+
         let began = Instant::now();
         let confirming = async {
             // After a shutdown, the next call fails too, and ends the loop.

@@ -32,12 +32,14 @@ pub(crate) fn check<T: Transport>(config: &Config, transport: &T) -> Result<Chec
     check_keys(&layers.sealing, transport)?;
     #[cfg(feature = "encryption")]
     check_keyring_file(config)?;
+
     let assured_packet_bytes = assured(transport)?;
     // Messages for all members must fit into the smallest packets.
     let mut smallest = config.protocol.clone();
     smallest.max_packet_bytes = smallest.max_packet_bytes.min(assured_packet_bytes);
     smallest.validate().map_err(memberlist_protocol::StartError::from)?;
     check_announcement(&smallest, &id, &layers)?;
+
     if let Some(warning) = contradiction(config)? {
         warn!(node = %id, "{warning}");
     }
@@ -68,10 +70,10 @@ const LEAST_PACKET_BYTES: usize = 1024;
 
 fn assured<T: Transport>(transport: &T) -> Result<usize, StartError> {
     let limit = transport.assured_packet_bytes();
-    match limit < LEAST_PACKET_BYTES {
-        true => Err(StartError::TransportPackets { limit, least: LEAST_PACKET_BYTES }),
-        false => Ok(limit),
+    if limit < LEAST_PACKET_BYTES {
+        return Err(StartError::TransportPackets { limit, least: LEAST_PACKET_BYTES });
     }
+    Ok(limit)
 }
 
 /// Checks the name against the certificate. If the names differ, peers would reject this node's announcements.
@@ -107,34 +109,37 @@ fn check_announcement(
     id: &NodeId,
     layers: &Layers,
 ) -> Result<(), StartError> {
-    let (max_packet_bytes, max_meta_bytes) = (protocol.max_packet_bytes, protocol.max_meta_bytes);
-    let (name, rest) = (id.as_str().len(), memberlist_protocol::ALIVE_FIXED_BYTES);
+    let max_packet_bytes = protocol.max_packet_bytes;
+    let max_meta_bytes = protocol.max_meta_bytes;
+    let name = id.as_str().len();
+    let rest = memberlist_protocol::ALIVE_FIXED_BYTES;
     let Reserved { label, sealing } = layers.reserved();
-    match max_meta_bytes.saturating_add(name + rest + label + sealing) > max_packet_bytes {
-        true => Err(StartError::Announcement {
+
+    let longest = max_meta_bytes.saturating_add(name + rest + label + sealing);
+    if longest > max_packet_bytes {
+        return Err(StartError::Announcement {
             max_packet_bytes,
             max_meta_bytes,
             name,
             rest,
             label,
             sealing,
-        }),
-        false => Ok(()),
+        });
     }
+    Ok(())
 }
 
 /// Finds settings that contradict each other, and that no step of a roll-out needs. Returns an error if only a restart
 /// can change them, otherwise the text of a warning.
 fn contradiction(config: &Config) -> Result<Option<&'static str>, StartError> {
-    if !config.label.is_empty()
-        && !config.label_outgoing
-        && config.inbound_label == InboundLabel::Check
-    {
+    let omits_own_label = !config.label.is_empty() && !config.label_outgoing;
+    if omits_own_label && config.inbound_label == InboundLabel::Check {
         return Err(StartError::Contradiction(
             "`label_outgoing` is off while `inbound_label` is `Check`, so nodes with these settings reject \
              each other; begin the roll-out of a label with `Optional`",
         ));
     }
+
     #[cfg(feature = "encryption")]
     if config.encryption.as_ref().is_some_and(|it| it.verify_incoming && !it.encrypt_outgoing) {
         return Ok(Some(
@@ -143,6 +148,7 @@ fn contradiction(config: &Config) -> Result<Option<&'static str>, StartError> {
              roll-out, and off first in a roll-back",
         ));
     }
+
     #[cfg(feature = "encryption")]
     if sealing_version(config) == memberlist_security::Version::V0
         && config.encryption.as_ref().is_some_and(|it| !it.accept_v0)

@@ -140,20 +140,10 @@ impl Builder {
     /// Fails if a setting cannot be used. Then the transport is dropped.
     pub async fn start<T: Transport>(self, transport: T) -> Result<Memberlist<T>, StartError> {
         let Self { config, delegate, observed, messages, handler } = self;
-        let Checked { id, assured_packet_bytes, layers } = check(&config, &transport)?;
+        let checked = check(&config, &transport)?;
         let mut rng = rng_for(&transport)?;
-        let meta = delegate.node_meta(config.protocol.max_meta_bytes);
-        let mut machine = Membership::new(
-            config.protocol.clone(),
-            id.clone(),
-            transport.advertise_addr(),
-            meta.unwrap_or_else(|| config.meta.clone()),
-            rng.random(),
-            now(),
-            Box::new(Decisions::new(Arc::clone(&delegate), &transport, &layers)),
-        )?;
-        machine.set_assured_packet_bytes(assured_packet_bytes);
-        machine.set_safe_packet_bytes(transport.safe_packet_bytes().unwrap_or(usize::MAX));
+        let machine = new_machine(&config, &checked, &delegate, &transport, &mut rng)?;
+        let Checked { id, layers, .. } = checked;
 
         // The span has the level `error`, so that no filter removes the node's name from its log lines.
         let span = error_span!("memberlist", own = %id);
@@ -161,6 +151,7 @@ impl Builder {
         let transport = Arc::new(transport);
         let (alive, receiver) = mpsc::channel(COMMAND_CAPACITY);
         let commands = Commands(alive.downgrade());
+
         let context = StreamContext::new(&config, id, &*transport, layers);
         let safe_bytes = transport.safe_packet_bytes();
         let shared = Shared::new(
@@ -174,9 +165,11 @@ impl Builder {
         let shared = Arc::new(Shared { handler, ..shared });
         #[cfg(feature = "encryption")]
         cluster_keys::share(&*transport, &shared);
+
         let inbox =
             span.in_scope(|| start_notifying(messages, delegate, observed, &shared, &config));
 
+        // One task accepts streams, follows the own address, and takes the scheduled key steps.
         let server = Server::new(Arc::clone(&shared), inbox.clone(), config.max_inbound_streams);
         let accept = accept_streams(Arc::clone(&transport), server, config.max_inbound_streams);
         let follow = follow_address(Arc::clone(&transport), commands);
@@ -188,6 +181,7 @@ impl Builder {
             tokio::join!(accept, follow);
         };
         let accepting = tokio::spawn(accepting.instrument(span.clone()));
+
         let mut driver = Driver::new(
             machine,
             Arc::clone(&transport),
@@ -197,9 +191,11 @@ impl Builder {
             accepting,
         );
         driver.update_wrapping();
+        // The published view must list this node before the application gets its handle.
         span.in_scope(|| driver.publish_events());
         let running = Box::new(driver).run().instrument(span);
         tokio::spawn(unless_frozen(transport.memory_process(), running));
+
         let inner = Arc::new(Inner {
             transport,
             shared,
@@ -213,12 +209,36 @@ impl Builder {
             seed_tasks: crate::handle::join::tasks::SeedTasks::new(rng.random()).into(),
             config,
         });
+
         // The task has ended if the node has.
         #[cfg(feature = "encryption")]
         let _ = started.send(Arc::downgrade(&inner));
         inner.use_seeds(split_lists(&inner.config.seeds));
         Ok(Memberlist::of(inner))
     }
+}
+
+/// Creates the state machine, with the packet sizes of the transport.
+fn new_machine(
+    config: &Config,
+    checked: &Checked,
+    delegate: &Arc<dyn Delegate>,
+    transport: &impl Transport,
+    rng: &mut StdRng,
+) -> Result<Membership, StartError> {
+    let meta = delegate.node_meta(config.protocol.max_meta_bytes);
+    let mut machine = Membership::new(
+        config.protocol.clone(),
+        checked.id.clone(),
+        transport.advertise_addr(),
+        meta.unwrap_or_else(|| config.meta.clone()),
+        rng.random(),
+        now(),
+        Box::new(Decisions::new(Arc::clone(delegate), transport, &checked.layers)),
+    )?;
+    machine.set_assured_packet_bytes(checked.assured_packet_bytes);
+    machine.set_safe_packet_bytes(transport.safe_packet_bytes().unwrap_or(usize::MAX));
+    Ok(machine)
 }
 
 /// Starts the tasks that notify the delegate. Returns the queue for received messages.
@@ -231,8 +251,8 @@ fn start_notifying(
 ) -> Inbox {
     let inbox = messages.unwrap_or_else(|| {
         let (sender, receiver) = mpsc::channel(queue_capacity(config));
-        let notifying =
-            notify_messages(Messages(receiver), is_observed.then(|| Arc::clone(&delegate)));
+        let observer = if is_observed { Some(Arc::clone(&delegate)) } else { None };
+        let notifying = notify_messages(Messages(receiver), observer);
         tokio::spawn(notifying.in_current_span());
         sender
     });
@@ -373,7 +393,10 @@ impl Application for Decisions {
         self.has_certificates || self.layers.identify_cluster()
     }
     fn fresh_seed(&mut self) -> Option<u64> {
-        (!self.is_repeatable).then(|| rand::TryRng::try_next_u64(&mut SysRng).ok())?
+        if self.is_repeatable {
+            return None;
+        }
+        rand::TryRng::try_next_u64(&mut SysRng).ok()
     }
     fn admit_alive(&mut self, node: &Node) -> Result<(), Refusal> {
         self.ask("admit_alive", |app| app.admit_alive(node)).unwrap_or_else(|| Err(panicked()))

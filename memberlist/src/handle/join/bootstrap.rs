@@ -54,13 +54,20 @@ async fn check_periodically<T: Transport>(
         let own_addr = inner.transport.advertise_addr();
         // This drops the reference, so that a slow lookup does not keep the node alive.
         let members = Memberlist::of(inner).member_count();
+
         // The members of an isolated node may all be gone, and then take no turn for it.
         let Ok(is_isolated) = commands.call(|machine, now| machine.is_isolated(now)).await else {
             return;
         };
-        if members <= 1 || !(schedule.takes_turn(members) || is_isolated) {
+        // `join_while_alone` contacts the seeds of a node without other members.
+        if members <= 1 {
             continue;
         }
+        let has_turn = schedule.takes_turn(members);
+        if !has_turn && !is_isolated {
+            continue;
+        }
+
         let (resolved, _) = resolve_all(&resolver, &seeds, port).await;
         let peers: Vec<_> =
             resolved.into_iter().flat_map(|seed| in_one_version(seed, own_addr)).collect();
@@ -143,18 +150,22 @@ async fn join_while_alone<T: Transport>(
             return;
         };
         let node = Memberlist::of(Arc::clone(&inner));
+
         let tries = is_alone(&node) || is_first;
         is_first = false;
-        match tries {
-            true => tokio::select! {
+        if tries {
+            tokio::select! {
                 biased;
                 () = attempt(&node, &seeds, backoff.peek() >= longest) => {}
                 () = abandoned(&inner) => return,
-            },
-            false => backoff.reset(),
+            }
+        } else {
+            backoff.reset();
         }
+
         let delay = if is_alone(&node) { backoff.next_delay() } else { backoff.peek() };
         drop((node, inner));
+        // The jitter keeps nodes that start together from retrying together.
         sleep(delay.mul_f64(rng.random_range(0.75..1.25))).await;
     }
 }
@@ -193,13 +204,15 @@ async fn attempt<T: Transport>(node: &Memberlist<T>, seeds: &[String], long: boo
             // Any other error means that the node was shut down.
             let JoinError::NoneReached(results) = &error else { return };
             let error = Shown(&error);
-            match long {
-                true => warn!(%error, "could not join any seed; this node is alone and retries"),
-                false => debug!(%error, "could not join any seed; this node retries"),
+            if long {
+                warn!(%error, "could not join any seed; this node is alone and retries");
+            } else {
+                debug!(%error, "could not join any seed; this node retries");
             }
             results.clone()
         }
     };
+
     lock(&node.inner.seed_tasks).results = Some(results);
     node.inner.seed_results_changed.notify_waiters();
 }
@@ -219,19 +232,23 @@ impl<T: Transport> Inner<T> {
         let mut running = lock(&self.seed_tasks);
         let SeedTasks { current, results, rejection, tasks, rng, runtime } = &mut *running;
         current.clone_from(&seeds);
+        // Dropping the former set aborts its tasks.
         *tasks = JoinSet::new();
-        *results = seeds.is_empty().then(Vec::new);
+        // Without seeds, no attempt follows for which `seed_results` could wait.
+        *results = if seeds.is_empty() { Some(Vec::new()) } else { None };
         *rejection = None;
         self.seed_results_changed.notify_waiters();
         if seeds.is_empty() {
             return;
         }
+
         let span = error_span!("memberlist", own = %self.shared.context.own);
         if !self.config.seed_check_interval.is_zero() {
             let schedule = SeedSchedule::new(self.config.seed_check_interval, rng.random());
             let task = check_periodically(Arc::downgrade(self), seeds.clone(), schedule);
             tasks.spawn_on(task.instrument(span.clone()), runtime);
         }
+
         let rng = StdRng::seed_from_u64(rng.random());
         let task =
             join_while_alone(Arc::downgrade(self), seeds, self.config.seed_retry_interval, rng);

@@ -66,7 +66,9 @@ impl<T: Transport> Memberlist<T> {
         automatic: bool,
     ) -> Result<Vec<SeedResult>, JoinError> {
         self.check_open()?;
+        // The join must announce the current address, which may have just changed.
         check_address(&*self.inner.transport, self.commands()).await?;
+
         let mut running: FuturesUnordered<_> = (seeds.into_iter())
             .enumerate()
             .map(|(at, seed)| async move { (at, self.join_seed(seed, automatic).await) })
@@ -74,6 +76,7 @@ impl<T: Transport> Memberlist<T> {
         if running.is_empty() {
             return Err(JoinError::NoSeeds);
         }
+
         let mut results = Vec::new();
         loop {
             // A name lookup may still run when the node is shut down.
@@ -85,9 +88,11 @@ impl<T: Transport> Memberlist<T> {
             let Some((at, result)) = next else { break };
             results.push((at, result?));
         }
+        // The caller gets the results in the order of its seeds.
         results.sort_by_key(|(at, _)| *at);
         let results: Vec<SeedResult> = results.into_iter().map(|(_, result)| result).collect();
 
+        // `health` reports the rejection, unless another seed has admitted this node.
         let has_joined_others = results.iter().flat_map(|it| &it.attempts).any(reached_a_member);
         let rejection =
             if has_joined_others { None } else { results.iter().find_map(SeedResult::rejection) };
@@ -107,6 +112,7 @@ impl<T: Transport> Memberlist<T> {
             Ok(read) => read,
             Err(error) => return Ok(SeedResult { seed, attempts, error: Some(error) }),
         };
+
         let mut error = None;
         for group in groups {
             match self.inner.resolver.addresses(&group).await {
@@ -119,12 +125,15 @@ impl<T: Transport> Memberlist<T> {
                     error.get_or_insert(SeedError::Resolve { host, message });
                 }
             }
+            // The later groups are only fallbacks.
             if attempts.iter().any(reached_a_member) {
                 break;
             }
         }
+
         attempts.sort_by_key(|attempt| attempt.addr);
-        let error = error.filter(|_| attempts.is_empty());
+        // A failed lookup matters only if no other group had an address.
+        let error = if attempts.is_empty() { error } else { None };
         Ok(SeedResult { seed, attempts, error })
     }
 
@@ -152,9 +161,12 @@ impl<T: Transport> Memberlist<T> {
             while running.len() < limit && !complete {
                 let known = self.known_members();
                 let is_member = |addr| known.iter().any(|m| m.state.is_live() && m.addr() == addr);
-                let Some(addr) = waiting.find(|addr| !joined || !is_member(*addr)) else { break };
+                // The search consumes the addresses that it skips.
+                let is_wanted = |addr: &SocketAddr| !joined || !is_member(*addr);
+                let Some(addr) = waiting.find(is_wanted) else { break };
                 running.push(self.contact(addr, name.cloned(), known, automatic));
             }
+
             let ended = tokio::select! {
                 // After a stall of the process, an answer and the timeout may both be ready. The answer comes first.
                 biased;
@@ -164,6 +176,8 @@ impl<T: Transport> Memberlist<T> {
                     continue;
                 }
             };
+
+            // Without a running contact, no address is left, or the join is complete.
             let Some(Contact { attempt, was_known }) = ended.transpose()? else {
                 return Ok(attempts);
             };
@@ -191,6 +205,7 @@ impl<T: Transport> Memberlist<T> {
             .commands()
             .ask(|reply| Command::Join { peer, automatic, cancelled, reply })
             .await?;
+
         let by = answer.as_ref().ok().and_then(|answered| answered.by.as_ref());
         let is_own = by == Some(&self.inner.shared.context.own);
         let was_known =

@@ -28,6 +28,12 @@ const ROUNDS: usize = 3;
 const RETRY_INTERVALS: u32 = 5;
 const RETRIES_PER_INTERVAL: u32 = 4;
 
+/// Returns whether a peer has rejected a stream because it lacks the key.
+fn is_wrong_key(error: &ExchangeError) -> bool {
+    let ExchangeError::Refused { message, .. } = error else { return false };
+    Refused::parse(message) == Refused::WrongKey
+}
+
 impl<T: Transport> Keys<'_, T> {
     /// Sends a request to all live members, and to those that join in the meantime.
     pub(super) async fn ask_all(&self, request: &KeyRequest) -> KeyReport {
@@ -38,15 +44,18 @@ impl<T: Transport> Keys<'_, T> {
     pub(super) async fn ask_each(&self, mut requests: Requests, default: &KeyRequest) -> KeyReport {
         let mut report = KeyReport::default();
         for _ in 0..ROUNDS {
-            let new = self.live().into_keys().filter(|name| !report.answers.contains_key(name));
-            let with_request = |name| {
-                let request = requests.remove(&name).unwrap_or_else(|| default.clone());
-                (name, request)
-            };
-            let round: Requests = new.map(with_request).collect();
+            let mut round = Requests::new();
+            for name in self.live().into_keys() {
+                if !report.answers.contains_key(&name) {
+                    let request = requests.remove(&name).unwrap_or_else(|| default.clone());
+                    round.insert(name, request);
+                }
+            }
             if round.is_empty() {
                 break;
             }
+
+            // The latest report has the current absent members, so it takes the earlier answers.
             let mut answered = self.ask(round).await;
             answered.answers.append(&mut report.answers);
             report = answered;
@@ -57,7 +66,8 @@ impl<T: Transport> Keys<'_, T> {
     /// Sends each request to its member. This node carries out its own request last, so that it can decrypt the
     /// messages of all others until then.
     pub(super) async fn ask(&self, requests: Requests) -> KeyReport {
-        let (context, requests) = (&self.shared.context, &requests);
+        let context = &self.shared.context;
+        let requests = &requests;
         let ask_one = |name: NodeId, peer: Peer| async move {
             requests::ask(self.transport, context, &peer, None, &requests[&name]).await
         };
@@ -65,6 +75,7 @@ impl<T: Transport> Keys<'_, T> {
         let mut answers: BTreeMap<_, _> = answers
             .map(|(name, (peer, result))| (name, KeyAnswer { addr: peer.addr, result }))
             .collect();
+
         if let Some(request) = requests.get(&context.own) {
             let result = self.local.apply(request, Origin::Network).await;
             answers.insert(
@@ -128,20 +139,26 @@ impl<T: Transport> Keys<'_, T> {
         let began = Instant::now();
         loop {
             let peer = self.live_peer(name)?;
-            let result = match self.local.roster.may_be_native(&peer).await {
-                true => request(name.clone(), peer.clone()).await,
-                false => Err(KeyFailure::NotNative),
+            let result = if self.local.roster.may_be_native(&peer).await {
+                request(name.clone(), peer.clone()).await
+            } else {
+                Err(KeyFailure::NotNative)
             };
+            // Only a failed exchange is retried, since the member may be about to leave or fail.
             let Err(KeyFailure::Exchange(error)) = &result else { return Some((peer, result)) };
+
             self.shared.count_layer_error(error).await;
             // A member that has just joined with the old key gets the new one this way.
-            if matches!(error, ExchangeError::Refused { message, .. } if Refused::parse(message) == Refused::WrongKey)
-            {
+            if is_wrong_key(error) {
                 self.local.mismatches.push(Mismatch::Rejected(peer.clone()));
             }
-            if *error == ExchangeError::Cancelled || began.elapsed() >= self.pause * RETRY_INTERVALS
-            {
-                return self.live_peer(name).map(|_| (peer, result));
+
+            let is_last_attempt = *error == ExchangeError::Cancelled
+                || began.elapsed() >= self.pause * RETRY_INTERVALS;
+            if is_last_attempt {
+                // A member that has gone during the request counts as absent, not as a failure.
+                let is_live = self.live_peer(name).is_some();
+                return is_live.then_some((peer, result));
             }
             sleep(self.pause / RETRIES_PER_INTERVAL).await;
         }

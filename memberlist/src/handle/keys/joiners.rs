@@ -30,10 +30,12 @@ impl Joiners {
 
     /// Takes the joiners out of a list. One with an unknown key stays, since the rotation must handle that key.
     pub(super) fn take_from(&mut self, table: &mut KeyTable) {
+        // The first list has no joiners.
         if self.members.is_empty() {
             self.members.extend(table.keys().cloned());
             self.keys.extend(table.values().flatten().map(|held| held.id));
         }
+
         self.table.clear();
         for (member, keys) in std::mem::take(table) {
             if self.members.contains(&member)
@@ -55,16 +57,18 @@ impl Joiners {
     /// Returns the joiners' requests for a step of the others. `is_activated` says whether this node uses the new key.
     pub(super) fn requests(&self, step: Option<&KeyRequest>, is_activated: bool) -> Requests {
         let new = self.new.fingerprint().to_bytes();
-        let request = |keys: &[HeldKey]| match (
-            keys.iter().find(|held| held.id == new && !held.retired),
-            step,
-        ) {
-            (None, _) => Some(KeyRequest::Install(self.new.clone())),
-            (Some(held), _) if is_activated && !held.primary => {
-                Some(KeyRequest::Activate(new, Some(held.revision)))
+        let request = |keys: &[HeldKey]| {
+            let Some(held) = keys.iter().find(|held| held.id == new && !held.retired) else {
+                return Some(KeyRequest::Install(self.new.clone()));
+            };
+            if is_activated && !held.primary {
+                return Some(KeyRequest::Activate(new, Some(held.revision)));
             }
-            (Some(_), Some(KeyRequest::Remove(old, _))) => Some(KeyRequest::Remove(*old, None)),
-            (Some(_), _) => None,
+            match step {
+                // The revision in the step is that of another member.
+                Some(KeyRequest::Remove(old, _)) => Some(KeyRequest::Remove(*old, None)),
+                _ => None,
+            }
         };
         self.table
             .iter()

@@ -269,23 +269,31 @@ impl<'m, T: Transport> Keys<'m, T> {
         self.check_present()?;
         self.reject_join_key(key)?;
         if self.forced {
-            return Ok(self
-                .surveyed(self.ask_all(&KeyRequest::Remove(key.to_bytes(), None)).await)
-                .await);
+            let report = self.ask_all(&KeyRequest::Remove(key.to_bytes(), None)).await;
+            return Ok(self.surveyed(report).await);
         }
+
+        // These checks come before the first change, so a rejected call leaves the key usable.
         let report = self.list_saved().await;
         let report = report.check("remove", key, |answer| answer.primary() != Some(key))?;
         let is_held = report.keys().contains_key(&key);
         if is_held {
+            // Only the error matters here. A new member is in the next list.
             self.may_remove(key, &report).await?;
         }
+
+        // No member can activate a retired key between the next list and the removal.
         let retired = |answer: &KeyAnswer| !answer.may_activate(&key);
         self.ask_all(&KeyRequest::Retire(key.to_bytes())).await.check("remove", key, retired)?;
         let report = self.agreed("remove", &key, retired).await?;
+
+        // A member may have failed or joined during the retirement.
         if is_held && !self.may_remove(key, &report).await? {
             return Err(KeysError::Unsettled);
         }
-        Ok(self.surveyed(self.ask(keys::remove(&key.to_bytes(), &report.table())).await).await)
+
+        let removed = self.ask(keys::remove(&key.to_bytes(), &report.table())).await;
+        Ok(self.surveyed(removed).await)
     }
 
     /// Lists the keys until two lists in a row agree about this key. The agreement proves that the first list was true
@@ -319,9 +327,9 @@ impl<'m, T: Transport> Keys<'m, T> {
     /// Fails if this node has left the cluster. Such a node receives no updates, so its list of members is outdated.
     fn check_present(&self) -> Result<(), KeysError> {
         let own = self.shared.hub.member(self.shared.context.own.as_str());
-        match own.is_some_and(|own| own.state == NodeState::Left) {
-            true => Err(KeysError::Left),
-            false => Ok(()),
+        if own.is_some_and(|own| own.state == NodeState::Left) {
+            return Err(KeysError::Left);
         }
+        Ok(())
     }
 }

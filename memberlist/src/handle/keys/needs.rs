@@ -99,20 +99,29 @@ impl<T: Transport> Keys<'_, T> {
             if member.is_none() && seed.is_none() {
                 return Err(KeysError::NotFailed(name.to_owned()));
             }
-            members.extend(member.cloned());
+
+            if let Some(member) = member {
+                members.insert(member.clone());
+            }
             if let Some(seed) = seed {
                 members.extend(seed.members.iter().cloned());
-                seeds.extend(NodeId::new(&seed.label).ok());
+                if let Ok(label) = NodeId::new(&seed.label) {
+                    seeds.push(label);
+                }
             }
         }
 
         self.local.state().retire_seeds(&seeds);
         self.local.save().await;
+
+        // A rotation may run on any member, so all of them get the records.
         let answered = report.members_where(has_answered);
         let members = Vec::from_iter(members);
+        // The loop below then sends nothing, but the members need the retired seeds.
         if members.is_empty() {
             self.exchange_histories(answered.iter()).await;
         }
+        // One summary has room for `MAX_NAMES` members.
         for gone in members.chunks(MAX_NAMES) {
             let extend = |own: &mut Summary| own.gone = gone.to_vec();
             self.exchange_extended_histories(answered.iter(), extend).await;
@@ -162,16 +171,19 @@ impl<T: Transport> Keys<'_, T> {
     }
 
     async fn needs(&self, report: &KeyReport, statuses: &Statuses) -> Needs {
-        // A node that has not reached its cluster must find out that hosts are absent.
+        // With a common join key, each absent host can get the primary key when it returns. But a
+        // node that has not reached its cluster must find out that hosts are absent.
         if report.has_common_join_key && self.has_reached_cluster(report) {
             return Needs::default();
         }
+
         let (seeds, unresolved) = self.seeds_without_member().await;
         if report.failed.is_empty() && seeds.is_empty() && unresolved.is_empty() {
             return Needs::default();
         }
 
         let answered = report.members_where(has_answered);
+        // A new member has no records of absent hosts, so those of all members are collected.
         let extend = |own: &mut Summary| own.asks_for_absent = true;
         let mut summaries = self.exchange_extended_histories(answered.iter(), extend).await;
         let own = self.local.absent_members(&[]).await;
@@ -216,7 +228,9 @@ impl<T: Transport> Keys<'_, T> {
             let label = seed.addr.to_string();
             let there: Vec<_> = records.iter().filter(|it| it.addr == Some(seed.addr)).collect();
             if there.is_empty() {
-                unknown.extend(self.unknown_seed(label, report).map(|silent| (seed, silent)));
+                if let Some(silent) = self.unknown_seed(label, report) {
+                    unknown.push((seed, silent));
+                }
                 continue;
             }
             let members = there.iter().map(|member| member.name.clone()).collect();

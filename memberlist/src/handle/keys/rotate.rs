@@ -101,7 +101,9 @@ impl<T: Transport> Keys<'_, T> {
         if !self.grace.is_zero() {
             self.begin_grace(&report, name, self.grace).await;
         }
+
         self.survey(&mut report).await;
+        // A failed member can still return with an old key in its grace period, or with a join key.
         if self.grace.is_zero() && !report.has_common_join_key {
             warn_of_lockouts(&report);
         }
@@ -128,6 +130,7 @@ impl<T: Transport> Keys<'_, T> {
         let mut runs = BTreeMap::new();
         let mut requests = Requests::new();
         let mut step = "list";
+
         for _ in 0..ROTATION_STEPS {
             self.check_present()?;
             let report = self.ask_each(requests, &KeyRequest::List).await.complete(step)?;
@@ -137,6 +140,7 @@ impl<T: Transport> Keys<'_, T> {
                     rotation.note_restart(&member);
                 }
             }
+
             // The rotation does not see the kept keys, so it cannot give way to another one by itself.
             let before = listed.replace(report.clone());
             if before
@@ -144,6 +148,8 @@ impl<T: Transport> Keys<'_, T> {
             {
                 return Err(KeysError::Unsettled);
             }
+
+            // The rotation removes each old key that it sees, so the keys that stay are hidden.
             let mut table = report.table();
             for keys in table.values_mut() {
                 keys.retain(|held| {
@@ -152,13 +158,18 @@ impl<T: Transport> Keys<'_, T> {
                 });
             }
             joiners.take_from(&mut table);
+
             requests = Requests::new();
             match rotation.next(&table).map_err(|_| KeysError::Unsettled)? {
+                // The rotation does not see the joiners, so it may be done before they are.
                 Step::Done if joiners.use_new_key() => return Ok(report),
                 Step::Done | Step::Look => {}
                 Step::Pause(times) => tokio::time::sleep(self.pause.saturating_mul(times)).await,
                 Step::Ask(step) => requests = step,
             }
+
+            // A removal waits for the next list if a joiner still encrypts with an old key, or if a
+            // member has appeared since this list.
             if let Some(KeyRequest::Remove(key, _)) = requests.values().next() {
                 if !joiners.use_new_key()
                     || !self.may_remove(Fingerprint::from_bytes(*key), &report).await?
@@ -166,12 +177,12 @@ impl<T: Transport> Keys<'_, T> {
                     requests.clear();
                 }
             }
+
             step = requests.values().next().map_or("list", KeyRequest::name);
             // These requests come first, so that a joiner has the new key before the others encrypt with it.
             let is_activated = self.local.keyring.primary() == name;
-            self.ask(joiners.requests(requests.values().next(), is_activated))
-                .await
-                .complete(step)?;
+            let for_joiners = joiners.requests(requests.values().next(), is_activated);
+            self.ask(for_joiners).await.complete(step)?;
         }
         Err(KeysError::Unsettled)
     }

@@ -49,7 +49,8 @@ pub(crate) fn prepare<T: Transport>(
     shared: &Arc<Shared>,
     config: &Config,
 ) -> (oneshot::Sender<Weak<Inner<T>>>, impl Future<Output = ()> + use<T>) {
-    let (transport, shared) = (Arc::clone(transport), Arc::clone(shared));
+    let transport = Arc::clone(transport);
+    let shared = Arc::clone(shared);
     let probe_interval = config.protocol.probe_interval;
     let (started, node) = oneshot::channel();
     let task = async move {
@@ -64,7 +65,8 @@ impl<T: Transport> Keys<'_, T> {
     /// Stores the message count for the next run, and warns about it and about an overdue step.
     async fn watch_usage(&self) {
         let mut save_at = Instant::now() + SLOW_INTERVAL;
-        let (mut worn_out_at, mut overdue_at) = (None, None);
+        let mut worn_out_at = None;
+        let mut overdue_at = None;
         loop {
             sleep(CHECK_INTERVAL).await;
             let status = self.status();
@@ -73,9 +75,12 @@ impl<T: Transport> Keys<'_, T> {
                     "by this node's estimate, the cluster has used half of the 2^32 messages for which its key is safe; \
                     rotate the key (`keys rotate`)");
             }
-            if let Some(reason) = status.overdue.filter(|_| may_warn(&mut overdue_at)) {
-                warn!("the key rotation is overdue: {}", Shown(&reason));
+            if let Some(reason) = status.overdue {
+                if may_warn(&mut overdue_at) {
+                    warn!("the key rotation is overdue: {}", Shown(&reason));
+                }
             }
+
             if Instant::now() >= save_at {
                 save_at = Instant::now() + SLOW_INTERVAL;
                 self.local.state().touch_history();
@@ -94,6 +99,7 @@ impl<T: Transport> Keys<'_, T> {
         let mut blocked_by: Option<AbsentHosts> = None;
         loop {
             sleep(CHECK_INTERVAL).await;
+
             let mut overdue = None;
             if self.is_due() {
                 let has_eased = match &blocked_by {
@@ -103,6 +109,7 @@ impl<T: Transport> Keys<'_, T> {
                 if Instant::now() < retry_at && !has_eased {
                     continue;
                 }
+
                 overdue = Box::pin(self.take_due_step()).await.err();
                 retry_at = Instant::now() + backoff.next_delay();
             } else {
@@ -158,10 +165,12 @@ impl<T: Transport> Keys<'_, T> {
         if self.leaves_step_to_others().await {
             return Ok(());
         }
+
         let listed = self.list_saved().await;
         let (listed, needs) = self.survey_needs(listed, "list").await.map_err(describe)?;
         self.check_reached(&listed, &needs)?;
 
+        // A key that an absent host needs delays neither the other removals nor a new key.
         let mut removable = BTreeSet::new();
         let mut blocked = Ok(());
         for key in listed.keys().into_keys() {
@@ -212,6 +221,7 @@ impl<T: Transport> Keys<'_, T> {
         let has_join_key = listed.has_common_join_key;
         let ended = self.take_steps(key, Some(listed), |key| removable.contains(key)).await;
 
+        // `WouldLockOut` stops only a removal, and so comes after the activation.
         let activated = match &ended {
             Ok(report) => Some(report),
             Err(KeysError::WouldLockOut { report, .. }) => Some(&**report),
@@ -224,6 +234,7 @@ impl<T: Transport> Keys<'_, T> {
             }
         }
 
+        // An absent member is locked out if the step has removed the last of its keys.
         let is_held = |key: &Fingerprint| self.local.keyring.contains(key);
         absent.retain(|member| !member.keys.is_empty() && !member.keys.iter().any(is_held));
         if !absent.is_empty() && !has_join_key {
@@ -248,14 +259,17 @@ impl<T: Transport> Keys<'_, T> {
         let name = primary.fingerprint();
         let is_replaced = listed.expiring.contains_key(&name);
         let needs_new_key = !is_replaced && self.is_worn_out(listed).await;
+
         let is_in_use = |key| listed.answers.values().any(|answer| answer.primary() == Some(key));
         // Another member may have begun a rotation, or this node may have missed one.
         let is_next = |key: &SecretKey| {
             let key = key.fingerprint();
             let is_newer = self.local.state().succeeds_primary(key);
             let fits = if is_in_use(key) {
+                // A member encrypts with the key already, so the others follow.
                 is_newer || is_replaced
             } else {
+                // The key is only installed. It must not admit a given-up member.
                 is_newer && needs_new_key && !listed.still_admit.contains_key(&key)
             };
             fits && !listed.expiring.contains_key(&key)
@@ -263,6 +277,8 @@ impl<T: Transport> Keys<'_, T> {
         if let Some(next) = held.into_iter().rfind(is_next) {
             return Ok(Some(next));
         }
+
+        // The primary key expires, and this node has no successor for it.
         if is_replaced {
             let ahead =
                 Vec::from_iter(listed.members_where(|answer| answer.primary() != Some(name)));
@@ -277,12 +293,15 @@ impl<T: Transport> Keys<'_, T> {
             self.exchange_histories(listed.answers.keys()).await;
             return Ok(None);
         }
+
         if !needs_new_key {
             // A join key is never sent, and its successor comes soon.
             let is_join_key = self.local.state().is_join_key(&name);
             let has_work = has_removal || self.is_unfinished(listed, name);
             return Ok((has_work && !is_join_key).then_some(primary));
         }
+
+        // A restart would lock out a member that has the new key only in memory.
         if !listed.unsaved.is_empty() {
             return Err(format!(
                 "these members cannot store a new key: {}",
@@ -306,9 +325,13 @@ impl<T: Transport> Keys<'_, T> {
     async fn is_worn_out(&self, listed: &KeyReport) -> bool {
         let Some(max_age) = self.local.state().max_age() else { return false };
         let own = self.local.state().usage();
-        if own.age >= max_age || own.messages < MESSAGES_PER_KEY {
-            return own.age >= max_age;
+        if own.age >= max_age {
+            return true;
         }
+        if own.messages < MESSAGES_PER_KEY {
+            return false;
+        }
+
         // A busy member overestimates the count. The mean of all members is exact.
         let summaries = self.exchange_histories(listed.answers.keys()).await;
         let counts: Vec<_> =

@@ -25,13 +25,17 @@ impl<T: Transport> Keys<'_, T> {
         let mut statuses: Statuses =
             answers.into_iter().map(|(name, (_, status))| (name, status)).collect();
         statuses.insert(context.own.clone(), Ok(Some(status::own(self.local).await)));
+
         let known = || statuses.values().flatten().flatten();
         report.unsaved =
             known().filter(|status| !status.is_saved).map(|status| status.name.clone()).collect();
+
+        // A member that one node lists as failed may have left, or may have answered this node.
         let failed: BTreeSet<_> = known().flat_map(|status| status.failed.clone()).collect();
         let gone = self.local.absent_members(&[]).await.gone;
         let may_return = |name: &&NodeId| !report.answers.contains_key(*name);
         report.failed = failed.difference(&gone).filter(may_return).cloned().collect();
+
         let left = self
             .local
             .roster
@@ -40,13 +44,17 @@ impl<T: Transport> Keys<'_, T> {
             .into_iter()
             .filter(|it| it.state == NodeState::Left && it.is_recent);
         report.left = left.map(|member| member.name).collect::<BTreeSet<_>>().into_iter().collect();
+
         let grace = |key| Some((key, self.local.state().grace_left(&key)?));
         report.expiring = report.keys().into_keys().filter_map(grace).collect();
         report.still_admit = self.keys_of_given_up(report);
+
+        // Only the histories name the join keys of the other members.
         if !self.local.state().join_keys().is_empty() {
             let summaries = self.exchange_histories(asked.iter()).await;
             self.note_join_keys(report, &summaries);
         }
+        // A node that is alone may be the one that has missed a rotation.
         if report.answers.len() == 1 {
             report.own_lockout = self.local.describe_own_lockout();
         }
@@ -94,9 +102,13 @@ impl<T: Transport> Keys<'_, T> {
         let summaries = self.exchange_histories(answered.iter()).await;
         self.note_join_keys(&mut report, &summaries);
         for (name, summary) in summaries {
-            report.stale.extend(summary.is_stale.then_some(name));
+            if summary.is_stale {
+                report.stale.push(name);
+            }
             report.overdue = report.overdue.or(summary.overdue);
         }
+
+        // A member that cannot save its keyring fails each request, but its status has the keys.
         for (name, status) in self.survey(&mut report).await {
             let unsaved = report.answers.get_mut(&name).filter(|answer| answer.result.is_err());
             if let (Some(answer), Ok(Some(status))) = (unsaved, status) {
