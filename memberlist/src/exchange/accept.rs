@@ -29,6 +29,7 @@ use memberlist_protocol::wire::stream::{Busy, MessageFrames, StreamItem};
 use memberlist_protocol::wire::{Dialect, topics};
 use memberlist_protocol::{DropReason, StreamQuestion};
 use memberlist_transport::{Backoff, RateLimit, ReadWrite, RecvError, Source, Transport};
+use tokio::sync::SemaphorePermit;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tracing::{Instrument, debug_span};
@@ -36,6 +37,7 @@ use tracing::{Instrument, debug_span};
 use super::call::reject_wrong_node;
 use super::multiplex::server::Rejection;
 use super::shared::Shared;
+use super::slots::MessageSlots;
 use super::{Server, idle, push_pull};
 use crate::layers::LayerError;
 use crate::log::macros::{debug, warn};
@@ -64,6 +66,29 @@ enum Treatment {
     /// Too many streams are being served. Only a short request is read. A ping is still answered. Other peers are
     /// usually asked to retry.
     AnswerBusy,
+}
+
+/// Whether a stream is served, after its first message has shown which limit applies.
+enum Admission<'a> {
+    /// The stream counts among the protocol's streams, or has a limit of its own.
+    Served,
+    /// The stream carries one message or request, and holds a slot for it.
+    ServedInSlot { _slot: SemaphorePermit<'a> },
+    /// The stream is above a limit.
+    Busy,
+}
+
+impl<'a> Admission<'a> {
+    fn of(treatment: Treatment, opening: &Opening, slots: &'a MessageSlots) -> Self {
+        match (treatment, opening) {
+            (Treatment::AnswerBusy, _) => Self::Busy,
+            (Treatment::Serve, Opening::Message(_)) => match slots.take() {
+                Some(slot) => Self::ServedInSlot { _slot: slot },
+                None => Self::Busy,
+            },
+            (Treatment::Serve, _) => Self::Served,
+        }
+    }
 }
 
 /// The result of reading the first message of a stream.
@@ -115,6 +140,7 @@ pub(crate) async fn accept_streams<T: Transport>(
 ) {
     let server = Arc::new(server);
     let has_room = |serving: &JoinSet<()>| {
+        // The application's streams have limits of their own.
         let of_application = server.slots.used() + server.calls.slots.used();
         serving.len().saturating_sub(of_application) < max_streams
     };
@@ -136,6 +162,7 @@ pub(crate) async fn accept_streams<T: Transport>(
             }
         };
         backoff.reset();
+
         while serving.try_join_next().is_some() {}
         while answering_busy.try_join_next().is_some() {}
         if !has_room(&serving) && answering_busy.len() >= max_busy {
@@ -149,6 +176,7 @@ pub(crate) async fn accept_streams<T: Transport>(
             // The branches below check again whether there is room.
             let _ = timeout(MAX_QUEUE_TIME, any_end).await;
         }
+
         let from = source.addr;
         let (treatment, tasks, span) = if has_room(&serving) {
             (Treatment::Serve, &mut serving, debug_span!("stream", %from))
@@ -160,11 +188,13 @@ pub(crate) async fn accept_streams<T: Transport>(
             debug!(%from, open, "closed a stream without an answer: too many streams are open");
             continue;
         };
+
         let task = serve(stream, source, treatment, Arc::clone(&server), Arc::clone(&transport));
         tasks.spawn(task.instrument(span).in_current_span());
     }
 }
 
+/// Reads the first message of a stream, and answers or rejects it.
 async fn serve<T: Transport>(
     stream: T::Stream,
     source: Source,
@@ -177,16 +207,19 @@ async fn serve<T: Transport>(
         debug!(from = %source.addr, "closed a stream at once: its verified name is not a valid node name");
         return commands.count_drop(DropReason::IdentityMismatch).await;
     };
+
     let (mut channel, opening) = read_opening(stream, treatment, context.clone()).await;
-    let mut is_served = treatment == Treatment::Serve;
-    let slot = (is_served && matches!(opening, Opening::Message(_))).then(|| server.slots.take());
-    is_served &= !matches!(slot, Some(None));
+    let admission = Admission::of(treatment, &opening, &server.slots);
+    let is_served = !matches!(admission, Admission::Busy);
+
     // A multiplexed stream reaches `finish` only if it is rejected.
     let is_read = is_served && !matches!(opening, Opening::Multiplex(_));
     let has_unread_bytes = !is_read && opening.has_more();
+    // Such a stream does not reach `answer_busy`, which counts the other rejected streams.
     if !is_served && matches!(opening, Opening::Failed(_)) {
         context.drops.streams.add_one();
     }
+
     let outcome = match opening {
         Opening::Idle(name) if is_served => {
             return idle::accept(&*transport, channel, &server.shared, &peer, &name).await;
@@ -204,6 +237,7 @@ async fn serve<T: Transport>(
         Opening::Protocol(item @ StreamItem::Ping { .. }) => {
             server.answer(&mut channel, &peer, item).await
         }
+        // The state machine chooses the retry delay, and other members that the peer can ask.
         Opening::Protocol(StreamItem::PushPull(state)) => {
             let question = StreamQuestion::excess(&state);
             push_pull::answer(&mut channel, &server.shared, &peer, question).await.map(|()| None)
@@ -220,6 +254,7 @@ async fn serve<T: Transport>(
         Opening::Failed(error) => Err(error),
         _ => answer_busy(&mut channel, context).await.map(|()| None),
     };
+
     if let Err(error) = finish(&mut channel, &server.shared, outcome, has_unread_bytes).await {
         debug!(%peer, %error, "stream ended early");
     }
@@ -256,6 +291,7 @@ async fn finish(
     if let Ok(Some(reason)) = outcome {
         shared.commands.count_drop(reason).await;
     }
+
     let finished = match &outcome {
         Ok(_) if has_unread_bytes => channel.finish_refused().await,
         Ok(_) => channel.finish().await,

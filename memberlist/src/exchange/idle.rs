@@ -71,14 +71,17 @@ pub(super) async fn accept<T: Transport>(
 ) {
     let name = std::str::from_utf8(name).ok().and_then(|name| NodeId::new(name).ok());
     let is_verified = |name: &NodeId| peer.name.as_ref().is_none_or(|verified| verified == name);
+    // The end of the stream counts against this name, so a peer may only give its own.
     let Some(opener) = name.filter(is_verified) else {
         return shared.commands.count_drop(DropReason::IdentityMismatch).await;
     };
+
     if !transport.shows_crashes() || !shared.idle_streams.have_room() {
         shared.context.drops.streams.add_one();
         let _ = channel.send_error("this node accepts no further idle streams").await;
         return;
     }
+
     let opening = async {
         channel.respond(DONE, "").await?;
         Ok::<_, ChannelError>(transport.make_idle(channel.into_stream(), None).await?)
@@ -87,6 +90,7 @@ pub(super) async fn accept<T: Transport>(
         Ok(stream) => stream,
         Err(error) => return debug!(%peer, %error, "an idle stream could not be opened"),
     };
+
     let closing = Arc::clone(&shared.idle_streams.closing);
     let commands = shared.commands.clone();
     lock(&shared.idle_streams.tasks).spawn(async move {
@@ -149,6 +153,7 @@ async fn keep_open(
                 Err(_) => return StreamEnd::Failed,
             },
             () = sleep(quiet_time) => {
+                // Only the opener sends keepalives, so silence at the acceptor means a lost host.
                 if side == Side::Acceptor || send_keepalive(&mut stream).await.is_err() {
                     return StreamEnd::Failed;
                 }

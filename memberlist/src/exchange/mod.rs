@@ -64,6 +64,7 @@ pub(crate) async fn start(
             channel.request(&to, topics::MEMBER_STATE, body).await.map(StreamResponse::MemberState)
         }
         StreamRequestKind::UserState => app_state::exchange(transport, shared, &to).await,
+        // The driver opens idle streams itself.
         _ => Err(ExchangeError::Cancelled),
     }
 }

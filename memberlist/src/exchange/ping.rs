@@ -31,6 +31,7 @@ pub(super) async fn ask<T: Transport>(
         let native = context.format.announces_native();
         let ping = Ping { sequence, node, source, native };
         channel.ask(MessageFrames::ping(dialect, &ping)).await.map_err(failed)?;
+
         match channel.receive().await.map_err(failed)? {
             StreamItem::Ack { sequence: acked, .. } if acked == sequence => {
                 if channel.announces_native() {
@@ -41,6 +42,7 @@ pub(super) async fn ask<T: Transport>(
             other => Err(unexpected(peer, &other)),
         }
     };
+
     let late = || ExchangeError::Timeout { peer: peer.clone(), timeout: within };
     timeout(within, exchange).await.unwrap_or_else(|_| Err(late()))
 }

@@ -61,6 +61,7 @@ impl Shared {
                     hub: Arc::clone(&hub),
                     commands: commands.clone(),
                 };
+                // The seed derives from the node's generator, so that a simulated run repeats.
                 let seed = std::array::from_fn(|at| id_secret[at % id_secret.len()]);
                 crate::keys::local::LocalKeys::new(
                     encryption,

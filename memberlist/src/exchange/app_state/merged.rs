@@ -69,6 +69,7 @@ impl AppStates {
 
     /// Reserves a place to answer a request, unless too many are being answered.
     pub(super) fn serving(&self) -> Option<Serving<'_>> {
+        // Dropping the guard undoes the increment, also if there is no place.
         let taken = Serving(&self.serving);
         let others = self.serving.fetch_add(1, Ordering::Relaxed);
         (others < self.max_serving).then_some(taken)
@@ -111,7 +112,11 @@ impl AppStates {
         let mut merged = self.merged();
         let notice = Notice::UserState { from: from.clone(), state: state.clone(), source };
         let taken = self.hub.publish(notice);
-        let from = from.filter(|_| taken)?;
+        // A dropped state must arrive again, so it gets no digest.
+        if !taken {
+            return None;
+        }
+        let from = from?;
         let pending = merged.insert_pushed(&from, source != StateSource::Member)?;
         Some(UnhashedState { pending, state })
     }

@@ -26,7 +26,8 @@ mod tests;
 /// Returns the state of this node's application.
 fn own_state(shared: &Shared) -> Result<Bytes, ChannelError> {
     let state = shared.app_states.own(false)?;
-    let (len, limit) = (state.len(), shared.context.limits.max_user_bytes);
+    let len = state.len();
+    let limit = shared.context.limits.max_user_bytes;
     if len > limit {
         // Without this check, the peer would read the whole state before it rejects the state.
         let text = format!("the state of this node's application has {len} bytes, over {limit}");
@@ -65,8 +66,10 @@ async fn ask(
     let Some(request) = Request::new(shared.context.own.clone(), to.clone(), state, merged) else {
         return Ok(());
     };
+
     let answer = channel.request(peer, TOPIC, request.body()).await?;
     let next = request.read_answer(&answer).map_err(|error| bad(&error.to_string()))?;
+    // The answer shows whether the peer's state follows, and whether the peer needs this node's.
     if let Some(digest) = next.follows {
         let state = body_of(peer, channel.receive_answer().await)?;
         if !digest.matches(&state) {
@@ -75,6 +78,7 @@ async fn ask(
         // If there is no room, the drop is counted, and the state arrives again.
         let _ = shared.app_states.merge(&to, digest, state);
     }
+
     if let Some(state) = next.wanted {
         if !channel.request(peer, TOPIC, state).await?.is_empty() {
             return Err(bad("unexpected data in the receipt for an application state"));
@@ -100,6 +104,7 @@ pub(crate) async fn serve(
         let text = "too many exchanges of application states are in progress; retry later";
         return channel.send_error(text).await.map(|()| Some(DropReason::TooManyPushPulls));
     };
+
     let state = match own_state(shared) {
         Ok(state) => state,
         Err(error) => return channel.send_error(&error.to_string()).await.and(Err(error)),
@@ -111,6 +116,7 @@ pub(crate) async fn serve(
     if let Some(state) = state {
         channel.respond(DONE, state).await?;
     }
+
     let Some(digest) = wanted else { return Ok(None) };
     let StreamItem::Request { topic: TOPIC, body: state } = channel.receive().await? else {
         let text = "unexpected message in an exchange of application states";
@@ -120,6 +126,7 @@ pub(crate) async fn serve(
         let text = "an application state does not match its digest";
         return Err(StreamError::Malformed(text).into());
     }
+
     if !states.merge(&question.from, digest, state) {
         let text = "too many application states are queued at this node";
         return channel.send_error(text).await.map(|()| None);

@@ -61,11 +61,15 @@ pub(crate) async fn send<T: Transport>(
     if place.is_check {
         sleep(CHECK_AFTER).await;
     }
+
     // The semaphore is never closed.
     let Ok(_turn) = large.streams.acquire().await else { return };
+    // Another check has confirmed the path during the wait.
     if place.is_check && large.carries(to.addr.ip()) == Some(true) {
         return;
     }
+
+    // The receiver needs the sender's port for packets, which the stream does not show.
     let mut body = transport.advertise_addr().port().to_be_bytes().to_vec();
     body.extend_from_slice(&packet);
     match exchange(&*transport, &shared.context, &to, body.into()).await {

@@ -102,6 +102,7 @@ impl LargePackets {
         if carries == Some(true) {
             return Route::Packet;
         }
+
         let is_check = carries.is_none();
         if !is_check {
             self.drops.rerouted.add_one();
@@ -132,9 +133,11 @@ impl LargePackets {
         self.drops.rerouted.add_one();
         let lost = match self.paths().get(&to.addr.ip()) {
             Some(Path::Unknown { lost }) => lost + 1,
+            // Another check has decided the path in the meantime.
             Some(Path::Known { until, .. }) if Instant::now() < *until => return,
             _ => 1,
         };
+
         if lost < LOST_IN_A_ROW {
             return self.note(to.addr.ip(), Path::Unknown { lost });
         }
@@ -192,6 +195,7 @@ impl LargePackets {
         let port = body.try_get_u16().ok().filter(|port| *port > 0);
         let port =
             port.ok_or(StreamError::Malformed("a large packet without the port of its sender"))?;
+
         let digest = digest(&body);
         let mut arrived = self.arrived();
         if remove(&mut arrived.as_packets, digest) {
@@ -218,8 +222,9 @@ fn digest(packet: &[u8]) -> u64 {
 }
 
 fn remove(digests: &mut VecDeque<u64>, digest: u64) -> bool {
-    let at = digests.iter().position(|other| *other == digest);
-    at.and_then(|at| digests.remove(at)).is_some()
+    let Some(at) = digests.iter().position(|other| *other == digest) else { return false };
+    digests.remove(at);
+    true
 }
 
 fn add(digests: &mut VecDeque<u64>, digest: u64, most: usize) {
@@ -264,7 +269,9 @@ mod tests {
         let (large, to) = (safe_is_1000(), Peer::from(addr()));
         let waiting: Vec<_> = (0..MAX_WAITING).map(|_| large.route(addr())).collect();
         assert!(matches!(large.route(addr()), Route::Packet));
-        (0..LOST_IN_A_ROW).for_each(|_| large.note_loss(&to));
+        for _ in 0..LOST_IN_A_ROW {
+            large.note_loss(&to);
+        }
         assert!(matches!(large.route(addr()), Route::Dropped));
         drop(waiting);
         assert!(matches!(large.route(addr()), Route::Stream(_)));

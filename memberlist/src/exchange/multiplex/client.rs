@@ -195,6 +195,7 @@ impl ClientStream {
         let (reply, result) = oneshot::channel();
         let state = &mut *lock(&self.state);
         if matches!(state.phase, Phase::Ended) {
+            // This drops `reply`, so the attempt moves to another stream.
             return Ticket { stream: Arc::clone(self), id: None, result };
         }
 
@@ -246,7 +247,9 @@ impl ClientStream {
         let ids: Vec<u32> = state.calls.range(first_id..).map(|(id, _)| *id).collect();
         let mut removed = Vec::new();
         for id in ids {
-            removed.extend(self.remove(state, id));
+            if let Some(call) = self.remove(state, id) {
+                removed.push(call);
+            }
         }
         removed
     }
@@ -261,7 +264,9 @@ impl ClientStream {
     pub(super) fn fail(&self, failure: &Failure) {
         for call in self.end(&mut lock(&self.state), 0) {
             let moves = match failure {
+                // The member may have received the call, or needs another form of it.
                 Failure::Broken(_) | Failure::Unsupported => false,
+                // A busy server rejects extra streams first, and may still serve the main one.
                 Failure::Busy(_) => self.is_extra,
                 // The cause may have ended between the start of the dial and the start of the call.
                 Failure::Unreachable(_) | Failure::Refused(_) => {
@@ -299,6 +304,7 @@ impl ClientStream {
     async fn wait_until_unused(&self, context: &StreamContext, mut spare: Option<Spare>) {
         loop {
             if let Some(check_at) = self.kept_until() {
+                // The stream waits for further calls only while file descriptors are plentiful.
                 if context.reserve_descriptor(&mut spare) {
                     tokio::select! {
                         biased;
@@ -308,6 +314,7 @@ impl ClientStream {
                     }
                 }
             }
+
             if self.end_if_unused() {
                 return;
             }
@@ -391,6 +398,7 @@ impl ClientStream {
                     state.outbox.send_in_pieces(id, call.payload.clone());
                 }
             }
+            // The server has not accepted these calls, so their callers may repeat them.
             Entry::End(first_id) => {
                 for call in self.end(state, first_id) {
                     call.finish(Err(Failure::Busy(Duration::ZERO)));

@@ -197,8 +197,12 @@ impl Pieces {
         if piece.len() != missing.min(PIECE_BYTES) {
             return Err(StreamError::Malformed("a piece of a payload has the wrong length"));
         }
+
         self.received.reserve_exact(missing);
         self.received.extend_from_slice(piece);
-        Ok((piece.len() == missing).then(|| std::mem::take(&mut self.received).into()))
+        if piece.len() < missing {
+            return Ok(None);
+        }
+        Ok(Some(std::mem::take(&mut self.received).into()))
     }
 }

@@ -35,7 +35,9 @@ pub(super) async fn open<T: Transport>(
         .ask(MessageFrames::request(topics::MULTIPLEX, opening.encode()))
         .await
         .map_err(failed)?;
+
     let answer = match channel.receive_or_answer_challenge().await.map_err(failed)? {
+        // The server has answered without a challenge.
         Some(answer) => answer,
         None if stream.to.supports(Capability::MultiplexesMessages) => {
             let batch =

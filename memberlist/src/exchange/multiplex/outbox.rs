@@ -76,6 +76,8 @@ impl Outbox {
             }
             Entry::Start(start).write(&mut batch);
         }
+
+        // A piece must not overtake the start of its payload.
         let first = self.payloads.first_entry();
         if let Some(mut rest) = first.filter(|rest| !self.starts.contains_key(rest.key())) {
             let id = *rest.key();

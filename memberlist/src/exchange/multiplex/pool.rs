@@ -103,12 +103,16 @@ impl<T: Transport> Caller<'_, T> {
 
         let mut spare = None;
         let wants_another = needs_extra && !has_room && may_open_extra;
+        // The call can do without a new extra stream, so it opens one only within both limits.
         let opens_extra =
             wants_another && streams.len() < MAX_STREAMS && context.reserve_descriptor(&mut spare);
-        if let (Some((stream, _)), false) = (extra.or(main), opens_extra) {
-            return stream.add(attempt);
+        if !opens_extra {
+            if let Some((stream, _)) = extra.or(main) {
+                return stream.add(attempt);
+            }
         }
 
+        // The new stream is an extra one, or else the main stream, since no other one is usable.
         let stream = ClientStream::new(Arc::clone(to), opens_extra, own_addr, context);
         let ticket = stream.add(attempt);
         let owner = Owner {
@@ -191,6 +195,7 @@ impl<T: Transport> Owner<T> {
             }
         };
 
+        // The old stream keeps running after its replacement, until its calls have ended.
         let aging = async {
             sleep_until(stream.created_at + MAX_AGE).await;
             self.replace(stream);
@@ -214,9 +219,11 @@ impl<T: Transport> Owner<T> {
         let has_room = !stream.is_extra || count < 2 * MAX_STREAMS;
 
         let mut spare = None;
-        if !(is_usable && has_room && context.reserve_descriptor(&mut spare)) {
+        let may_replace = is_usable && has_room && context.reserve_descriptor(&mut spare);
+        if !may_replace {
             return stream.retire();
         }
+
         let owner = Self {
             transport: Arc::clone(&self.transport),
             shared: Arc::clone(&self.shared),

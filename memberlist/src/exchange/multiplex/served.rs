@@ -211,12 +211,16 @@ impl ServedCalls {
         tasks: &mut JoinSet<()>,
         start: Start,
     ) -> Result<(), StreamError> {
+        // After the highest number, `next_id` would overflow.
         if start.id < state.next_id || start.id == u32::MAX {
             return Err(StreamError::Malformed("the numbers of calls do not ascend"));
         }
+
+        // The receipts for a client that does not read them would use ever more memory.
         if state.outbox.unwritten_signals() >= MAX_UNWRITTEN_SIGNALS {
             self.end_at_next_id(state);
         }
+        // The client gets `End`, and repeats the call on another stream.
         if state.has_ended {
             return Ok(());
         }
@@ -406,10 +410,11 @@ impl State {
         let unasked = StreamError::Malformed("a piece of a payload came without a request for it");
         let (mut pieces, done) = self.incomplete.remove(&id).ok_or(unasked)?;
         self.awaits_piece_since = Some(Instant::now());
-        match pieces.add(piece)? {
+        if let Some(payload) = pieces.add(piece)? {
             // An error means that the request has just expired.
-            Some(payload) => drop(done.send(payload)),
-            None => drop(self.incomplete.insert(id, (pieces, done))),
+            let _ = done.send(payload);
+        } else {
+            self.incomplete.insert(id, (pieces, done));
         }
         Ok(())
     }

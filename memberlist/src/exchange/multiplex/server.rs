@@ -73,6 +73,8 @@ impl CallServer {
         }
 
         let slot = self.slots.take();
+        // More than half of the slots are in use. An unused stream must end, and the remaining
+        // slots are for main streams.
         if !self.slots.allow_reuse() {
             self.needs_slot.notify_one();
             if opening.is_extra {
@@ -125,6 +127,7 @@ impl Admitted<'_> {
         let mut linger = shared.context.timeout;
         loop {
             let has_had_call = timeout(MAX_WAIT, calls.is_unused.notified()).await.is_ok();
+            // An unused stream stays open only while slots and file descriptors are plentiful.
             let may_stay = has_had_call && !calls.takes_no_calls() && slots.allow_reuse();
             if may_stay && shared.context.reserve_descriptor(&mut spare) {
                 tokio::select! {
@@ -140,6 +143,7 @@ impl Admitted<'_> {
             }
         }
 
+        // The slot is free at once, but the client needs time to read `End` and close the stream.
         lock(&self.slot).take();
         sleep(linger).await;
     }
@@ -152,6 +156,8 @@ impl Admitted<'_> {
         loop {
             let batch = reader.receive(MAX_SILENCE).await?;
             while tasks.try_join_next().is_some() {}
+            // The stream then accepts no call of this batch. A member repeats its calls under its
+            // new key, or for the next process at this address.
             if reader.has_removed_key() || self.server.shared.reliable.is_closed() {
                 self.calls.end();
             }

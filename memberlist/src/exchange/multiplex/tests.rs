@@ -131,7 +131,9 @@ impl ScriptedClient {
     /// Sends a batch, and waits for a third of the stream timeout. Returns whether the stream was open.
     async fn send(&mut self, entries: &[Entry]) -> bool {
         let mut batch = Vec::new();
-        entries.iter().for_each(|entry| entry.write(&mut batch));
+        for entry in entries {
+            entry.write(&mut batch);
+        }
         let is_open = self.writer.send(batch.into()).await.is_ok();
         sleep(self.server.context.timeout / 3).await;
         is_open

@@ -52,10 +52,16 @@ pub(super) type Delivery = Arc<OnceCell<()>>;
 #[derive(Default)]
 pub(super) struct Delivered(Mutex<Remembered>);
 
+/// The state of a received message.
+enum Progress {
+    /// No copy has reached the application's queue yet.
+    Pending(Delivery),
+    Delivered,
+}
+
 #[derive(Default)]
 struct Remembered {
-    /// The value is `None` if the message was delivered.
-    messages: HashMap<MessageId, Option<Delivery>>,
+    messages: HashMap<MessageId, Progress>,
     /// The oldest identifier first.
     by_source: HashMap<Source, VecDeque<MessageId>>,
     /// The number of identifiers of each source.
@@ -64,17 +70,20 @@ struct Remembered {
 
 impl Delivered {
     pub(super) fn contains(&self, id: MessageId) -> bool {
-        matches!(self.remembered().messages.get(&id), Some(None))
+        matches!(self.remembered().messages.get(&id), Some(Progress::Delivered))
     }
 
     /// Returns the delivery of a received message, or `None` if the message was delivered before.
     pub(super) fn begin(&self, id: MessageId, source: Source) -> Option<Delivery> {
         let mut remembered = self.remembered();
-        if let Some(known) = remembered.messages.get(&id) {
-            return known.clone();
+        match remembered.messages.get(&id) {
+            Some(Progress::Pending(delivery)) => return Some(Arc::clone(delivery)),
+            Some(Progress::Delivered) => return None,
+            None => {}
         }
+
         let delivery = Delivery::default();
-        remembered.messages.insert(id, Some(Arc::clone(&delivery)));
+        remembered.messages.insert(id, Progress::Pending(Arc::clone(&delivery)));
         remembered.add(id, source);
         if remembered.messages.len() > MAX_REMEMBERED {
             remembered.forget_one();
@@ -84,8 +93,8 @@ impl Delivered {
 
     /// Marks a message as delivered.
     pub(super) fn finish(&self, id: MessageId) {
-        if let Some(delivery) = self.remembered().messages.get_mut(&id) {
-            *delivery = None;
+        if let Some(progress) = self.remembered().messages.get_mut(&id) {
+            *progress = Progress::Delivered;
         }
     }
 
@@ -109,9 +118,10 @@ impl Remembered {
                 self.messages.remove(&oldest);
             }
         }
-        match count - 1 {
-            0 => drop(self.by_source.remove(&source)),
-            left => drop(self.counts.insert((left, source))),
+        if count == 1 {
+            self.by_source.remove(&source);
+        } else {
+            self.counts.insert((count - 1, source));
         }
     }
 }

@@ -64,6 +64,8 @@ impl<T: Transport> Caller<'_, T> {
             id: id.unwrap_or_else(|| shared.reliable.new_id()).towards(&to.id),
             call: Call::new(to, payload),
         };
+
+        // The timeout only reports the delay. The message keeps waiting for its receipt.
         let mut sending = pin!(self.send_in_turn(&peer, message));
         let sent = match timeout(shared.context.timeout, &mut sending).await {
             Ok(sent) => sent,
@@ -82,6 +84,7 @@ impl<T: Transport> Caller<'_, T> {
     async fn send_in_turn(&self, peer: &Peer, message: Message) -> Result<(), ExchangeError> {
         let _turn = self.turns.wait(peer, message.cost()).await;
         let sent = self.send_until_confirmed(peer, message).await;
+        // Any error but a rejection means that the peer gives no usable answer.
         if sent.as_ref().is_err_and(|error| !matches!(error, ExchangeError::Refused { .. })) {
             self.turns.release(peer);
         }
@@ -118,6 +121,7 @@ impl<T: Transport> Caller<'_, T> {
                     continue;
                 }
                 Failure::Refused(error) => return Err(error),
+                // If the first dial fails, the member has nothing whose receipt could be lost.
                 Failure::Unreachable(error) if give_up_at.is_none() => return Err(error),
                 Failure::Unreachable(error) | Failure::Broken(error) => error,
                 // The record of the new process is on its way.

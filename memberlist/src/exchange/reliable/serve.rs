@@ -26,6 +26,7 @@ pub(crate) async fn deliver(
     let delivered = &shared.reliable.delivered;
     let mut is_first_copy = false;
     if let Some(delivery) = delivered.begin(id, Source::of(peer)) {
+        // Only one copy runs this closure at a time. The other copies wait for its result.
         let queued = delivery.get_or_try_init(|| {
             is_first_copy = true;
             inbox.send(message.into())
@@ -55,6 +56,7 @@ pub(crate) async fn serve(
     if head.to != shared.context.own {
         return reject_wrong_node(channel).await;
     }
+    // The sender has missed the receipt, and gets it again without sending the payload.
     if shared.reliable.is_delivered(head.id) {
         shared.context.drops.repeated.add_one();
         channel.respond(ACCEPTED, "").await?;

@@ -26,6 +26,7 @@ pub(super) async fn send_with_head(
     let context = &caller.shared.context;
     let reliable = &caller.shared.reliable;
     let form = reliable.supported_form(&call.to.id);
+    // The member has recently rejected a head.
     if let Some(MessageForm::WithoutHead { .. }) = form {
         return Err(Failure::Unsupported);
     }
@@ -34,6 +35,7 @@ pub(super) async fn send_with_head(
     let failed = |error| Failure::of(error, topics::RELIABLE, peer);
     let mut channel =
         context.open(&**caller.transport, peer).await.map_err(Failure::Unreachable)?;
+    // A member of unknown release may reject the head, and then needs the message without one.
     let waits = may_be_delivered || form.is_none();
     let head = Head { waits, id, from: context.own.clone(), to: call.to.id.clone() };
     let head = MessageFrames::request(topics::RELIABLE, head.encode());
@@ -45,6 +47,7 @@ pub(super) async fn send_with_head(
     } else {
         channel.hold_back(head).map_err(failed)?;
     }
+
     if status == GO_ON {
         let message = MessageFrames::user(Dialect::Native, call.payload.clone());
         channel.ask(message).await.map_err(failed)?;
@@ -87,6 +90,8 @@ pub(super) async fn send_without_head(
     if dialect == Dialect::Hashicorp {
         channel.finish().await.map_err(failed)?;
     }
+
+    // A slow receiver sends `WAIT` until its application has the message.
     loop {
         match channel.receive_answer().await {
             Ok(StreamItem::Response { status: ACCEPTED, .. }) => break,

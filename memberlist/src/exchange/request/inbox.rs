@@ -142,10 +142,13 @@ impl Handler {
         let pending_answers = Arc::downgrade(&self.pending_answers);
         let request = IncomingRequest { payload, origin, reply, pending_answers };
         let request = Arc::new(Mutex::new(Some((request, share))));
+
         let queue = lock(&self.queue).clone().ok_or(RequestError::NoHandler)?;
         let _withdrawal = Withdrawal(Arc::downgrade(&request));
         queue.send(request).await.map_err(|_| RequestError::NoHandler)?;
+        // This clone would keep the queue open after a shutdown.
         drop(queue);
+
         let answer = answer.await.map_err(|_| RequestError::Dropped)?;
         if answer.bytes.len() > limit {
             if let Some(more) = self.long_answers.allow() {

@@ -34,7 +34,9 @@ impl<T: Transport> Caller<'_, T> {
         if payload.len() > limit {
             return Err(RequestError::TooLarge { len: payload.len(), limit });
         }
+
         let to = self.live_member(name).ok_or_else(|| RequestError::NotAMember(name.to_owned()))?;
+        // A request to this node itself needs no stream.
         if to.id == context.own {
             let asking = handler.ask(to.id.clone(), payload, Share::default(), max_bytes);
             let answer = tokio::time::timeout(timeout, asking).await;
@@ -89,6 +91,7 @@ impl<T: Transport> Caller<'_, T> {
                 Err(Failure::Unreachable(error) | Failure::Refused(error)) => {
                     return Err(RequestError::NotDelivered(error));
                 }
+                // The handler may have the request, so it must not be repeated.
                 Err(Failure::Broken(error)) if call.is_sent.load(Relaxed) => {
                     return Err(RequestError::Interrupted(error));
                 }
@@ -97,12 +100,14 @@ impl<T: Transport> Caller<'_, T> {
                     call.was_deferred = true;
                     delay
                 }
+                // The member may run a release with one stream for each request.
                 Err(Failure::Unsupported) if multiplexes => {
                     multiplexes = false;
                     continue;
                 }
                 Err(Failure::Unsupported) => return Err(RequestError::NoHandler),
             };
+
             call.is_sent.store(false, Relaxed);
             sleep(delay.max(backoff.next_delay())).await;
         }
