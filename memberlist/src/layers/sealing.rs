@@ -100,7 +100,8 @@ impl Sealing {
 
     /// Returns whether a new stream of this node would use this key. `None` stands for plaintext.
     pub(crate) fn would_seal_with(&self, key: Option<KeyName>) -> bool {
-        key == self.0.as_ref().filter(|_| self.seals_outgoing()).map(|keys| keys.keyring.primary())
+        let current = if self.seals_outgoing() { self.primary() } else { None };
+        key == current
     }
 
     pub(crate) fn has_key(&self, key: KeyName) -> bool {
@@ -127,11 +128,13 @@ impl Sealing {
         let Some(keys) = &self.0 else {
             return if is_sealed(format, packet) { Err(LayerError::NoKey) } else { Ok(packet) };
         };
+
         let may_be_ping = format != WireFormat::Native
             && packet.first().is_some_and(|first| *first <= HIGHEST_VERSION);
         if packet.is_empty() || Self::is_plain(format, packet[0]) {
             return keys.allow_plain().map(|()| &*packet);
         }
+
         let open = memberlist_security::open;
         // A packet that cannot be opened stays unchanged.
         match open(&keys.keyring, label.as_bytes(), packet, keys.accept_v0)
@@ -147,7 +150,9 @@ impl Sealing {
     /// Returns whether data with this first byte is certainly not encrypted.
     fn is_plain(format: WireFormat, first: u8) -> bool {
         let native = Dialect::of(first) == Some(Dialect::Native);
-        native || format != WireFormat::Native && (HIGHEST_VERSION + 1..=CRC).contains(&first)
+        // In Go's format, the first byte is the message type. Types 0 and 1 are also versions.
+        let is_go_type = (HIGHEST_VERSION + 1..=CRC).contains(&first);
+        native || (format != WireFormat::Native && is_go_type)
     }
 
     /// Returns the key that encrypts new streams.
@@ -181,11 +186,11 @@ impl Sealing {
 
     /// Returns whether a stream with this first byte is encrypted.
     pub(crate) fn is_sealed(&self, first: u8) -> Result<bool, LayerError> {
-        match (&self.0, first == FRAME_TYPE) {
-            (None, true) => Err(LayerError::NoKey),
-            (None, false) => Ok(false),
-            (Some(_), sealed) => Ok(sealed),
+        let is_sealed = first == FRAME_TYPE;
+        if is_sealed && !self.has_keys() {
+            return Err(LayerError::NoKey);
         }
+        Ok(is_sealed)
     }
 
     /// Fails if data without encryption is rejected now.
@@ -245,10 +250,10 @@ impl StreamKeys {
 
 impl SealingKeys {
     fn allow_plain(&self) -> Result<(), LayerError> {
-        match self.verify_incoming.load(Ordering::Relaxed) {
-            true => Err(LayerError::PlaintextRefused),
-            false => Ok(()),
+        if self.verify_incoming.load(Ordering::Relaxed) {
+            return Err(LayerError::PlaintextRefused);
         }
+        Ok(())
     }
 }
 

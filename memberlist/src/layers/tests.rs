@@ -27,7 +27,9 @@ fn layers_of(
     let mut keys = keys.iter().map(|n| SecretKey::from_bytes(&[*n; 16]).unwrap());
     let mut encryption =
         keys.next().map(|first| Encryption::new(Keyring::with_keys(first, keys).unwrap()));
-    encryption.iter_mut().for_each(|it| it.accept_v0 = version == Version::V0);
+    if let Some(encryption) = &mut encryption {
+        encryption.accept_v0 = version == Version::V0;
+    }
     let sealing = Sealing::new(encryption.as_ref(), version);
     Arc::new(Layers::new(format, Label::new(label).unwrap(), true, inbound, sealing))
 }

@@ -95,7 +95,9 @@ impl StreamContext {
         if self.is_simulated {
             return true;
         }
-        *spare = spare.take().or_else(Spare::take);
+        if spare.is_none() {
+            *spare = Spare::take();
+        }
         spare.is_some()
     }
 }
@@ -112,7 +114,8 @@ pub(crate) mod testing {
     impl StreamContext {
         /// Creates the context of a node with the default settings.
         pub(crate) fn testing(own: &str, sealing: Sealing) -> Self {
-            let (format, labels) = (WireFormat::Native, Default::default());
+            let format = WireFormat::Native;
+            let labels = Default::default();
             let layers = Layers::new(format, labels, true, Default::default(), sealing);
             Self {
                 own: NodeId::new(own).unwrap(),

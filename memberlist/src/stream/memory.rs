@@ -69,7 +69,7 @@ impl StreamMemory {
     /// Reserves memory for a whole message, if the limit has room now.
     pub(crate) fn try_reserve(&self, bytes: usize) -> Option<Share> {
         let mut share = Share { bytes, ..Share::default() };
-        share.try_cover(self).then_some(share)
+        if share.try_cover(self) { Some(share) } else { None }
     }
 
     /// Returns whether the stream with this right must end, because other streams have waited too long for memory.
@@ -109,6 +109,7 @@ impl Share {
         if self.excess.is_some() || self.try_cover(memory) {
             return;
         }
+
         let _waiting = WaitingStream::new(memory);
         let missing = self.missing();
         // Neither semaphore is ever closed.
