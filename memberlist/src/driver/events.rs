@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use memberlist_protocol::{Event as MembershipEvent, Shown};
+use bytes::Bytes;
+use memberlist_protocol::{Event as MembershipEvent, NodeId, Shown};
 use memberlist_transport::Transport;
 
 use super::Driver;
@@ -21,7 +22,10 @@ impl<T: Transport> Driver<T> {
     /// the start.
     pub(crate) fn publish_events(&mut self) {
         let mut events = std::mem::take(&mut self.events);
-        events.extend(std::iter::from_fn(|| self.machine.poll_event()));
+        while let Some(event) = self.machine.poll_event() {
+            events.push(event);
+        }
+
         let mut rest = events.drain(..);
         while rest.len() > 0 {
             // An application state ends a batch, so that the delegate receives it before the later events.
@@ -34,6 +38,7 @@ impl<T: Transport> Driver<T> {
                 self.handle_event(event, rest.as_slice().first());
             }
         }
+
         drop(rest);
         events.shrink_to(KEPT_EVENTS);
         self.events = events;
@@ -43,12 +48,16 @@ impl<T: Transport> Driver<T> {
     fn handle_event(&mut self, event: MembershipEvent, next: Option<&MembershipEvent>) {
         #[cfg(feature = "encryption")]
         if matches!(event, MembershipEvent::Joined(_) | MembershipEvent::Refuted { .. }) {
-            self.shared.keys.iter().for_each(|keys| keys.plan.note_return());
+            if let Some(keys) = &self.shared.keys {
+                keys.plan.note_return();
+            }
         }
+
         match event {
             MembershipEvent::UserMessage { from, origin, payload } => {
                 let message = UserMessage { payload, from, origin, reliable: false };
                 let delivery = Delivery { message, _share: Default::default() }.into();
+                // The driver must not wait for a slow application.
                 if self.inbox.try_send(delivery).is_err() {
                     self.shared.context.drops.messages.add_one();
                 }
@@ -56,30 +65,20 @@ impl<T: Transport> Driver<T> {
             MembershipEvent::Converged { after } => self.shared.context.meter.converged(after),
             MembershipEvent::PingCompleted { rtt, .. } => self.shared.context.meter.round_trip(rtt),
             MembershipEvent::UserState { from, state, join } => {
-                let source = match next {
-                    _ if !join => StateSource::Member,
-                    Some(MembershipEvent::JoinDone { peer, result: Ok(_), .. })
-                        if peer.name == from =>
-                    {
-                        StateSource::Seed
-                    }
-                    _ => StateSource::Joiner,
-                };
-                let Some(merged) = self.shared.app_states.merge_pushed(from, state, source) else {
-                    return;
-                };
-                // The digest is computed in another task, because a state of 20 MiB would block this task for too long.
-                let shared = Arc::clone(&self.shared);
-                self.streams.spawn(async move { shared.app_states.remember(merged) });
+                self.merge_user_state(from, state, join, next);
             }
             MembershipEvent::PingDone { id, rtt } => {
-                self.waiting.pings.remove(&id).map(|reply| reply.send(rtt));
+                if let Some(reply) = self.waiting.pings.remove(&id) {
+                    let _ = reply.send(rtt);
+                }
             }
             MembershipEvent::JoinDone { id, peer, result } => {
                 debug!(peer = %Shown(&peer), ?result, "join ended");
                 self.waiting.running_joins.remove(&id);
                 let answered = result.map(|records| Answered { by: peer.name, records });
-                self.waiting.joins.remove(&id).map(|reply| reply.send(answered));
+                if let Some(reply) = self.waiting.joins.remove(&id) {
+                    let _ = reply.send(answered);
+                }
             }
             MembershipEvent::BroadcastDone(id) => {
                 for reply in self.waiting.broadcasts.remove(&id).unwrap_or_default() {
@@ -96,6 +95,7 @@ impl<T: Transport> Driver<T> {
                 self.log.packets_lost(&node, stray_ack);
             }
             MembershipEvent::MemberStateRejected(member) => self.log.state_rejected(&member),
+            // Dropping the sender closes the stream with a goodbye.
             MembershipEvent::StopWatching(id) => drop(self.idle_streams.remove(&id)),
             MembershipEvent::AddressFault(error) => self.log.address_error(&error),
             MembershipEvent::Restored => {
@@ -119,5 +119,30 @@ impl<T: Transport> Driver<T> {
             }
             _ => {}
         }
+    }
+
+    /// Queues the application state of a push/pull for the delegate. `next` is the following event.
+    fn merge_user_state(
+        &mut self,
+        from: Option<NodeId>,
+        state: Bytes,
+        join: bool,
+        next: Option<&MembershipEvent>,
+    ) {
+        let source = match next {
+            _ if !join => StateSource::Member,
+            // The end of this node's own join directly follows the state of its seed.
+            Some(MembershipEvent::JoinDone { peer, result: Ok(_), .. }) if peer.name == from => {
+                StateSource::Seed
+            }
+            _ => StateSource::Joiner,
+        };
+        let Some(merged) = self.shared.app_states.merge_pushed(from, state, source) else {
+            return;
+        };
+
+        // Another task computes the digest, since a state of 20 MiB would block this task too long.
+        let shared = Arc::clone(&self.shared);
+        self.streams.spawn(async move { shared.app_states.remember(merged) });
     }
 }

@@ -35,6 +35,7 @@ impl<T: Transport> Driver<T> {
     pub(super) async fn next_input(&mut self, due: Option<Instant>) -> Input {
         let Self { machine, log, transport, shared, commands, streams, first_source, .. } = self;
         *first_source = (*first_source + 1) % SOURCES;
+
         let receive_paused_until = self.receive_paused_until;
         let mut receiving = pin!(async {
             if let Some(at) = receive_paused_until {
@@ -48,19 +49,27 @@ impl<T: Transport> Driver<T> {
                 None => std::future::pending().await,
             }
         });
+
         poll_fn(|cx| {
             // Without a budget, only sources that ignore the budget could be ready, and they would starve the others.
             drop(ready!(poll_proceed(cx)));
-            let mut inputs = (0..SOURCES).map(|step| match (*first_source + step) % SOURCES {
-                0 => receiving.poll_unpin(cx).map(Input::Packets),
-                1 => commands.poll_recv(cx).map(Input::Command),
-                2 => timer.poll_unpin(cx).map(|()| Input::Timer),
-                _ => match streams.poll_join_next(cx) {
-                    Poll::Ready(Some(_)) => Poll::Ready(Input::TaskEnded),
-                    _ => Poll::Pending,
-                },
-            });
-            inputs.find(Poll::is_ready).unwrap_or(Poll::Pending)
+
+            for step in 0..SOURCES {
+                let input = match (*first_source + step) % SOURCES {
+                    0 => receiving.poll_unpin(cx).map(Input::Packets),
+                    1 => commands.poll_recv(cx).map(Input::Command),
+                    2 => timer.poll_unpin(cx).map(|()| Input::Timer),
+                    _ => match streams.poll_join_next(cx) {
+                        Poll::Ready(Some(_)) => Poll::Ready(Input::TaskEnded),
+                        // An empty set is always ready, but has no input.
+                        Poll::Ready(None) | Poll::Pending => Poll::Pending,
+                    },
+                };
+                if input.is_ready() {
+                    return input;
+                }
+            }
+            Poll::Pending
         })
         .await
     }

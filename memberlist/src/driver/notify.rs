@@ -5,7 +5,6 @@
 //! node. The calls are made one at a time, in order. They use a thread only while there are notifications.
 
 use std::future::poll_fn;
-use std::iter::{from_fn, once};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -47,7 +46,12 @@ pub(crate) async fn notify_rest(
             Notice::UserState { from, .. } => from.clone(),
             _ => None,
         };
-        if let (false, Some(peer)) = (catch_panic(&panics, || notify(&*delegate, notice)), whose) {
+        let has_succeeded = catch_panic(&panics, || notify(&*delegate, notice));
+        if has_succeeded {
+            return;
+        }
+        // Without its digest, the state that the delegate has not merged arrives again.
+        if let Some(peer) = whose {
             shared.app_states.forget(&peer);
         }
     };
@@ -64,7 +68,10 @@ async fn notify_all<Q: Send + 'static, N: Send + 'static>(
     let calls = ApplicationCalls::new();
     while let Some(first) = poll_fn(|cx| poll_next(&mut queue, cx)).await {
         let notifying = calls.run(move || {
-            once(first).chain(from_fn(|| try_next(&mut queue))).for_each(&call);
+            call(first);
+            while let Some(next) = try_next(&mut queue) {
+                call(next);
+            }
             (queue, call)
         });
         // `None` means that the runtime is shutting down.

@@ -16,8 +16,11 @@ use crate::stream::open::catch_panic;
 
 impl<T: Transport> Driver<T> {
     pub(super) fn open_stream(&mut self, request: StreamRequest) {
-        let (transport, shared) = (Arc::clone(&self.transport), Arc::clone(&self.shared));
-        let (id, peer) = (request.id, request.to.clone());
+        let transport = Arc::clone(&self.transport);
+        let shared = Arc::clone(&self.shared);
+        let id = request.id;
+        let peer = request.to.clone();
+
         // An idle stream has a task of another type, which needs less memory than that of an exchange.
         if request.kind == StreamRequestKind::Watch {
             let (stop, stopped) = oneshot::channel();
@@ -30,11 +33,14 @@ impl<T: Transport> Driver<T> {
             self.streams.spawn(task.in_current_span());
             return;
         }
+
+        // The channel of a join closes when the join ends or is cancelled, which ends its stream.
         let join = self.waiting.running_joins.get(&id).map(|(running, _)| running.clone());
         let records = match request.kind {
             StreamRequestKind::PushPull { .. } => self.machine.local_state(),
             _ => Vec::new(),
         };
+
         let span = debug_span!("exchange", kind = kind_of(&request.kind), %peer);
         let task = async move {
             let exchange = exchange::start(&*transport, &shared, request, records);

@@ -22,7 +22,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// Checks this node's address after each change, and at regular intervals. Ends with the node.
 pub(crate) async fn follow_address(transport: Arc<impl Transport>, commands: Commands) {
     loop {
-        // A timeout is no error. The check below then finds changes that were not reported.
+        // A timeout is not an error. The check below then finds changes that were not reported.
         let _ = timeout(CHECK_INTERVAL, transport.interfaces_changed()).await;
         if check_address(&*transport, &commands).await.is_err() {
             return;

@@ -39,10 +39,14 @@ pub(crate) fn receive<T: Transport>(
                         machine.count_drop(DropReason::IdentityMismatch);
                         continue;
                     };
+
                     let packet = &mut buf[..len];
-                    if !shared.large_packets.is_copy(packet)
-                        && take_packet(&peer, packet, shared, machine, log)
-                    {
+                    // A large packet may have arrived over a stream already.
+                    if shared.large_packets.is_copy(packet) {
+                        continue;
+                    }
+                    let is_authentic_and_fresh = take_packet(&peer, packet, shared, machine, log);
+                    if is_authentic_and_fresh {
                         transport.confirm_packet(&source);
                     }
                 }
@@ -65,10 +69,13 @@ pub(crate) fn take_packet(
 ) -> bool {
     let layers = &shared.context.layers;
     match layers.unwrap(packet) {
-        Ok(packet) => {
-            let accepted = machine.accept_packet(peer, packet, now());
-            accepted.inspect_err(|error| log.unreadable(peer, error)).unwrap_or(false)
-        }
+        Ok(packet) => match machine.accept_packet(peer, packet, now()) {
+            Ok(is_fresh) => is_fresh,
+            Err(error) => {
+                log.unreadable(peer, &error);
+                false
+            }
+        },
         Err(error) => {
             machine.count_drop(error.reason());
             #[cfg(feature = "encryption")]
@@ -88,12 +95,14 @@ pub(crate) async fn send_within<R>(
     sending: impl Future<Output = R>,
 ) -> Option<R> {
     let mut sending = std::pin::pin!(sending);
+    // A packet for which the network has room is sent even without a budget.
     if let Poll::Ready(sent) = poll_fn(|cx| Poll::Ready(sending.as_mut().poll(cx))).await {
         return Some(sent);
     }
     if budget.is_zero() {
         return None;
     }
+
     let began = tokio::time::Instant::now();
     let sent = tokio::time::timeout(*budget, sending).await.ok();
     *budget = budget.saturating_sub(began.elapsed());

@@ -38,6 +38,7 @@ impl PushPullQueue {
 }
 
 fn serve(asking: QueuedPushPull, machine: &mut Membership, now: Instant) {
+    // An error means that the stream's task has stopped waiting.
     if asking.started.send(()).is_ok() {
         asking.question.answer(machine, now);
     }

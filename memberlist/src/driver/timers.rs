@@ -36,6 +36,7 @@ impl<T: Transport> Driver<T> {
                 check_sockets().await;
             }
             self.note_stall(now() - due);
+            // After a receive error, the socket is not read until its backoff ends.
             if self.receive_paused_until.is_none() {
                 self.catch_up().await;
             }
@@ -55,7 +56,8 @@ impl<T: Transport> Driver<T> {
     /// after 128 packets.
     async fn catch_up(&mut self) {
         for _ in 0..CATCH_UP_TURNS {
-            let (machine, log) = (&mut self.machine, &self.log);
+            let machine = &mut self.machine;
+            let log = &self.log;
             let transport = &*self.transport;
             let received =
                 poll_fn(|cx| Poll::Ready(receive(cx, transport, &self.shared, machine, log)));
