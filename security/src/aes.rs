@@ -62,7 +62,8 @@ impl Cipher {
         content: &mut [u8],
         tag: &[u8; TAG],
     ) -> bool {
-        let (nonce, tag) = (Nonce::<U12>::from(*nonce), Tag::from(*tag));
+        let nonce = Nonce::<U12>::from(*nonce);
+        let tag = Tag::from(*tag);
         let opened = with_cipher!(self, cipher => {
             cipher.decrypt_inout_detached(&nonce, aad, content.into(), &tag)
         });

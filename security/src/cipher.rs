@@ -183,11 +183,14 @@ pub(crate) fn seal_checked(
     buffer.reserve(padding + TAG);
     // The padding has at most 16 bytes, so its length fits into a byte.
     buffer.resize(buffer.len() + padding, padding as u8);
+
     let Some(tag) = entry.cipher.encrypt(nonce, aad, &mut buffer[start..]) else {
+        // After an error, the buffer must be unchanged.
         buffer.truncate(start + len);
         return Err(SealError::TooLarge { len });
     };
     buffer.extend_from_slice(&tag);
+
     let begin = start - HEAD;
     buffer[begin] = version.byte();
     buffer[begin + 1..start].copy_from_slice(nonce);
@@ -223,14 +226,22 @@ pub(crate) fn open_with_fingerprint<'m>(
     let version = version_of(message, accept_v0)?;
     let (content, tag) = message.split_at_mut(message.len() - TAG);
     let (head, content) = content.split_at_mut(HEAD);
-    let (mut nonce, mut proof) = ([0; NONCE], [0; TAG]);
+    let mut nonce = [0; NONCE];
+    let mut proof = [0; TAG];
     nonce.copy_from_slice(&head[1..]);
     proof.copy_from_slice(tag);
 
     let ring = keyring.snapshot();
-    let mut entries = ring.entries();
-    let entry = entries.find(|entry| entry.cipher.decrypt(&nonce, aad, content, &proof));
-    let entry = entry.ok_or(OpenError::NoKeyFits)?;
+    let mut opened_by = None;
+    for entry in ring.entries() {
+        // A wrong key leaves the content unchanged.
+        if entry.cipher.decrypt(&nonce, aad, content, &proof) {
+            opened_by = Some(entry);
+            break;
+        }
+    }
+    let entry = opened_by.ok_or(OpenError::NoKeyFits)?;
+
     let len = match version {
         Version::V1 => content.len(),
         Version::V0 => match unpadded_len(content) {
@@ -255,19 +266,23 @@ fn version_of(message: &[u8], accept_v0: bool) -> Result<Version, OpenError> {
         Some(1) => (Version::V1, V1_OVERHEAD),
         Some(&other) => return Err(OpenError::UnknownVersion(other)),
     };
-    match message.len() {
-        len if len < least => Err(OpenError::TooShort { len, least }),
-        _ => Ok(version),
+
+    if message.len() < least {
+        return Err(OpenError::TooShort { len: message.len(), least });
     }
+    Ok(version)
 }
 
 /// Returns the length of a content without its padding, or `None` if the padding is invalid.
 fn unpadded_len(content: &[u8]) -> Option<usize> {
     let padding = usize::from(*content.last()?);
     let len = content.len().checked_sub(padding)?;
+
+    // An attacker can turn a version 1 message into version 0, so only exact padding is valid.
     let whole_blocks = content.len() % BLOCK == 0;
     let uniform = content[len..].iter().all(|&byte| usize::from(byte) == padding);
-    (whole_blocks && (1..=BLOCK).contains(&padding) && uniform).then_some(len)
+    let is_valid = whole_blocks && (1..=BLOCK).contains(&padding) && uniform;
+    is_valid.then_some(len)
 }
 
 #[cfg(test)]

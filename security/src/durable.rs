@@ -71,7 +71,9 @@ pub fn check_directory(path: &Path) -> io::Result<()> {
     Temporary::beside(path, Access::Owner).map(drop)
 }
 
-/// Returns the file that the symbolic links at `path` lead to, or `path` if it is no link. The file need not exist.
+/// Returns the file that the symbolic links at `path` lead to, or `path` if it is not a link.
+///
+/// The file need not exist.
 pub fn target(path: &Path) -> PathBuf {
     let mut path = path.to_owned();
     for _ in 0..MAX_LINKS {
@@ -88,12 +90,14 @@ pub fn target(path: &Path) -> PathBuf {
 pub fn remove_leftovers(path: &Path) -> io::Result<usize> {
     let Some(name) = path.file_name() else { return Ok(0) };
     let name = name.to_string_lossy();
+
     let mut removed = 0;
     for entry in fs::read_dir(dir_of(path))? {
         let entry = entry?;
         if !is_temporary(&entry.file_name().to_string_lossy(), &name) {
             continue;
         }
+
         let metadata = entry.metadata()?;
         // Another process may still be writing a younger file.
         let age = metadata.modified()?.elapsed().unwrap_or_default();
@@ -147,9 +151,12 @@ impl Temporary {
         let mut options = OpenOptions::new();
         options.write(true).create_new(true);
         #[cfg(unix)]
+        // The file starts as private, so that no other user opens it before its permissions are
+        // set.
         if access != Access::Default {
             std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
         }
+
         let temporary = Self { file: options.open(&path)?, path, is_renamed: false };
         if let Access::Exactly(permissions) = access {
             temporary.file.set_permissions(permissions)?;

@@ -154,7 +154,9 @@ impl KeyringFile {
             .map_err(unwritable)
     }
 
-    /// Returns the file that the symbolic links at `path` lead to, or `path` if it is no link. The file need not exist.
+    /// Returns the file that the symbolic links at `path` lead to, or `path` if it is not a link.
+    ///
+    /// The file need not exist.
     pub fn target(path: impl AsRef<Path>) -> PathBuf {
         durable::target(path.as_ref())
     }
@@ -175,6 +177,7 @@ fn read(path: &Path) -> Result<(Zeroizing<Vec<u8>>, bool), KeyringFileError> {
         io::ErrorKind::NotFound => KeyringFileError::Missing { path: path.to_owned() },
         _ => KeyringFileError::Unreadable { path: path.to_owned(), error },
     };
+
     // To open a named pipe would block until another process writes to it.
     if !fs::metadata(path).map_err(failed)?.is_file() {
         return Err(failed(io::Error::new(
@@ -182,15 +185,18 @@ fn read(path: &Path) -> Result<(Zeroizing<Vec<u8>>, bool), KeyringFileError> {
             "it is not a regular file",
         )));
     }
+
     let file = File::open(path).map_err(failed)?;
     let metadata = file.metadata().map_err(failed)?;
     let too_large = || KeyringFileError::TooLarge { path: path.to_owned(), limit: MAX_FILE_BYTES };
     if metadata.len() > MAX_FILE_BYTES {
         return Err(too_large());
     }
+
     // The buffer is allocated once, so that growing leaves no copies of the keys behind.
     let mut text = Zeroizing::new(Vec::with_capacity(MAX_FILE_BYTES as usize + 1));
     file.take(MAX_FILE_BYTES + 1).read_to_end(&mut text).map_err(failed)?;
+    // The file may have grown since its size was checked.
     if text.len() as u64 > MAX_FILE_BYTES {
         return Err(too_large());
     }
@@ -215,6 +221,7 @@ fn parse(path: &Path, text: &[u8]) -> Result<Vec<SecretKey>, KeyringFileError> {
     if text.trim_ascii().is_empty() {
         return Err(KeyringFileError::Empty { path: path.to_owned() });
     }
+
     // The parser's own message could quote a key.
     let texts: Vec<Zeroizing<String>> =
         serde_json::from_slice(text).map_err(|error| KeyringFileError::NotJson {
@@ -225,6 +232,7 @@ fn parse(path: &Path, text: &[u8]) -> Result<Vec<SecretKey>, KeyringFileError> {
     if texts.is_empty() {
         return Err(KeyringFileError::Empty { path: path.to_owned() });
     }
+
     let key = |(index, text): (usize, &Zeroizing<String>)| {
         let bad = |error| KeyringFileError::BadKey { path: path.to_owned(), index, error };
         SecretKey::from_base64(text).map_err(bad)
@@ -457,7 +465,9 @@ mod tests {
             ("keyring.json.0123456789abcdef", true),
             (".keyring.json.fedcba9876543210", false),
         ];
-        kept.iter().for_each(|(name, old)| write(name, *old));
+        for (name, old) in &kept {
+            write(name, *old);
+        }
         assert_eq!(KeyringFile::remove_leftovers(&path).unwrap(), 1);
         assert_eq!(KeyringFile::remove_leftovers(&path).unwrap(), 0);
         let mut expected: Vec<_> = kept.iter().map(|(name, _)| (*name).to_owned()).collect();

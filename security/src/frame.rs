@@ -75,16 +75,17 @@ impl FrameHeader {
             Some(&first) if first != FRAME_TYPE => return Err(FrameError::NotEncrypted { first }),
             _ => {}
         }
+
         let Some(&[_, a, b, c, d]) = arrived.first_chunk::<FRAME_HEADER>() else {
             return Ok(None);
         };
         let header = Self { len: u32::from_be_bytes([a, b, c, d]) };
-        match header.message_len() {
-            len if len > max_frame_bytes => {
-                Err(FrameError::TooLarge { len, limit: max_frame_bytes })
-            }
-            _ => Ok(Some(header)),
+
+        let len = header.message_len();
+        if len > max_frame_bytes {
+            return Err(FrameError::TooLarge { len, limit: max_frame_bytes });
         }
+        Ok(Some(header))
     }
 
     /// Creates the header for a message of this length. Returns `None` if the length does not fit.
@@ -130,7 +131,8 @@ impl FramePlace {
             Self::Question(name) => (1, name),
             Self::Answer(name) => (2, name),
         };
-        (out[0], out[1]) = (Self::MARKER, kind);
+        out[0] = Self::MARKER;
+        out[1] = kind;
         out[2..].copy_from_slice(&name);
         Self::MAX_BYTES
     }
@@ -154,6 +156,7 @@ impl FrameAad {
         let mut bytes = [0; FRAME_HEADER + MAX_LABEL_BYTES + FramePlace::MAX_BYTES];
         bytes[..FRAME_HEADER].copy_from_slice(&header.to_bytes());
         bytes[FRAME_HEADER..len].copy_from_slice(label);
+
         let mut mark = [0; FramePlace::MAX_BYTES];
         let marked = place.write(&mut mark);
         bytes[len..len + marked].copy_from_slice(&mark[..marked]);
@@ -259,7 +262,8 @@ pub fn open_frame_at<'m>(
     message: &'m mut [u8],
     accept_v0: bool,
 ) -> Result<(&'m mut [u8], Fingerprint), FrameError> {
-    let (announced, len) = (header.message_len(), message.len());
+    let announced = header.message_len();
+    let len = message.len();
     if announced != len {
         return Err(FrameError::WrongLength { announced, len });
     }

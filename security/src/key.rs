@@ -148,10 +148,12 @@ impl SecretKey {
         if digits.len() % 2 != 0 {
             return Err(KeyError::NotHex);
         }
+
         let mut bytes = Zeroizing::new(Vec::with_capacity(digits.len() / 2));
         for pair in digits.chunks_exact(2) {
-            let (high, low) = (hex_digit(pair[0]), hex_digit(pair[1]));
-            bytes.push(high.zip(low).map(|(h, l)| h << 4 | l).ok_or(KeyError::NotHex)?);
+            let high = hex_digit(pair[0]).ok_or(KeyError::NotHex)?;
+            let low = hex_digit(pair[1]).ok_or(KeyError::NotHex)?;
+            bytes.push((high << 4) | low);
         }
         Self::from_bytes(&bytes)
     }

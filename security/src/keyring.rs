@@ -95,7 +95,8 @@ pub(crate) struct Entry {
 
 impl Entry {
     fn new(key: SecretKey) -> Arc<Self> {
-        let (fingerprint, cipher) = (key.fingerprint(), Cipher::new(&key));
+        let fingerprint = key.fingerprint();
+        let cipher = Cipher::new(&key);
         Arc::new(Self {
             key,
             fingerprint,
@@ -232,7 +233,9 @@ impl Ring {
         let revision = self.revision + 1;
         let mut others = self.others.iter_mut();
         if let Some(key) = others.find(|key| key.is(fingerprint) && key.retired) {
-            (key.retired, key.revision, self.revision) = (false, revision, revision);
+            key.retired = false;
+            key.revision = revision;
+            self.revision = revision;
         }
     }
 
@@ -244,11 +247,13 @@ impl Ring {
         if self.is_primary(fingerprint) {
             return Ok(());
         }
+
         let position = self.position(fingerprint)?;
         self.others[position].check(revision)?;
         if self.others[position].retired {
             return Err(KeyringError::Retired(*fingerprint));
         }
+
         let new = self.others.remove(position);
         let old = std::mem::replace(&mut self.primary, new);
         self.others.insert(0, old);
@@ -260,7 +265,8 @@ impl Ring {
         if !self.others[position].retired {
             let revision = self.next_revision();
             let key = &mut self.others[position];
-            (key.retired, key.revision) = (true, revision);
+            key.retired = true;
+            key.revision = revision;
         }
         Ok(())
     }

@@ -151,7 +151,8 @@ impl Label {
         let len = self.header_len();
         let out = &mut out[..len];
         if let [kind, length, text @ ..] = out {
-            (*kind, *length) = (LABEL_TYPE, (len - PREFIX) as u8);
+            *kind = LABEL_TYPE;
+            *length = (len - PREFIX) as u8;
             text.copy_from_slice(self.as_bytes());
         }
         len
@@ -162,7 +163,8 @@ impl Label {
     /// # Errors
     /// Returns [`LabelError::Truncated`] or [`LabelError::Empty`].
     pub fn split(packet: &[u8]) -> Result<(&[u8], &[u8]), LabelError> {
-        Ok(packet.split_at(header_of(packet)?)).map(|(header, rest)| (label_in(header), rest))
+        let (header, rest) = packet.split_at(header_of(packet)?);
+        Ok((label_in(header), rest))
     }
 
     /// Checks that a packet belongs to this cluster, and returns the part after the header.
@@ -205,15 +207,23 @@ impl Label {
 
     /// Compares a received label with this one. `received` is empty if the peer sent no label.
     fn check_received(&self, received: &[u8], skip: bool) -> Result<(), LabelError> {
-        let (expected, none) = (self.clone(), received.is_empty());
-        let shown = || ReceivedLabel::of(received);
-        match (skip, self.is_empty(), none) {
-            (true, _, true) => Ok(()),
-            (true, _, false) => Err(LabelError::Doubled),
-            (false, ..) if received == self.as_bytes() => Ok(()),
-            (false, true, _) => Err(LabelError::Unexpected { received: shown() }),
-            (false, false, true) => Err(LabelError::Missing { expected }),
-            (false, false, false) => Err(LabelError::Mismatch { expected, received: shown() }),
+        if skip {
+            // The transport has removed the header, so this would be a second one.
+            return if received.is_empty() { Ok(()) } else { Err(LabelError::Doubled) };
+        }
+        if received == self.as_bytes() {
+            return Ok(());
+        }
+
+        if self.is_empty() {
+            Err(LabelError::Unexpected { received: ReceivedLabel::of(received) })
+        } else if received.is_empty() {
+            Err(LabelError::Missing { expected: self.clone() })
+        } else {
+            Err(LabelError::Mismatch {
+                expected: self.clone(),
+                received: ReceivedLabel::of(received),
+            })
         }
     }
 }
@@ -315,15 +325,18 @@ impl LabelReader {
         if self.done {
             return Ok(LabelStep::Done { consumed: 0 });
         }
+
         for (consumed, &byte) in arrived.iter().enumerate() {
-            let at_header = self.have == 0 && byte == LABEL_TYPE;
-            if !at_header && header_of(self.taken()).is_ok() {
+            let starts_header = self.have == 0 && byte == LABEL_TYPE;
+            // If the header is complete or absent, this byte belongs to the next reader.
+            if !starts_header && header_of(self.taken()).is_ok() {
                 if byte == LABEL_TYPE {
                     return Err(LabelError::Doubled);
                 }
                 self.done = true;
                 return Ok(LabelStep::Done { consumed });
             }
+
             self.header[self.have] = byte;
             self.have += 1;
             if header_of(self.taken()) == Err(LabelError::Empty) {

@@ -37,6 +37,7 @@ pub fn seal_frame_with_nonce(
     start: usize,
 ) -> Result<Sealed, SealError> {
     cipher::check_room(buffer, start, FRAME_HEAD)?;
-    let (ring, place) = (keyring.snapshot(), frame::FramePlace::First);
+    let ring = keyring.snapshot();
+    let place = frame::FramePlace::First;
     frame::seal_frame_checked(ring.primary(), version, nonce, label, place, buffer, start)
 }
