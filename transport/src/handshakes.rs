@@ -62,6 +62,7 @@ impl HandshakeSlot {
         if state.of.get(&source).copied().unwrap_or(0) >= max_per_source {
             return None;
         }
+
         if state.all.len() >= max {
             let oldest = state.all.keys().next().copied();
             if let Some(dropped) = oldest.and_then(|oldest| state.remove(oldest)) {
@@ -69,7 +70,9 @@ impl HandshakeSlot {
                 dropped.notify_one();
             }
         }
-        let (id, dropped) = (state.next, Arc::new(Notify::new()));
+
+        let id = state.next;
+        let dropped = Arc::new(Notify::new());
         state.next += 1;
         state.all.insert(id, (source, Arc::clone(&dropped)));
         *state.of.entry(source).or_default() += 1;

@@ -76,16 +76,21 @@ impl PacketQueue {
     pub fn push(&self, packet: Bytes, source: Source, share: &Share) -> bool {
         let mut state = lock(&self.state);
         let places = share.0.places.load(Ordering::Relaxed) + 1;
-        let (bytes, of_one) = (packet.len(), share.0.bytes.load(Ordering::Relaxed) + packet.len());
+        let bytes = packet.len();
+        let share_bytes = share.0.bytes.load(Ordering::Relaxed) + bytes;
+
         let full = state.packets.len() >= self.limit || state.bytes + bytes > self.limit_bytes;
-        let share_full = places > self.limit.div_ceil(4) || of_one > self.limit_bytes / 4;
+        // One connection may fill a quarter, so that its flood leaves room for the others.
+        let share_full = places > self.limit.div_ceil(4) || share_bytes > self.limit_bytes / 4;
         if state.closed || full || share_full {
             return false;
         }
+
         share.0.places.store(places, Ordering::Relaxed);
-        share.0.bytes.store(of_one, Ordering::Relaxed);
+        share.0.bytes.store(share_bytes, Ordering::Relaxed);
         state.bytes += bytes;
         state.packets.push_back(Received { packet, source, share: share.clone() });
+
         let waker = state.waker.take();
         drop(state);
         if let Some(waker) = waker {
@@ -142,8 +147,13 @@ impl PacketQueue {
     /// first confirmed packet of the connection.
     pub fn confirm(&self, source: &Source) -> bool {
         let state = lock(&self.state);
-        let last = state.last.as_ref().filter(|(addr, _)| *addr == source.addr);
-        last.is_some_and(|(_, share)| !share.0.is_confirmed.swap(true, Ordering::Relaxed))
+        let Some((addr, share)) = &state.last else { return false };
+        if *addr != source.addr {
+            return false;
+        }
+
+        let was_confirmed = share.0.is_confirmed.swap(true, Ordering::Relaxed);
+        !was_confirmed
     }
 
     /// Drops all packets, and ends the waiting call.

@@ -188,6 +188,7 @@ impl WaitLimit {
         let Some(due) = self.due.into_iter().chain(ends).min() else {
             return Poll::Pending;
         };
+
         let timer = self.timer.get_or_insert_with(|| Box::pin(sleep_until(due)));
         if timer.deadline() > due {
             timer.as_mut().reset(due);
@@ -197,6 +198,7 @@ impl WaitLimit {
             if timer.deadline() >= due {
                 return Poll::Ready(());
             }
+            // The timer was still set for an earlier wait.
             timer.as_mut().reset(due);
         }
     }

@@ -94,39 +94,20 @@ pub(super) fn choose_now(bound: Local, past: Past) -> io::Result<Choice> {
 /// Returns the best of `interfaces` for a wildcard. `routes` are the source addresses of the default routes, if
 /// known.
 fn choose(bound: Local, interfaces: &[Interface], routes: &[Option<IpAddr>], past: Past) -> Choice {
-    let sources = || interfaces.iter().filter(|interface| routes.contains(&Some(interface.ip)));
     let candidate = |interface: &Interface| {
-        // A route prefers a temporary address. That address then stands for the stable ones of its interface.
-        let is_default_route = sources().any(|source| match source.is_temporary {
-            true => source.name == interface.name && interface.ip.is_ipv6(),
-            false => source.ip == interface.ip,
-        });
+        let is_default_route = has_default_route(interface, interfaces, routes);
         let reach = reach(interface, is_default_route)?;
         let name = Some(interface.name.clone());
         let is_temporary = interface.is_temporary;
         Some(Choice { ip: interface.ip, interface: name, reach, is_default_route, is_temporary })
     };
-    let rank = |choice: &Choice| {
-        let is_current = past.current == Some(choice.ip);
-        let is_former = past.former == Some(choice.ip);
-        let is_usable = choice.reach <= Reach::Public;
-        // What members reach decides before the kind of an address does.
-        let proof = match past.is_reached {
-            Some(true) if is_current && choice.reach != Reach::Loopback => 0,
-            Some(false) if is_former && is_usable => 0,
-            Some(false) if is_current && is_usable => 1,
-            _ => 2,
-        };
-        let returns = is_former && past.is_reached.is_none();
-        let kind = (choice.reach, choice.is_temporary);
-        (proof, kind, !returns, !is_current, choice.ip.is_ipv6(), !choice.is_default_route)
-    };
+
     interfaces
         .iter()
         .filter(|interface| bound.dual_stack || interface.ip.is_ipv4() == bound.addr.is_ipv4())
         .filter_map(candidate)
         // `min_by_key` returns the first of equal items, so the system's order is the last rule.
-        .min_by_key(rank)
+        .min_by_key(|choice| Rank::of(choice, past))
         .unwrap_or_else(|| Choice {
             ip: loopback(bound),
             interface: None,
@@ -134,6 +115,71 @@ fn choose(bound: Local, interfaces: &[Interface], routes: &[Option<IpAddr>], pas
             is_default_route: false,
             is_temporary: false,
         })
+}
+
+/// Returns whether a default route uses this address.
+fn has_default_route(interface: &Interface, all: &[Interface], routes: &[Option<IpAddr>]) -> bool {
+    let mut sources = all.iter().filter(|source| routes.contains(&Some(source.ip)));
+    sources.any(|source| {
+        if source.is_temporary {
+            // A route prefers a temporary address. That address then stands for the stable ones of
+            // its interface.
+            source.name == interface.name && interface.ip.is_ipv6()
+        } else {
+            source.ip == interface.ip
+        }
+    })
+}
+
+/// The order of the addresses. The lowest rank wins.
+///
+/// The fields are compared in their order, and `false` is lower than `true`.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    evidence: Evidence,
+    reach: Reach,
+    is_temporary: bool,
+    /// `false` only for the former address of a node without members.
+    is_not_return: bool,
+    is_change: bool,
+    is_ipv6: bool,
+    lacks_default_route: bool,
+}
+
+/// The evidence from members for an address, best first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Evidence {
+    /// Members reach this current address. Or they do not reach the current one, and this is the
+    /// former one.
+    Preferred,
+    /// Members do not reach this current address, but it is usable, so a partition may be the
+    /// cause.
+    Unreached,
+    None,
+}
+
+impl Rank {
+    fn of(choice: &Choice, past: Past) -> Self {
+        let is_current = past.current == Some(choice.ip);
+        let is_former = past.former == Some(choice.ip);
+        let is_usable = choice.reach <= Reach::Public;
+        let evidence = match past.is_reached {
+            Some(true) if is_current && choice.reach != Reach::Loopback => Evidence::Preferred,
+            Some(false) if is_former && is_usable => Evidence::Preferred,
+            Some(false) if is_current && is_usable => Evidence::Unreached,
+            _ => Evidence::None,
+        };
+
+        Self {
+            evidence,
+            reach: choice.reach,
+            is_temporary: choice.is_temporary,
+            is_not_return: !is_former || past.is_reached.is_some(),
+            is_change: !is_current,
+            is_ipv6: choice.ip.is_ipv6(),
+            lacks_default_route: !choice.is_default_route,
+        }
+    }
 }
 
 /// The hosts that can reach an address, best first.
@@ -153,11 +199,14 @@ fn reach(interface: &Interface, is_default_route: bool) -> Option<Reach> {
         IpAddr::V4(v4) => (v4.is_private(), v4.is_link_local()),
         IpAddr::V6(v6) => (v6.is_unique_local(), v6.is_unicast_link_local()),
     };
+    // A virtual interface with the default route leads to other hosts, as in a container.
+    let is_internal = interface.is_virtual && !is_default_route;
+
     if link_local || ip.is_unspecified() || ip.is_multicast() {
         None
     } else if ip.is_loopback() {
         Some(Reach::Loopback)
-    } else if !interface.is_running || interface.is_virtual && !is_default_route {
+    } else if !interface.is_running || is_internal {
         Some(Reach::Local)
     } else if private {
         Some(Reach::Private)

@@ -64,6 +64,7 @@ impl AdvertisedAddr {
                 addr
             }
         };
+
         let watch = InterfaceWatch::default();
         let is_local = wanted.is_none() || has_address(addr.ip());
         let state = RwLock::new(State {
@@ -92,7 +93,8 @@ impl AdvertisedAddr {
         let mut state = self.write();
         state.is_reached = is_reached;
         // A return is final unless it fails. Otherwise each partition would move the node to the other address.
-        if is_reached != Some(false) && state.returned_at.take().is_some() {
+        if is_reached != Some(false) && state.returned_at.is_some() {
+            state.returned_at = None;
             state.former = None;
         }
     }
@@ -116,14 +118,19 @@ impl AdvertisedAddr {
     /// Fails if the machine no longer has the address to which the transport is bound, or does not list its interfaces.
     pub fn renew(&self) -> io::Result<SocketAddr> {
         let State { addr: current, former, is_reached, returned_at, .. } = self.read();
-        let former = former.filter(|_| returned_at.is_none_or(|at| at.elapsed() >= RETURN_GRACE));
+        // After a return, members get time to reach the address before the node may move again.
+        let is_in_grace = returned_at.is_some_and(|at| at.elapsed() < RETURN_GRACE);
+        let former = if is_in_grace { None } else { former };
+
         if self.is_given {
+            // The address stays, but the machine may have gained or lost it as a source of packets.
             self.write().is_local = has_address(current.ip());
             return Ok(current);
         }
         if !self.bound.addr.ip().is_unspecified() {
             return self.check_bound();
         }
+
         let choice =
             choose_now(self.bound, Past { current: Some(current.ip()), former, is_reached })?;
         let addr = SocketAddr::new(choice.ip, self.bound.addr.port());
@@ -156,9 +163,10 @@ impl AdvertisedAddr {
     /// This method never returns if the advertised address does not depend on the machine's addresses, or if the system
     /// does not report changes.
     pub async fn interfaces_changed(&self) {
-        match self.is_given || self.bound.addr.ip().is_loopback() {
-            true => std::future::pending().await,
-            false => self.watch.changed().await,
+        if self.is_given || self.bound.addr.ip().is_loopback() {
+            std::future::pending().await
+        } else {
+            self.watch.changed().await
         }
     }
 }

@@ -79,8 +79,7 @@ pub fn listen_tcp(local: Local, backlog: i32) -> io::Result<TcpListener> {
 }
 
 /// Requests `bytes`, then half of that, until the system accepts. If it accepts no size, its default stays.
-fn request_buffer(bytes: usize, request: impl Fn(usize) -> io::Result<()>) {
-    let mut bytes = bytes;
+fn request_buffer(mut bytes: usize, request: impl Fn(usize) -> io::Result<()>) {
     while bytes > 0 && request(bytes).is_err() {
         bytes /= 2;
     }

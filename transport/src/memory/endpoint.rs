@@ -103,10 +103,13 @@ impl Endpoint {
         let lost = dice.hits(link.loss);
         let twice = dice.hits(link.duplicate);
         let after = link.draw_delay(dice);
-        match (lost, twice) {
-            (true, _) => Fate::Lost,
-            (false, false) => Fate::Arrives { after },
-            (false, true) => Fate::ArrivesTwice { after, again_after: link.draw_delay(dice) },
+
+        if lost {
+            Fate::Lost
+        } else if twice {
+            Fate::ArrivesTwice { after, again_after: link.draw_delay(dice) }
+        } else {
+            Fate::Arrives { after }
         }
     }
 
@@ -131,9 +134,11 @@ impl Endpoint {
         if inbox.packets.len() >= QUEUED_PACKETS {
             return counters.packets_overflowed.add_one();
         }
+
         let key = (Instant::now() + after, inbox.packets_seen);
         inbox.packets_seen += 1;
         inbox.packets.insert(key, (from, packet));
+
         let waker = inbox.packet_waker.take();
         drop(inbox);
         if let Some(waker) = waker {
@@ -172,12 +177,14 @@ impl Endpoint {
             if inbox.closed {
                 return Poll::Ready(Err(RecvError::Closed));
             }
+
             let Some((&(due, _), _)) = inbox.packets.first_key_value() else {
                 break;
             };
             if inbox.alarm.poll_until(due, cx).is_pending() {
                 break;
             }
+
             let Some((_, (from, packet))) = inbox.packets.pop_first() else {
                 break;
             };
@@ -189,6 +196,8 @@ impl Endpoint {
             counters.packets_delivered.add_one();
             return Poll::Ready(Ok((packet.len(), from)));
         }
+
+        // An earlier packet may arrive before the timer fires, so the waker is stored in any case.
         inbox.packet_waker = Some(cx.waker().clone());
         Poll::Pending
     }
@@ -218,9 +227,11 @@ impl Endpoint {
         let wakers = [inbox.packet_waker.take(), inbox.stream_waker.take()];
         let streams = std::mem::take(&mut inbox.streams);
         drop(inbox);
+
         drop(streams);
         self.stream_room.close();
         self.closed.close();
+        // The tasks of a frozen process must run to see the close.
         self.process.thaw();
         for waker in wakers.into_iter().flatten() {
             waker.wake();

@@ -65,7 +65,9 @@ impl MemoryNetwork {
             links.vanished.insert(addr);
         });
         // The streams are stalled by now, so no peer can take their loss for a reset.
-        self.pipes_of(addr).iter().for_each(|pipe| pipe.lose());
+        for pipe in &self.pipes_of(addr) {
+            pipe.lose();
+        }
         self.table().host(addr).uplink.clear();
         self.close(addr);
     }

@@ -178,6 +178,7 @@ impl MemoryNetwork {
         if addr.ip().is_unspecified() {
             return Err(MemoryBindError::Unspecified(addr));
         }
+
         let mut table = self.table();
         if addr.port() == 0 {
             addr.set_port(table.free_port(addr).ok_or(MemoryBindError::NoFreePort(addr))?);
@@ -185,13 +186,16 @@ impl MemoryNetwork {
         if table.endpoints.contains_key(&addr) {
             return Err(MemoryBindError::InUse(addr));
         }
+
         let host = table.host(addr);
         host.processes += 1;
+        // A restarted process gets another seed.
         let words = addr_words(addr).into_iter().chain([host.processes]);
         let process = MemoryProcess::new(Dice::new(self.shared.seed, words).number());
         let dice = Dice::new(self.shared.seed, addr_words(addr));
         let endpoint = Arc::new(Endpoint::new(addr, dice, process, Arc::clone(&host.uplink)));
         table.endpoints.insert(addr, Arc::clone(&endpoint));
+
         let had_vanished = table.links.vanished.contains(&addr);
         drop(table);
         if had_vanished {
@@ -276,8 +280,11 @@ impl MemoryNetwork {
             let stalled = !table.links.streams_ok(pipe.from, pipe.to);
             wakers.extend(pipe.set_link(table.links.get(pipe.from, pipe.to), stalled));
         }
+
         drop(table);
-        wakers.into_iter().flatten().for_each(std::task::Waker::wake);
+        for waker in wakers.into_iter().flatten() {
+            waker.wake();
+        }
         self.shared.links_changed.notify_waiters();
     }
 
@@ -336,7 +343,8 @@ impl MemoryNetwork {
     /// Draws the round-trip time for the sender's stream with this number.
     fn draw_round_trip(&self, from: SocketAddr, to: SocketAddr, number: u64) -> Duration {
         let table = self.table();
-        let [there, back] = [table.links.get(from, to), table.links.get(to, from)];
+        let there = table.links.get(from, to);
+        let back = table.links.get(to, from);
         drop(table);
         let mut dice = self.stream_dice(from, to, number);
         there.draw_delay(&mut dice) + back.draw_delay(&mut dice)

@@ -50,6 +50,8 @@ impl MemoryProcess {
 
     pub(super) fn thaw(&self) {
         let waiting = lock(&self.0.frozen).take();
-        waiting.into_iter().flatten().for_each(Waker::wake);
+        for waker in waiting.into_iter().flatten() {
+            waker.wake();
+        }
     }
 }

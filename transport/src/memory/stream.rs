@@ -42,10 +42,10 @@ impl MemoryStream {
     /// Waits until the owner runs. Fails if a new host at the peer's address has reset the stream.
     fn poll_usable(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.owner.poll_running(cx));
-        match self.outgoing.is_reset() {
-            true => Poll::Ready(Err(io::ErrorKind::ConnectionReset.into())),
-            false => Poll::Ready(Ok(())),
+        if self.outgoing.is_reset() {
+            return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
         }
+        Poll::Ready(Ok(()))
     }
 }
 
@@ -77,6 +77,7 @@ impl AsyncWrite for MemoryStream {
     ) -> Poll<io::Result<usize>> {
         ready!(self.poll_usable(cx))?;
         let written = self.outgoing.poll_write(cx, data);
+        // This write has caused the reset, which a waiting reader of this end must see too.
         if self.outgoing.is_reset() {
             let reader = self.incoming.state().read_waker.take();
             wake(reader);
@@ -195,11 +196,13 @@ impl Pipe {
             state.write_waker = Some(cx.waker().clone());
             return Poll::Pending;
         }
+
         let (len, queued) = self.uplink.send_segment(len);
         let due = state.next_due(queued);
         state.has_lost_bytes |= state.is_lost;
         state.chunks.push_back((due, Bytes::copy_from_slice(&data[..len])));
         state.buffered_bytes += len;
+
         let reader = state.read_waker.take();
         drop(state);
         wake(reader);
@@ -216,6 +219,7 @@ impl Pipe {
             }
             return outcome;
         }
+
         let writer = state.write_waker.take();
         drop(state);
         wake(writer);
@@ -273,6 +277,7 @@ impl PipeState {
             if self.alarm.poll_until(*due, cx).is_pending() {
                 return Poll::Pending;
             }
+
             let len = chunk.len().min(buf.remaining());
             buf.put_slice(&chunk[..len]);
             chunk.advance(len);

@@ -40,11 +40,13 @@ impl MemoryTransport {
         if packet.len() > limit {
             return Err(SendError::TooLarge { to, len: packet.len(), limit });
         }
+
         let counters = self.network.counters();
         if packet.is_empty() {
             counters.packets_empty.add_one();
             return Ok(());
         }
+
         counters.packets_sent.add_one();
         let (link, target) = self.network.route(self.endpoint.addr, to, packet.len());
         // The fate is drawn even if the packet is dropped, so that a block does not change later draws.
@@ -61,6 +63,7 @@ impl MemoryTransport {
             counters.packets_unreachable.add_one();
             return Ok(());
         };
+
         let push = |packet: Bytes, after: Duration| {
             target.push_packet(self.endpoint.addr, packet, queued + after, counters);
         };
@@ -81,9 +84,12 @@ impl MemoryTransport {
         self.endpoint.process.running().await;
         let from = self.endpoint.addr;
         let number = self.endpoint.next_stream_number();
+
+        // A dial takes one round trip, and starts again if the link is blocked at its end.
         loop {
             self.network.streams_ok(from, to).await;
             let round_trip = self.network.draw_round_trip(from, to, number);
+            // A network without delays needs no timers.
             if round_trip.is_zero() {
                 break;
             }
@@ -92,15 +98,18 @@ impl MemoryTransport {
                 break;
             }
         }
+
         let refused = || {
             self.network.counters().streams_refused.add_one();
             OpenError::Io { to, source: io::ErrorKind::ConnectionRefused.into() }
         };
         let target = self.network.endpoint(to).ok_or_else(refused)?;
         let room = target.stream_room.acquire().await.map_err(|_| refused())?;
+
         // Nothing below this line awaits, so a cancelled dial leaves no stream open.
         let (near, far) = self.network.connect(&self.endpoint, &target, number);
         target.push_stream(from, far).map_err(|_| refused())?;
+        // The receiver returns the permit when it accepts the stream.
         room.forget();
         self.network.counters().streams_opened.add_one();
         Ok(near)
