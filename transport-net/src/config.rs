@@ -142,6 +142,7 @@ impl NetConfig {
         if self.max_inbound_streams == 0 {
             return Err(BindError::NoInboundStreams);
         }
+
         for (name, timeout) in [
             ("read_timeout", Some(self.read_timeout)),
             ("write_timeout", Some(self.write_timeout)),
@@ -151,6 +152,7 @@ impl NetConfig {
                 return Err(BindError::ZeroTimeout { name });
             }
         }
+
         match self.advertise_addr.map(canonical_addr) {
             Some(addr) if addr.ip().is_unspecified() => {
                 Err(BindError::UnusableAdvertiseAddr { addr })

@@ -52,12 +52,15 @@ impl Sockets {
         let addrs: Vec<_> = config.bind_addrs.iter().map(|addr| canonical_addr(*addr)).collect();
         let has_ipv4 = addrs.iter().any(SocketAddr::is_ipv4);
         let mut sockets = Self { udp: vec![], tcp: vec![], udp_recv_buffer_bytes: usize::MAX };
+
         let mut found_port = None;
         for mut addr in addrs {
+            // All addresses with port 0 share the port that the first one gets.
             let is_port_zero = addr.port() == 0;
             if is_port_zero {
                 addr.set_port(found_port.unwrap_or(0));
             }
+
             // A dual-stack socket and an IPv4 one cannot share a port.
             let dual_stack = addr.ip() == Ipv6Addr::UNSPECIFIED && !has_ipv4;
             let local = Local { addr, dual_stack };
@@ -97,8 +100,8 @@ fn is_taken(error: &BindError) -> bool {
 }
 
 fn bind_udp(local: Local, config: &NetConfig) -> io::Result<(UdpSocket, usize)> {
-    let buffers = (config.udp_recv_buffer_bytes, config.udp_send_buffer_bytes);
-    let (socket, recv_buffer_bytes) = ip::bind_udp(local, buffers.0, buffers.1)?;
+    let (socket, recv_buffer_bytes) =
+        ip::bind_udp(local, config.udp_recv_buffer_bytes, config.udp_send_buffer_bytes)?;
     Ok((UdpSocket::from_std(socket)?, recv_buffer_bytes))
 }
 
@@ -108,6 +111,7 @@ fn choose(locals: impl Iterator<Item = Local>, to: SocketAddr) -> Option<usize> 
         .enumerate()
         .filter(|(_, local)| local.dual_stack || local.addr.is_ipv4() == to.is_ipv4())
         .min_by_key(|(_, local)| {
+            // A socket is avoided if only one of it and the destination is on loopback.
             let ip = local.addr.ip();
             !ip.is_unspecified() && ip.is_loopback() != to.ip().is_loopback()
         })

@@ -19,15 +19,19 @@ pub(crate) fn try_send(
     to: SocketAddr,
 ) -> io::Result<usize> {
     let peer = canonical_addr(to).ip();
+    // Only a socket on a wildcard address has a choice of sources.
+    let can_choose = cfg!(target_os = "linux") && udp.local.addr.ip().is_unspecified();
     let fits =
         |own: &IpAddr| own.is_ipv4() == peer.is_ipv4() && !own.is_loopback() && !peer.is_loopback();
-    let source = own.filter(|own| {
-        cfg!(target_os = "linux") && udp.local.addr.ip().is_unspecified() && fits(own)
-    });
-    let sent = source
-        .map(|from| udp.socket.try_io(Interest::WRITABLE, || send_from(udp, from, packet, to)));
-    // The machine may have lost the address since the last check. Other errors repeat.
-    sent.and_then(Result::ok).map_or_else(|| udp.socket.try_send_to(packet, to), Ok)
+
+    if let Some(from) = own.filter(|own| can_choose && fits(own)) {
+        let sent = udp.socket.try_io(Interest::WRITABLE, || send_from(udp, from, packet, to));
+        if sent.is_ok() {
+            return sent;
+        }
+        // The machine may have lost the address since the last check. Other errors repeat below.
+    }
+    udp.socket.try_send_to(packet, to)
 }
 
 #[cfg(target_os = "linux")]
@@ -42,6 +46,7 @@ fn send_from(udp: &Udp, from: IpAddr, packet: &[u8], to: SocketAddr) -> io::Resu
         let to = SockaddrStorage::from(to);
         Ok(sendmsg(udp.socket.as_raw_fd(), &content, &[source], MsgFlags::empty(), Some(&to))?)
     };
+
     let from = match from {
         IpAddr::V4(ip) if to.is_ipv4() => {
             let ipi_spec_dst = in_addr { s_addr: u32::from_ne_bytes(ip.octets()) };

@@ -10,7 +10,7 @@ use memberlist_transport::{
     OpenError, RecvError, StreamTimeouts, TimedStream, canonical_addr, concerns_one_peer,
     descriptors, lock,
 };
-use tokio::net::TcpStream;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
 use crate::NetStream;
@@ -27,21 +27,14 @@ impl Shared {
         };
         let mut acceptor = lock(&self.acceptor);
         keep_waker(&mut acceptor.waker, cx);
+
         loop {
             std::task::ready!(acceptor.poll_backoff(cx));
-            let count = sockets.tcp.len();
-            let first = acceptor.next_listener;
-            let accepted = (first..first + count).map(|at| at % count).find_map(|at| match sockets
-                .tcp[at]
-                .poll_accept(cx)
-            {
-                Poll::Ready(accepted) => Some((at, accepted)),
-                Poll::Pending => None,
-            });
-            let Some((at, accepted)) = accepted else {
-                return Poll::Pending;
-            };
+            let (at, accepted) =
+                std::task::ready!(poll_listeners(&sockets.tcp, acceptor.next_listener, cx));
+            // The next call starts with the next listener, so that a busy one blocks no others.
             acceptor.next_listener = at + 1;
+
             match accepted {
                 Ok((tcp, from)) => {
                     acceptor.backoff.reset();
@@ -51,6 +44,7 @@ impl Shared {
                 }
                 Err(error) => {
                     self.counters.streams_accept_errors.add_one();
+                    // Unlike the error of one connection, any other error would repeat at once.
                     if !concerns_one_peer(&error) {
                         descriptors::reclaim(&error);
                         acceptor.start_backoff(&error);
@@ -77,7 +71,8 @@ impl Shared {
     }
 
     fn stream(&self, tcp: TcpStream, total: Option<Duration>) -> NetStream {
-        let (read, write) = (self.config.read_timeout, self.config.write_timeout);
+        let read = self.config.read_timeout;
+        let write = self.config.write_timeout;
         let counters = Arc::clone(&self.counters);
         TimedStream::new(tcp, StreamTimeouts { read, write, total }, move || {
             counters.streams_timed_out.add_one();
@@ -94,6 +89,7 @@ impl Shared {
             () = self.closed() => return Err(OpenError::Closed),
             dialled = timeout(within, connect(to)) => dialled,
         };
+
         let failed = match dialled {
             Ok(Ok(tcp)) => {
                 self.counters.streams_opened.add_one();
@@ -105,6 +101,21 @@ impl Shared {
         self.counters.streams_open_errors.add_one();
         Err(failed)
     }
+}
+
+/// Polls the listeners in turn from `first` on. Returns the first ready one's index and result.
+fn poll_listeners(
+    listeners: &[TcpListener],
+    first: usize,
+    cx: &mut Context<'_>,
+) -> Poll<(usize, io::Result<(TcpStream, SocketAddr)>)> {
+    let count = listeners.len();
+    for at in (first..first + count).map(|at| at % count) {
+        if let Poll::Ready(accepted) = listeners[at].poll_accept(cx) {
+            return Poll::Ready((at, accepted));
+        }
+    }
+    Poll::Pending
 }
 
 async fn connect(to: SocketAddr) -> io::Result<TcpStream> {

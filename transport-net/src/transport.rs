@@ -60,11 +60,13 @@ impl NetTransport {
         if tokio::runtime::Handle::try_current().is_err() {
             return Err(BindError::NoRuntime);
         }
+
         let sockets = Sockets::open(&config)?;
         let local_addrs: Vec<_> = sockets.udp.iter().map(|udp| udp.local.addr).collect();
         let first = sockets.udp.first().ok_or(BindError::NoBindAddress)?.local;
         let advertised = AdvertisedAddr::new(config.advertise_addr.map(canonical_addr), first)
             .map_err(BindError::Interfaces)?;
+
         let inbound_slots = config.max_inbound_streams.min(Semaphore::MAX_PERMITS);
         Ok(Self {
             shared: Arc::new(Shared {
@@ -235,9 +237,12 @@ impl Shared {
         let sockets = self.sockets.write().unwrap_or_else(PoisonError::into_inner).take();
         drop(sockets);
         self.closed.send_replace(true);
+
         // Waiting callers store their wakers under the read lock, so no waker can be added after this point.
         let wakers = [lock(&self.recv_waker).take(), lock(&self.acceptor).waker.take()];
-        wakers.into_iter().flatten().for_each(Waker::wake);
+        for waker in wakers.into_iter().flatten() {
+            waker.wake();
+        }
     }
 }
 

@@ -33,13 +33,15 @@ impl Shared {
             return Err(SendError::TooLarge { to, len: packet.len(), limit });
         }
         if packet.is_empty() {
+            // An empty packet is never sent, but it fails like others without a socket.
             self.with_socket(to, |_, _| ())?;
             self.counters.packets_dropped_empty.add_one();
             return Ok(());
         }
-        match self
-            .with_socket(to, |udp, to| try_send(udp, self.advertised.source_ip(), packet, to))?
-        {
+
+        let sent =
+            self.with_socket(to, |udp, to| try_send(udp, self.advertised.source_ip(), packet, to))?;
+        match sent {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                 self.send_when_room(to, packet).await
             }
@@ -60,6 +62,7 @@ impl Shared {
             })
             .await
         };
+
         tokio::select! {
             biased;
             () = self.closed() => Err(SendError::Closed),
@@ -132,6 +135,7 @@ impl Shared {
         let Some(sockets) = &*sockets else {
             return Poll::Ready(Err(RecvError::Closed));
         };
+
         let count = sockets.udp.len();
         let first = self.next_udp.load(Ordering::Relaxed);
         for at in (first..first + count).map(|at| at % count) {
@@ -141,6 +145,7 @@ impl Shared {
                 return Poll::Ready(received.map_err(RecvError::Io));
             }
         }
+
         keep_waker(&mut lock(&self.recv_waker), cx);
         Poll::Pending
     }
@@ -164,6 +169,7 @@ impl Shared {
                     return Poll::Ready(Err(error));
                 }
             };
+
             let len = filled.filled().len();
             if !self.config.allows(from.ip()) {
                 self.counters.packets_dropped_not_allowed.add_one();
