@@ -64,7 +64,8 @@ impl TlsConfig {
     /// - `key`: its private key, in PKCS #8, PKCS #1 or SEC 1.
     /// - `ca`: the certificates of one or more CAs. In PEM, their revocation lists may stand beside them.
     ///
-    /// A certificate that has expired or is from another CA is no error here: see [`check`](Self::check).
+    /// A certificate that has expired or is from another CA is not an error here: see
+    /// [`check`](Self::check).
     ///
     /// # Errors
     /// Returns a [`TlsError`] with the path of the file, also for a form of certificate that no peer can accept.
@@ -96,6 +97,7 @@ impl TlsConfig {
         let unusable = |source| TlsError::Ca { what: ca.0.to_owned(), source };
         let cas = formats::certificates(ca)?;
         let roots = Roots::from_certificates(&cas).map_err(unusable)?;
+
         // `roots` has parsed all CAs, so they keep their positions.
         let known: Vec<_> =
             cas.iter().chain(&chain).filter_map(|it| Certificate::parse(it)).collect();
@@ -105,6 +107,7 @@ impl TlsConfig {
         if let Some(crl) = crl {
             revocations.add(crl.0, formats::revocation_lists(crl)?, &known)?;
         }
+
         let roots = roots.with_revoked(revocations.find_revoked(&known));
         let verifier = ClusterVerifier::new(roots, revocations, &provider)?;
         Self::from_parts([cert.0, key.0, ca.0], chain, private_key, verifier)
@@ -148,10 +151,12 @@ impl TlsConfig {
             Some(why) => TlsError::Unsupported { what: cert_name.to_owned(), why },
             None => TlsError::Certificate { what: what(), source },
         };
+
         let provider = Arc::clone(verifier.provider());
         put_own_certificate_first(&mut chain, &key, key_name, &provider)?;
         let own_name = chain.first().and_then(name_of);
         let secret = hmac_sha256(b"memberlist stateless reset", key.secret_der());
+
         let server = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(unusable)?
@@ -165,6 +170,7 @@ impl TlsConfig {
             .with_custom_certificate_verifier(Arc::new(verifier.clone()))
             .with_client_auth_cert(chain.clone(), key)
             .map_err(unusable)?;
+
         let tls = Self::from_rustls(server, client)?;
         let own = Some(Arc::new(Own::new(cert_name, chain, ca_name, verifier)));
         Ok(Self { own_name, checks_server_name: false, secret: Some(secret), own, ..tls })
@@ -180,15 +186,19 @@ impl TlsConfig {
     /// # Errors
     /// - [`TlsError::OldTls`] if the configurations lack TLS 1.3.
     /// - [`TlsError::NotForQuic`] if they lack its cipher suite with AES-128-GCM.
-    pub fn from_rustls(server: ServerConfig, client: ClientConfig) -> Result<Self, TlsError> {
-        let (mut server, mut client) = (server, client);
+    pub fn from_rustls(
+        mut server: ServerConfig,
+        mut client: ClientConfig,
+    ) -> Result<Self, TlsError> {
         server.alpn_protocols = vec![ALPN.to_vec()];
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
         server.max_early_data_size = 0;
+
         client.alpn_protocols = vec![ALPN.to_vec()];
         client.resumption = Resumption::disabled();
         client.enable_early_data = false;
+
         let tls = Self {
             server: Arc::new(server),
             client: Arc::new(client),
@@ -199,6 +209,7 @@ impl TlsConfig {
             own: None,
             is_empty: false,
         };
+
         // Reports unusable configurations now, instead of at the first connection.
         #[cfg(feature = "quic")]
         tls.check_quic()?;
@@ -233,7 +244,8 @@ impl TlsConfig {
     /// Starts a handshake in each direction. QUIC would panic if that failed at a connection.
     fn check_handshake(&self) -> Result<(), TlsError> {
         let unspecified = ServerName::from(IpAddr::from(Ipv4Addr::UNSPECIFIED));
-        let (server, client) = (Arc::clone(&self.server), Arc::clone(&self.client));
+        let server = Arc::clone(&self.server);
+        let client = Arc::clone(&self.client);
         ServerConnection::new(server, Version::V1, Vec::new()).map_err(TlsError::OldTls)?;
         ClientConnection::new(client, Version::V1, unspecified, Vec::new())
             .map_err(TlsError::OldTls)?;
@@ -259,6 +271,7 @@ impl TlsConfig {
     /// Returns [`TlsError::NoName`] if this node's certificate has no such name. This cannot be checked for
     /// configurations from [`from_rustls`](Self::from_rustls).
     pub fn bind_names(mut self, on: bool) -> Result<Self, TlsError> {
+        // Only custom configurations check the server's name, and their own name is unknown.
         if on && self.own_name.is_none() && !self.checks_server_name {
             return Err(TlsError::NoName);
         }
@@ -268,7 +281,7 @@ impl TlsConfig {
 
     /// Returns the name in this node's certificate, if it is known and names are bound.
     pub fn bound_name(&self) -> Option<&EcoString> {
-        self.own_name.as_ref().filter(|_| self.binds_names)
+        if self.binds_names { self.own_name.as_ref() } else { None }
     }
 
     /// Returns whether names are bound to certificates.

@@ -94,7 +94,9 @@ impl ClusterCa {
     /// Returns [`TlsError`] if one of them is malformed, or they do not belong together.
     pub fn from_pem(cert_pem: &str, key_pem: &str) -> Result<Self, TlsError> {
         // Some editors add a byte-order mark.
-        let [cert_pem, key_pem] = [cert_pem, key_pem].map(|pem| pem.trim_start_matches('\u{feff}'));
+        let cert_pem = cert_pem.trim_start_matches('\u{feff}');
+        let key_pem = key_pem.trim_start_matches('\u{feff}');
+
         // `Issuer` accepts any key, and peers would reject the certificates of a wrong key.
         let cert = ("the certificate", cert_pem.as_bytes());
         TlsConfig::from_inputs(cert, ("the key", key_pem.as_bytes()), cert, None)?;
@@ -151,6 +153,9 @@ impl ClusterCa {
         let algorithms = crypto::provider().signature_verification_algorithms.all;
         let chain = formats::certificates(("the CA", self.cert_pem.as_bytes()))?;
         let ca = Certificate::parse(&chain[0]).ok_or(rcgen::Error::CouldNotParseCertificate)?;
+
+        // The new list replaces the earlier ones, so it keeps their entries and has a higher
+        // number.
         let mut revoked = BTreeMap::new();
         let mut number = 1_u128;
         for file in earlier {
@@ -161,6 +166,7 @@ impl ClusterCa {
                 if signed.is_signed_by(ca.key, algorithms) != Some(true) {
                     return Err(unusable(what, "this CA has not signed it"));
                 }
+
                 let next = signed.list_number().and_then(|number| number.checked_add(1));
                 number = number.max(next.ok_or_else(|| unusable(what, "its number is too large"))?);
                 for entry in &BorrowedCertRevocationList::from_der(&der).map_err(|_| malformed())? {
@@ -170,11 +176,14 @@ impl ClusterCa {
                 }
             }
         }
+
         let now = SystemTime::now();
         for file in certificates {
             let what = "the certificate";
             let all = formats::certificates((what, file))?;
             let parsed = all.iter().filter_map(|der| Certificate::parse(der));
+            // A file may have a whole chain. The CA itself is not revoked, though it is its own
+            // issuer.
             let issued: Vec<_> = parsed
                 .filter(|it| it.key != ca.key && it.is_issued_by(ca.subject, ca.key, algorithms))
                 .collect();
@@ -182,9 +191,11 @@ impl ClusterCa {
                 return Err(unusable(what, "this CA has not issued it"));
             }
             for certificate in issued {
+                // A certificate that is revoked already keeps its date.
                 revoked.entry(certificate.serial.to_vec()).or_insert(now);
             }
         }
+
         let entry = |(serial, since): (Vec<u8>, SystemTime)| RevokedCertParams {
             serial_number: serial.into(),
             revocation_time: since.into(),

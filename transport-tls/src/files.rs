@@ -70,10 +70,14 @@ impl TlsFiles {
     /// The same as for [`TlsConfig::from_pem_files`] and [`TlsConfig::bind_names`].
     pub fn load(&self) -> Result<TlsConfig, TlsError> {
         let mut files: Vec<_> = self.paths.iter().map(|path| read(path)).collect();
-        let has_no_crl = matches!(files.get(3), Some(Err(TlsError::Read { source, .. })) if source.kind() == NotFound);
+        let has_no_crl = match files.get(3) {
+            Some(Err(TlsError::Read { source, .. })) => source.kind() == NotFound,
+            _ => false,
+        };
         if has_no_crl && self.is_crl_optional {
             files.pop();
         }
+
         let files: Vec<_> = files.into_iter().collect::<Result<_, _>>()?;
         let inputs: Vec<_> =
             files.iter().map(|(name, bytes)| (name.as_str(), bytes.as_slice())).collect();

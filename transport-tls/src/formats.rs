@@ -23,6 +23,7 @@ enum Format<'a> {
 fn format<'a>((what, bytes): Input<'a>) -> Result<Format<'a>, TlsError> {
     let mut rest = bytes;
     let why = match take(&mut rest) {
+        // With the indefinite length of BER, the sequence seems empty, and its fields follow it.
         Some((SEQUENCE, fields))
             if fields.starts_with(PKCS_12) || fields.is_empty() && rest.starts_with(PKCS_12) =>
         {
@@ -51,6 +52,7 @@ pub(crate) fn certificates(
     let Format::Pem(text) = format(input)? else { return Ok(vec![bytes.to_vec().into()]) };
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text).collect();
     let found = found.map_err(|error| not_pem(what, &error))?;
+    // The parser silently skips a certificate that does not start at the beginning of a line.
     let begun = count(text, b"-----BEGIN CERTIFICATE-----");
     match found.len() {
         read if read < begun => Err(TlsError::Unread { what: what.to_owned(), begun, read }),

@@ -41,6 +41,8 @@ impl Own {
         if self.verifier.roots().all_expired(now) {
             return Err(TlsError::Expired { what: self.ca.clone() });
         }
+
+        // A node is both server and client, so its certificate must pass in both roles.
         let verify = |dialled| self.verifier.verify(&self.chain, dialled, now);
         verify(true).and_then(|()| verify(false)).map_err(|error| self.explain(error, now))
     }
@@ -59,7 +61,9 @@ impl Own {
         if let Some(why) = unsupported_form(&error) {
             return TlsError::Unsupported { what, why };
         }
+
         match error {
+            // rustls does not report which certificate of the chain has expired.
             Error::InvalidCertificate(_) if own.has_expired(now) => TlsError::Expired { what },
             Error::InvalidCertificate(Expired | ExpiredContext { .. }) => {
                 TlsError::Expired { what: format!("the issuer of {what}") }
@@ -113,6 +117,7 @@ pub(crate) fn put_own_certificate_first(
         why: "its curve or size is not supported, or it is damaged; create a key with P-256, P-384, Ed25519, or RSA \
               of 2048, 3072 or 4096 bits",
     })?;
+
     let matches = |cert: &CertificateDer<'static>| {
         CertifiedKey::new(vec![cert.clone()], Arc::clone(&key)).keys_match().is_ok()
     };

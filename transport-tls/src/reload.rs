@@ -49,6 +49,15 @@ pub enum Reload {
     At(SystemTime),
 }
 
+/// The cause of a reload from files.
+#[derive(Clone, Copy)]
+enum Cause {
+    /// The application has called for the reload, which may cut off peers.
+    Explicit,
+    /// Watched files have changed. The reload must keep the connected peers.
+    Watch,
+}
+
 /// Replaces the certificates of one transport. Clones share their state, and do not keep the transport open.
 #[derive(Clone, Debug)]
 pub struct Reloader(Arc<Inner>);
@@ -67,11 +76,19 @@ struct Inner {
 #[derive(Debug, Default)]
 struct State {
     reload_error: Option<String>,
-    /// The result of the last check of the own certificate, and whether its dates were valid then.
-    checked: Option<(Option<String>, bool)>,
+    /// The last check of the own certificate.
+    checked: Option<Check>,
     warned_at: Option<Instant>,
     has_checked_lists: bool,
     rejections: VecDeque<(IpAddr, String, Instant)>,
+}
+
+#[derive(Debug)]
+struct Check {
+    /// The reason why peers reject the certificate.
+    problem: Option<String>,
+    /// Whether the dates of the certificate and its issuers were valid at the check.
+    had_valid_dates: bool,
 }
 
 impl Reloader {
@@ -104,7 +121,7 @@ impl Reloader {
     /// # Errors
     /// Also fails if a file is unusable.
     pub async fn reload_files(&self, files: &TlsFiles) -> Result<Reload, TlsError> {
-        self.load(files, false).await
+        self.load(files, Cause::Explicit).await
     }
 
     /// Reloads the files whenever they change, until the transport is dropped. Call this once.
@@ -127,19 +144,25 @@ impl Reloader {
             let mut before = files.at_start.clone();
             let mut waits_for_peers = false;
             while let Some(transport) = reloader.0.transport.upgrade() {
+                // Files that would have cut off peers are loaded again when no peer is connected.
                 let is_due = waits_for_peers && transport.peers().is_empty();
+                // This task must not keep the transport alive while it waits.
                 drop(transport);
+
                 let Ok(now) = reloader.read(&files, TlsFiles::versions).await else { return };
                 let has_changed =
                     now != *reloader.0.loaded.lock().await.as_ref().unwrap_or(&files.at_start);
+
+                // Files that have changed since the last check may still be incomplete.
                 if (has_changed || is_due) && now == before {
                     let last_error = lock(&reloader.0.state).reload_error.clone();
-                    let result = reloader.load(&files, true).await;
+                    let result = reloader.load(&files, Cause::Watch).await;
                     waits_for_peers = matches!(result, Err(TlsError::WouldCutOff { .. }));
                     if !repeats_read_error(&result, last_error) {
                         report(result);
                     }
                 }
+
                 before = now;
                 sleep(CHECK_INTERVAL).await;
             }
@@ -160,13 +183,19 @@ impl Reloader {
         })
     }
 
-    async fn load(&self, files: &TlsFiles, keeps_peers: bool) -> Result<Reload, TlsError> {
+    async fn load(&self, files: &TlsFiles, cause: Cause) -> Result<Reload, TlsError> {
         let mut loaded = self.0.loaded.lock().await;
         let (versions, tls) = self.read(files, |files| (files.versions(), files.load())).await?;
+
         // A new owner or mode does not change a version. So unread files get versions that differ from all others.
         let is_unread = matches!(tls, Err(TlsError::Read { .. }));
         *loaded = Some(if is_unread { Versions::new() } else { versions });
-        match tls.and_then(|tls| if keeps_peers { self.check_overlap(tls) } else { Ok(tls) }) {
+
+        let tls = match cause {
+            Cause::Explicit => tls,
+            Cause::Watch => tls.and_then(|tls| self.check_overlap(tls)),
+        };
+        match tls {
             Ok(tls) => self.reload(tls),
             Err(error) => self.record(Err(error)),
         }
@@ -177,6 +206,9 @@ impl Reloader {
         let (Some(old), Some(new)) = (self.current().and_then(|old| old.own), &tls.own) else {
             return Ok(tls);
         };
+
+        // In a jump, each certificate is from its own CAs only. New files whose CAs have not issued
+        // their own certificate are left to `judge`.
         let is_jump = new.has_issuer_of(new) && !new.has_issuer_of(&old) && !old.has_issuer_of(new);
         let mut peers = self.0.transport.upgrade().map(|it| it.peers()).unwrap_or_default();
         peers.sort();
@@ -189,6 +221,7 @@ impl Reloader {
             return Ok(Reload::Now);
         };
         let reload = judge(&old, &tls)?;
+
         let _within = self.0.runtime.enter();
         match reload {
             Reload::Now => {
@@ -197,7 +230,7 @@ impl Reloader {
                 self.log_warnings();
             }
             Reload::At(from) => {
-                drop(tokio::spawn(self.clone().replace_at(from, tls, *reloads + 1)))
+                tokio::spawn(self.clone().replace_at(from, tls, *reloads + 1));
             }
         }
         *reloads += 1;
@@ -208,12 +241,15 @@ impl Reloader {
         while self.0.transport.strong_count() > 0 {
             sleep(CHECK_INTERVAL).await;
             let mut reloads = lock(&self.0.reloads);
+            // A later reload has succeeded, and replaces this one.
             if *reloads != number {
                 return;
             }
+
             if SystemTime::now() >= from {
                 // `record` logs an error.
-                return drop(self.record(self.replace(tls, &mut reloads)));
+                let _ = self.record(self.replace(tls, &mut reloads));
+                return;
             }
         }
     }
@@ -221,8 +257,10 @@ impl Reloader {
     fn record(&self, result: Result<Reload, TlsError>) -> Result<Reload, TlsError> {
         let error = result.as_ref().err().map(ToString::to_string);
         let last_error = std::mem::replace(&mut lock(&self.0.state).reload_error, error.clone());
-        if let Some(error) = error.filter(|_| !repeats_read_error(&result, last_error)) {
-            warn!(target: "memberlist", "certificates not reloaded, the current ones stay in use: {error}");
+        if let Some(error) = error {
+            if !repeats_read_error(&result, last_error) {
+                warn!(target: "memberlist", "certificates not reloaded, the current ones stay in use: {error}");
+            }
         }
         result
     }
@@ -247,11 +285,20 @@ impl Reloader {
         if let Some([own, issuers]) = tls.own.as_ref().map(|own| own.dates) {
             status.expires_at = own.end();
             status.ca_expires_at = issuers.end();
-            let is_valid = own.overlap(issuers).contains(UnixTime::now());
-            state.checked.take_if(|(_, was_valid)| *was_valid != is_valid);
-            let check = || (tls.check().err().map(|error| error.to_string()), is_valid);
-            status.problem = state.checked.get_or_insert_with(check).0.clone();
+
+            // A check verifies signatures. Its result changes only with the validity of the dates.
+            let has_valid_dates = own.overlap(issuers).contains(UnixTime::now());
+            let check = match state.checked.take() {
+                Some(check) if check.had_valid_dates == has_valid_dates => check,
+                _ => Check {
+                    problem: tls.check().err().map(|error| error.to_string()),
+                    had_valid_dates: has_valid_dates,
+                },
+            };
+            status.problem = check.problem.clone();
+            state.checked = Some(check);
         }
+
         status.reload_error = state.reload_error.clone();
         state.rejections.retain(|(.., at)| at.elapsed() < MAX_REJECTION_AGE);
         status.rejections =
@@ -264,6 +311,7 @@ impl Reloader {
     /// The first call after a load also warns of revocation lists of unknown CAs.
     pub fn log_warnings(&self) {
         let Some(own) = self.current().and_then(|tls| tls.own) else { return };
+
         if !std::mem::replace(&mut lock(&self.0.state).has_checked_lists, true) {
             for list in &own.verifier.revocations().of_unknown_cas {
                 warn!(
@@ -274,15 +322,20 @@ impl Reloader {
                 );
             }
         }
+
         let mut dates = own.dates.into_iter().zip(["the certificate", "the CA"]);
         let expiry = dates.find_map(|(dates, what)| {
-            let end = dates.end().filter(|_| dates.ends_soon(UnixTime::now()))?;
+            let end = dates.end()?;
+            if !dates.ends_soon(UnixTime::now()) {
+                return None;
+            }
             Some(format!(
                 "{what} of this node expires at {}; renew it",
                 format_rfc3339_seconds(end)
             ))
         });
         let Some(text) = self.status().and_then(|status| status.problem).or(expiry) else { return };
+
         let warned_at = &mut lock(&self.0.state).warned_at;
         if warned_at.is_none_or(|at| at.elapsed() >= WARN_INTERVAL) {
             *warned_at = Some(Instant::now());
@@ -298,10 +351,14 @@ fn repeats_read_error(result: &Result<Reload, TlsError>, last_error: Option<Stri
 
 /// Decides whether and when the new certificates can replace the old ones.
 fn judge(old: &TlsConfig, new: &TlsConfig) -> Result<Reload, TlsError> {
+    // A running node keeps its name.
     if let Some((bound, found)) = old.bound_name().zip(new.bound_name()).filter(|(a, b)| a != b) {
         return Err(TlsError::OtherName { found: found.clone(), bound: bound.clone() });
     }
+
     match (new.check(), &new.own) {
+        // A certificate that is not valid yet is scheduled, if it has no other problem at that
+        // time.
         (Err(TlsError::NotValidYet { from, .. }), Some(own)) => {
             let then = from.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
             own.check(UnixTime::since_unix_epoch(then)).map(|()| Reload::At(from))

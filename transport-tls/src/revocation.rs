@@ -50,6 +50,10 @@ impl Revocations {
                     "it must be a complete X.509 v2 CRL; with `openssl ca`, set `crlnumber`",
                 )
             })?;
+
+            // CAs can share a subject, so only the signature shows the CA of a list. A list is
+            // damaged if it names a known key without its signature, or if its algorithm is not
+            // supported.
             let mut is_known = false;
             let mut is_damaged = false;
             for ca in known.iter().filter(|ca| ca.subject == parsed.issuer()) {
@@ -58,12 +62,16 @@ impl Revocations {
                 is_known |= verified == Some(true);
                 is_damaged |= verified.is_none() || names_key;
             }
+            // To ignore a damaged list would end its revocations.
             if !is_known && is_damaged {
                 return Err(unsupported(
                     "it has no valid signature of the CA; create it again with the CA's key and SHA-256",
                 ));
             }
-            self.of_unknown_cas.extend((!is_known).then_some(what));
+
+            if !is_known {
+                self.of_unknown_cas.push(what);
+            }
             self.lists.push(List { der, parsed });
         }
         Ok(())
@@ -104,14 +112,17 @@ impl Revocations {
             (0..known.len()).filter(|at| is_issuer(&known[*at])).collect()
         };
         let issuers: Vec<_> = known.iter().map(issuers_of).collect();
+
         let is_listed =
             |at: usize| issuers[at].iter().any(|ca| self.revokes(&known[at], known[*ca].key));
         let mut revoked: Vec<_> = (0..known.len()).map(is_listed).collect();
-        while let Some(below) = (0..known.len()).find(|at| {
-            let mut issuers = issuers[*at].iter();
-            !revoked[*at] && issuers.len() > 0 && issuers.all(|ca| revoked[*ca])
-        }) {
-            revoked[below] = true;
+
+        // A revocation passes down to the certificates that have no other issuer.
+        let inherits = |at: usize, revoked: &[bool]| {
+            !issuers[at].is_empty() && issuers[at].iter().all(|ca| revoked[*ca])
+        };
+        while let Some(at) = (0..known.len()).find(|at| !revoked[*at] && inherits(*at, &revoked)) {
+            revoked[at] = true;
         }
         revoked
     }

@@ -76,9 +76,10 @@ impl ClusterVerifier {
         let Some((leaf, intermediates)) = chain.split_first() else {
             return Err(Error::NoCertificatesPresented);
         };
-        match dialled {
-            true => self.verify_server(leaf, intermediates, now),
-            false => self.verify_client(leaf, intermediates, now),
+        if dialled {
+            self.verify_server(leaf, intermediates, now)
+        } else {
+            self.verify_client(leaf, intermediates, now)
         }
     }
 
@@ -128,6 +129,7 @@ impl ClusterVerifier {
         if self.revocations.is_empty() {
             return Ok(());
         }
+
         let leaf = EndEntityCert::try_from(leaf).map_err(|_| CertificateError::BadEncoding)?;
         let cas = self.roots.unrevoked(now);
         let check = |path: &VerifiedPath<'_>| self.revocations.check_path(path);
@@ -140,6 +142,7 @@ impl ClusterVerifier {
             None,
             Some(&check),
         )
+        // The caller has verified the chain, so only a revocation can cause an error.
         .map(drop)
         .map_err(|_| CertificateError::Revoked.into())
     }
