@@ -34,6 +34,7 @@ pub(crate) async fn accept_connections(shared: Arc<Shared>, listener: TcpListene
                 if shared.free_descriptor(&error) {
                     sleep(descriptors::CLOSE_TIME).await;
                 } else if !concerns_one_peer(&error) {
+                    // Unlike the error of one connection, this error would repeat at once.
                     if let Some(more) = shared.warnings.allow() {
                         tracing::warn!(target: "memberlist", %error, more,
                             "cannot accept connections; retrying after a backoff");
@@ -43,6 +44,7 @@ pub(crate) async fn accept_connections(shared: Arc<Shared>, listener: TcpListene
                 continue;
             }
         };
+
         shared.begin_handshake(Link::Plain(tcp), Some(canonical_addr(from)), None);
     }
 }
@@ -57,9 +59,11 @@ async fn greet(
     if let Link::Plain(tcp) = &link {
         prepare(tcp)?;
     }
+    // A peer that closes without data has only checked whether this process exists.
     if !link.has_data().await.unwrap_or(false) {
         return Ok(None);
     }
+
     let certificates = shared.certificates();
     let generation = certificates.generation;
     let mut link = match (link, &certificates.tls) {
@@ -75,8 +79,10 @@ async fn greet(
             }
             Link::Tls { stream: Box::new(stream.into()), generation }
         }
+        // Without TLS, and on the streams of the application, there is no handshake.
         (link, _) => link,
     };
+
     let mut hello = [0; HELLO_BYTES];
     link.read_exact(&mut hello).await?;
     let hello = Hello::decode(&hello).ok_or_else(|| {
@@ -101,6 +107,7 @@ impl Shared {
             self.counters.handshakes_dropped_over_limit.add_one();
             return false;
         };
+
         let shared = Arc::clone(self);
         self.runtime.spawn(async move {
             let within = shared.config.handshake_timeout;
@@ -112,7 +119,9 @@ impl Shared {
                     return shared.counters.handshakes_dropped_over_limit.add_one();
                 }
             };
+            // The slot limits only handshakes, but this task also runs the connection.
             drop(slot);
+
             match greeted {
                 Ok(Ok(Some((link, peer, purpose)))) => {
                     shared.take_connection(link, peer, purpose).await;
@@ -150,6 +159,7 @@ impl Shared {
             }
             Purpose::Requested(token) => {
                 if !self.requests.complete(&token, link) {
+                    // The token is unknown, or its request has ended.
                     self.counters.handshakes_failed.add_one();
                 }
             }

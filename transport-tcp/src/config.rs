@@ -117,6 +117,7 @@ impl TcpConfig {
                 return Err(BindError::TooSmall { name, got, least });
             }
         }
+
         for (name, timeout) in [
             ("handshake_timeout", Some(self.handshake_timeout)),
             ("idle_timeout", Some(self.idle_timeout)),
@@ -128,6 +129,7 @@ impl TcpConfig {
                 return Err(BindError::ZeroTimeout { name });
             }
         }
+
         match self.advertise_addr.map(canonical_addr) {
             Some(addr) if addr.ip().is_unspecified() => {
                 Err(BindError::UnusableAdvertiseAddr { addr })

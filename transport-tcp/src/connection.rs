@@ -93,7 +93,11 @@ impl Conn {
         let (socket, tls) = link.into_parts();
         let now = Instant::now();
         let mut liveness = Liveness::new(now);
-        peer.rtt.into_iter().for_each(|rtt| liveness.note_round_trip(rtt));
+        if let Some(rtt) = peer.rtt {
+            liveness.note_round_trip(rtt);
+        }
+
+        // Both ends get the same result: whether the node with the lower address has dialled.
         let is_of_lower_addr = peer.dialled == (own < peer.addr);
         Self {
             tie_breaker: if is_of_lower_addr { now + SIMULTANEOUS } else { now },
@@ -166,10 +170,12 @@ impl Conn {
     /// Sends a packet. Returns `false` if it was dropped, because the peer reads too slowly.
     pub(crate) fn send(&self, packet: &[u8]) -> io::Result<bool> {
         let needs_ping = lock(&self.liveness).note_sent(Instant::now());
+
         let mut wire = lock(&self.wire);
         let sent = wire.send_packet(&self.socket, packet)?;
         self.flush_later(&wire);
         drop(wire);
+
         if needs_ping {
             self.ping();
         }
@@ -226,6 +232,7 @@ impl Conn {
         if self.has_ended.swap(true, Ordering::Relaxed) {
             return;
         }
+
         lock(&self.wire).say_goodbye(&self.socket);
         self.socket.begin_shutdown();
         self.ended.notify_waiters();
@@ -266,10 +273,10 @@ impl Conn {
             if is_end {
                 return Ok(End::Closed);
             }
-            let idle_timeout = match self.is_spare.load(Ordering::Relaxed) {
-                true => SPARE_TIMEOUT.min(idle_timeout),
-                false => idle_timeout,
-            };
+
+            let is_spare = self.is_spare.load(Ordering::Relaxed);
+            let idle_timeout =
+                if is_spare { SPARE_TIMEOUT.min(idle_timeout) } else { idle_timeout };
             let now = Instant::now();
             let expiry = lock(&self.liveness).expire(idle_timeout, now);
             match expiry {
@@ -278,15 +285,18 @@ impl Conn {
                 Some(Expiry::Unanswered) => handle(Event::Unanswered),
                 None => {}
             }
+
             let deadline = lock(&self.liveness).deadline(idle_timeout);
-            let wake_at = deadline.iter().fold(now + MAX_SLEEP, |max, (at, _)| max.min(*at));
+            let wake_at = deadline.map_or(now + MAX_SLEEP, |(at, _)| at.min(now + MAX_SLEEP));
             // A new timer costs as much as a packet, so a timer that is too early stays.
             if timer.is_elapsed() || wake_at < timer.deadline() {
                 timer.as_mut().reset(wake_at);
             }
-            let interest = match lock(&self.wire).has_unsent() {
-                true => Interest::READABLE | Interest::WRITABLE,
-                false => Interest::READABLE,
+
+            let interest = if lock(&self.wire).has_unsent() {
+                Interest::READABLE | Interest::WRITABLE
+            } else {
+                Interest::READABLE
             };
             tokio::select! {
                 biased;
@@ -308,6 +318,7 @@ impl Conn {
         // TLS may have to answer.
         wire.flush(&self.socket)?;
         drop(wire);
+
         if !arrived.packets.is_empty() || !arrived.controls.is_empty() {
             lock(&self.liveness).note_received(Instant::now());
         }

@@ -104,6 +104,7 @@ impl Shared {
     ) -> Result<(Link, PeerFacts), DialError> {
         let Connection { stream, name, .. } =
             self.with_descriptor(|| dialler.dial(to, wanted)).await?;
+        // A verified name must match, even if the settings make names optional.
         if name.is_some() || self.network.requires_names() {
             self.check_name(name.as_deref(), wanted)?;
         }
@@ -125,36 +126,35 @@ impl Shared {
         }
         prepare(&tcp)?;
         let remote = Some(canonical_addr(tcp.peer_addr()?));
+
         let certificates = self.certificates();
         let generation = certificates.generation;
         let mut peer =
             PeerFacts { addr: to, remote, name: None, dialled: true, generation, rtt: None };
-        let link = match &certificates.tls {
-            None => Link::Plain(tcp),
-            Some(tls) => {
-                let server_name = ServerName::try_from(tls.server_name(name, to.ip()))
-                    .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
-                let connector = TlsConnector::from(Arc::clone(tls.client()));
-                let mut handshake = pin!(connector.connect(server_name, tcp));
-                let stream = {
-                    let turn = self.handshake_turns.acquire().await;
-                    match timeout(MAX_TURN, &mut handshake).await {
-                        Ok(stream) => stream?,
-                        Err(_) => {
-                            drop(turn);
-                            handshake.await?
-                        }
-                    }
-                };
-                if tls.binds_names() {
-                    let chain = stream.get_ref().1.peer_certificates();
-                    peer.name = chain.and_then(|chain| chain.first()).and_then(name_of);
-                    self.check_name(peer.name.as_deref(), name)?;
+        let Some(tls) = &certificates.tls else { return Ok((Link::Plain(tcp), peer)) };
+
+        let server_name = ServerName::try_from(tls.server_name(name, to.ip()))
+            .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
+        let connector = TlsConnector::from(Arc::clone(tls.client()));
+        let mut handshake = pin!(connector.connect(server_name, tcp));
+        let stream = {
+            let turn = self.handshake_turns.acquire().await;
+            match timeout(MAX_TURN, &mut handshake).await {
+                Ok(stream) => stream?,
+                Err(_) => {
+                    // The handshake continues without a permit, so a silent peer delays no others.
+                    drop(turn);
+                    handshake.await?
                 }
-                Link::Tls { stream: Box::new(stream.into()), generation }
             }
         };
-        Ok((link, peer))
+
+        if tls.binds_names() {
+            let chain = stream.get_ref().1.peer_certificates();
+            peer.name = chain.and_then(|chain| chain.first()).and_then(name_of);
+            self.check_name(peer.name.as_deref(), name)?;
+        }
+        Ok((Link::Tls { stream: Box::new(stream.into()), generation }, peer))
     }
 
     /// Checks a verified name. `wanted` is the name of the member, if the caller knows it.
@@ -172,7 +172,8 @@ impl Shared {
             Network::Tcp(_) => "certificate",
             Network::Supplied { .. } => "verified identity",
         };
-        let [found, wanted] = [found, wanted].map(|name| name.unwrap_or_default().to_owned());
+        let found = found.unwrap_or_default().to_owned();
+        let wanted = wanted.unwrap_or_default().to_owned();
         DialError::WrongName { proof, found, wanted }
     }
 
@@ -201,8 +202,10 @@ impl Shared {
         if !pool.begin_dial(to) {
             return;
         }
+
         let is_replacement = pool.at(to).next().is_some();
-        let (shared, name) = (Arc::clone(self), name.map(str::to_owned));
+        let shared = Arc::clone(self);
+        let name = name.map(str::to_owned);
         self.runtime.spawn(async move {
             // The box frees the memory of the handshake before the connection runs.
             let connecting = Box::pin(shared.connect_for_packets(to, name, is_replacement));
@@ -211,6 +214,7 @@ impl Shared {
                 () = shared.until_closed() => return,
                 connected = connecting => connected,
             };
+
             match connected {
                 Ok((link, peer)) => {
                     shared.counters.connections_dialled.add_one();
@@ -220,6 +224,7 @@ impl Shared {
                     shared.counters.dials_failed.add_one();
                     let mut pool = shared.pool();
                     pool.end_dial(to, Some(error));
+                    // A connection that the peer has dialled may still carry the waiting packets.
                     shared.fall_back(&mut pool, to);
                     shared.counters.packets_dropped_waiting.add(pool.pending.discard(to));
                 }
@@ -236,17 +241,21 @@ impl Shared {
         let connecting = async {
             let (mut link, mut peer) =
                 self.connect_with_retries(to, name.as_deref(), Purpose::Packets).await?;
+            // A new connection outranks the existing one, so the peer must answer on it first.
             if is_replacement {
                 peer.rtt = Some(until_answered(&mut link).await?);
             }
             Ok((link, peer))
         };
+
+        // While the dial is late, connections without a proof carry the packets.
         let falling_back = async {
             loop {
                 sleep(FALLBACK_DELAY).await;
                 self.fall_back(&mut self.pool(), to);
             }
         };
+
         let within = self.config.handshake_timeout;
         tokio::select! {
             biased;
@@ -268,10 +277,16 @@ impl Shared {
     ) -> Result<Link, DialError> {
         let route = self.pool().route(to, name).filter(|conn| conn.has_name(name)).cloned();
         // A stream often follows a failed probe. The ping then finds a lost connection before the next probe.
-        route.iter().for_each(|conn| conn.ping_if_silent());
+        if let Some(conn) = &route {
+            conn.ping_if_silent();
+        }
+
         let mut dial =
             pin!(async { Ok(self.connect_with_retries(to, name, Purpose::Stream).await?.0) });
         let Some(conn) = route.filter(|conn| !conn.peer.dialled) else { return dial.await };
+
+        // The request starts first if the peer has proved itself and answers, and otherwise the
+        // dial does. The other way follows after an error or a delay.
         let mut request = pin!(self.request_stream(&conn));
         if conn.is_proven() && !conn.is_unanswered() {
             if let Ok(requested) = timeout(FALLBACK_DELAY, &mut request).await {
@@ -280,7 +295,8 @@ impl Shared {
         } else if let Ok(dialled) = timeout(FALLBACK_DELAY, &mut dial).await {
             return if dialled.is_ok() { dialled } else { request.await.or(dialled) };
         }
-        // The error of a dial explains more than that of a request.
+
+        // Both ways now run at once. The error of a dial explains more than that of a request.
         tokio::select! {
             biased;
             requested = &mut request => if requested.is_ok() { requested } else { dial.await },
@@ -301,6 +317,7 @@ impl Shared {
             () = self.until_closed() => return Err(OpenError::Closed),
             opened = timeout(within, opening) => opened,
         };
+
         let error = match opened {
             Ok(Ok(link)) => {
                 self.counters.streams_opened.add_one();
@@ -323,10 +340,10 @@ async fn until_answered(link: &mut Link) -> io::Result<Duration> {
     let began = Instant::now();
     link.write_all(&Control::Ping.frame()).await?;
     link.flush().await?;
-    match link.has_data().await? {
-        true => Ok(began.elapsed()),
-        false => Err(io::ErrorKind::UnexpectedEof.into()),
+    if !link.has_data().await? {
+        return Err(io::ErrorKind::UnexpectedEof.into());
     }
+    Ok(began.elapsed())
 }
 
 /// Sets the options of a connection.

@@ -42,6 +42,8 @@ impl Endpoint {
     }
 
     pub(crate) fn confirm_packet(&self, source: &Source) {
+        // The first accepted packet proves its connection, which can then carry the waiting
+        // packets.
         if self.shared.received.confirm(source) {
             self.shared.release_pending(&mut self.shared.pool(), source.addr);
         }
@@ -68,7 +70,9 @@ impl Endpoint {
     fn end(&self) {
         self.shared.set_closed();
         self.shared.received.close();
-        self.shared.pool().in_order().for_each(|conn| conn.close());
+        for conn in self.shared.pool().in_order() {
+            conn.close();
+        }
     }
 }
 

@@ -69,6 +69,7 @@ pub fn check_frames(bytes: &[u8], pieces: &[usize]) -> bool {
         assert_eq!(error, io::ErrorKind::InvalidData);
         return false;
     }
+
     let encoded = frames.encode();
     assert_eq!(Frames::receive(&encoded, pieces), frames);
     let rest = &bytes[encoded.len()..];

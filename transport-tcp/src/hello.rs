@@ -45,6 +45,7 @@ impl Hello {
             IpAddr::V4(v4) => v4.to_ipv6_mapped(),
             IpAddr::V6(v6) => v6,
         };
+
         let mut bytes = [0; HELLO_BYTES];
         bytes[..8].copy_from_slice(MAGIC);
         bytes[8] = kind;
@@ -67,6 +68,7 @@ impl Hello {
             3 => Purpose::Requested(token),
             _ => return None,
         };
+
         let addr = SocketAddr::new(Ipv6Addr::from(*ip).into(), u16::from_be_bytes(*port));
         let addr = canonical_addr(addr);
         (magic == MAGIC && is_member_addr(addr)).then_some(Self { purpose, addr })

@@ -23,6 +23,7 @@ pub(crate) struct Liveness {
     /// When the first packet after the last received data was sent.
     unanswered_since: Option<Instant>,
     pinged_at: Option<Instant>,
+    /// Whether [`Expiry::Unanswered`] was returned for the running ping.
     is_reported: bool,
     answer_time: Duration,
 }
@@ -52,14 +53,17 @@ impl Liveness {
     /// Records a packet to the peer. Returns whether a ping is due.
     pub(crate) fn note_sent(&mut self, now: Instant) -> bool {
         self.last_used = now;
-        now - *self.unanswered_since.get_or_insert(now) >= PING_AFTER
+        let unanswered_since = *self.unanswered_since.get_or_insert(now);
+        now - unanswered_since >= PING_AFTER
     }
 
     /// Records a ping. Returns `false` if an earlier one is still unanswered.
     pub(crate) fn begin_ping(&mut self, now: Instant) -> bool {
-        let is_first = self.pinged_at.is_none();
-        self.pinged_at.get_or_insert(now);
-        is_first
+        if self.pinged_at.is_some() {
+            return false;
+        }
+        self.pinged_at = Some(now);
+        true
     }
 
     pub(crate) fn note_received(&mut self, now: Instant) {
@@ -87,9 +91,12 @@ impl Liveness {
     /// Returns the next deadline. A timeout that overflows the clock never expires.
     pub(crate) fn deadline(&self, idle_timeout: Duration) -> Option<(Instant, Expiry)> {
         let idle = self.last_used.checked_add(idle_timeout).map(|at| (at, Expiry::Idle));
-        let ping = self.pinged_at.map(|at| match self.is_reported {
-            false => (at + self.answer_time, Expiry::Unanswered),
-            true => (at + MAX_SILENCE, Expiry::Silent),
+        let ping = self.pinged_at.map(|at| {
+            if self.is_reported {
+                (at + MAX_SILENCE, Expiry::Silent)
+            } else {
+                (at + self.answer_time, Expiry::Unanswered)
+            }
         });
         idle.into_iter().chain(ping).min_by_key(|(at, _)| *at)
     }
@@ -97,7 +104,9 @@ impl Liveness {
     /// Returns the deadline that has passed, if any. An unanswered ping is returned once.
     pub(crate) fn expire(&mut self, idle_timeout: Duration, now: Instant) -> Option<Expiry> {
         let (_, expiry) = self.deadline(idle_timeout).filter(|(at, _)| *at <= now)?;
-        self.is_reported |= expiry == Expiry::Unanswered;
+        if expiry == Expiry::Unanswered {
+            self.is_reported = true;
+        }
         Some(expiry)
     }
 }

@@ -32,23 +32,28 @@ impl Shared {
             self.counters.packets_dropped_too_large.add_one();
             return Err(SendError::TooLarge { to, len: packet.len(), limit: MAX_PACKET_BYTES });
         }
+
         let mut pool = self.pool();
         if pool.route(to, name).is_none_or(|conn| self.needs_replacement(conn, name)) {
             self.dial(&mut pool, to, name);
+            // No dial starts during a backoff, so connections without a proof are the only way.
             if pool.recent_failure(to).is_some() {
                 self.fall_back(&mut pool, to);
             }
         }
+
         let Some(conn) = pool.route(to, name).cloned() else {
             if let Some(error) = pool.recent_failure(to) {
                 return Err(self.not_sent(to, error));
             }
+            // If no dial has started, the limit of dials is reached, and the packet is dropped.
             let dropped =
                 if pool.is_dialling(to) { pool.pending.push(to, name, packet) } else { 1 };
             self.counters.packets_dropped_waiting.add(dropped);
             return Ok(());
         };
         drop(pool);
+
         if !conn.has_name(name) {
             return Err(self.not_sent(to, self.wrong_name(conn.peer.name.as_deref(), name)));
         }
@@ -68,6 +73,8 @@ impl Shared {
         }
     }
 
+    /// Returns whether the connection is from before a reload, is silent, has no proof, or leads to
+    /// another member.
     fn needs_replacement(&self, conn: &Conn, name: Option<&str>) -> bool {
         conn.peer.generation != self.certificates().generation
             || conn.is_unanswered()
@@ -82,7 +89,9 @@ impl Shared {
 
     /// Lets connections without a proof carry the packets to an address that a dial has not reached.
     pub(crate) fn fall_back(&self, pool: &mut Pool, addr: SocketAddr) {
-        pool.at(addr).for_each(|conn| conn.use_as_fallback());
+        for conn in pool.at(addr) {
+            conn.use_as_fallback();
+        }
         self.release_pending(pool, addr);
     }
 
@@ -90,7 +99,9 @@ impl Shared {
     pub(crate) fn release_pending(&self, pool: &mut Pool, addr: SocketAddr) {
         if let Some(Released { conn, packets, dropped }) = pool.release_pending(addr) {
             self.counters.packets_dropped_waiting.add(dropped);
-            packets.iter().for_each(|packet| self.send_on(&conn, packet));
+            for packet in &packets {
+                self.send_on(&conn, packet);
+            }
         }
     }
 
@@ -100,14 +111,18 @@ impl Shared {
         if !self.admit(&conn) {
             return self.counters.connections_refused_over_limit.add_one();
         }
+
         // This follows the admission, so that a later reload finds the connection in the pool.
         self.check_late_handshake(&conn);
         let end = conn.run(self.config.idle_timeout, |event| self.handle(&conn, event)).await;
+
         {
             let mut pool = self.pool();
             pool.remove(&conn);
+            // Another connection to the peer may now be the best one.
             self.release_pending(&mut pool, conn.peer.addr);
         }
+
         match end {
             End::Idle => self.counters.connections_idle.add_one(),
             End::Failed(error) if error.kind() == io::ErrorKind::InvalidData => {
@@ -126,6 +141,7 @@ impl Shared {
         if pool.is_source_full(conn) {
             return false;
         }
+
         if conn.peer.dialled {
             pool.end_dial(addr, None);
             ping_after_lost_path(&pool, addr);
@@ -133,10 +149,13 @@ impl Shared {
         if let Some(evicted) = pool.admit(Arc::clone(conn)) {
             self.evict(&evicted);
         }
+        // A closed transport has closed its other connections, and would miss this one.
         if self.is_closed() {
             conn.close();
         }
+
         self.release_pending(&mut pool, addr);
+        // The remaining packets can wait only for a running dial.
         if !pool.is_dialling(addr) {
             self.counters.packets_dropped_waiting.add(pool.pending.discard(addr));
         }
@@ -150,8 +169,13 @@ impl Shared {
 
     /// Closes the least needed connection if the error shows that no descriptor is free. Returns whether it has.
     pub(crate) fn free_descriptor(&self, error: &io::Error) -> bool {
-        let conn = descriptors::is_exhausted(error).then(|| self.pool().least_needed()).flatten();
-        conn.inspect(|conn| self.evict(conn)).is_some()
+        if !descriptors::is_exhausted(error) {
+            return false;
+        }
+        let Some(conn) = self.pool().least_needed() else { return false };
+
+        self.evict(&conn);
+        true
     }
 
     fn handle(self: &Arc<Self>, conn: &Arc<Conn>, event: Event) {
@@ -161,6 +185,7 @@ impl Shared {
             Event::Unanswered => {
                 self.counters.connections_unanswered.add_one();
                 let mut pool = self.pool();
+                // If packets now use another connection, this one needs no replacement.
                 if pool.route(*addr, name.as_deref()).is_some_and(|it| Arc::ptr_eq(it, conn)) {
                     self.dial(&mut pool, *addr, name.as_deref());
                 }
@@ -180,6 +205,7 @@ impl Shared {
                 self.counters.packets_dropped_over_limit.add_one();
             }
         }
+
         for control in arrived.controls {
             match control {
                 Control::RequestStream(token) => self.open_requested(conn, token),
@@ -197,6 +223,10 @@ impl Shared {
 fn ping_after_lost_path(pool: &Pool, addr: SocketAddr) {
     let Some(lost) = pool.route(addr, None).filter(|conn| conn.is_unanswered()) else { return };
     let lost_after = lost.last_used();
-    let is_silent = |conn: &&Arc<Conn>| conn.peer.dialled && conn.last_received() <= lost_after;
-    pool.in_order().filter(is_silent).for_each(|conn| conn.ping());
+
+    for conn in pool.in_order() {
+        if conn.peer.dialled && conn.last_received() <= lost_after {
+            conn.ping();
+        }
+    }
 }

@@ -110,7 +110,9 @@ impl Pool {
     }
 
     pub(crate) fn clear_backoffs(&mut self) {
-        self.peers.values_mut().for_each(|peer| peer.backoff = None);
+        for peer in self.peers.values_mut() {
+            peer.backoff = None;
+        }
     }
 
     pub(crate) fn is_dialling(&self, addr: SocketAddr) -> bool {
@@ -123,6 +125,7 @@ impl Pool {
         if is_blocked || self.dials >= MAX_DIALS {
             return false;
         }
+
         self.prune();
         self.peers.entry(addr).or_default().is_dialling = true;
         self.dials += 1;
@@ -131,7 +134,11 @@ impl Pool {
 
     pub(crate) fn end_dial(&mut self, addr: SocketAddr, failure: Option<DialError>) {
         let Some(peer) = self.peers.get_mut(&addr) else { return };
-        self.dials -= usize::from(std::mem::take(&mut peer.is_dialling));
+        if peer.is_dialling {
+            peer.is_dialling = false;
+            self.dials -= 1;
+        }
+
         let previous = peer.backoff.take();
         peer.backoff =
             failure.map(|error| DialBackoff::after(previous.as_ref(), FIRST_BACKOFF, error));
@@ -141,6 +148,7 @@ impl Pool {
     fn prune(&mut self) {
         if self.peers.len() / 2 > self.limits.connections.max(self.peers_after_prune) {
             self.peers.retain(|_, peer| !peer.is_unneeded());
+            // The next cleanup waits until the number has doubled.
             self.peers_after_prune = self.peers.len();
         }
     }
@@ -159,14 +167,21 @@ impl Pool {
         } else {
             None
         };
-        evicted.iter().for_each(|evicted| self.remove(evicted));
+        if let Some(evicted) = &evicted {
+            self.remove(evicted);
+        }
+
         if let Some(ip) = source_of(&conn) {
             self.accepted.add(ip);
         }
         self.connections += 1;
         let peer = self.peers.entry(addr).or_default();
+
         // The peer may have restarted, so the reason of the last failure may be gone.
-        peer.backoff.take_if(|_| conn.is_proven());
+        if conn.is_proven() {
+            peer.backoff = None;
+        }
+        // Most peers have one connection, and `push` alone would allocate room for four.
         peer.conns.reserve_exact(1);
         peer.conns.push(conn);
         evicted
@@ -186,6 +201,7 @@ impl Pool {
             let is_spare = conn.is_proven() && route.is_some_and(|used| !Arc::ptr_eq(used, conn));
             conn.set_spare(is_spare);
         }
+
         let conn = Arc::clone(self.route(addr, None)?);
         let (packets, dropped) = self.pending.take(addr, |name| conn.has_name(name));
         Some(Released { conn, packets, dropped })
@@ -193,8 +209,10 @@ impl Pool {
 
     pub(crate) fn remove(&mut self, conn: &Arc<Conn>) {
         let addr = conn.peer.addr;
+        // An evicted connection is removed at once, and again when its task ends.
         let Some(peer) = self.peers.get_mut(&addr) else { return };
         let Some(at) = peer.conns.iter().position(|it| Arc::ptr_eq(it, conn)) else { return };
+
         peer.conns.remove(at);
         if peer.is_unneeded() {
             self.peers.remove(&addr);
@@ -208,5 +226,8 @@ impl Pool {
 
 /// Returns the IP address whose limit includes this connection. Only inbound connections with a known source have one.
 fn source_of(conn: &Conn) -> Option<IpAddr> {
-    conn.peer.remote.filter(|_| !conn.peer.dialled).map(|remote| remote.ip())
+    if conn.peer.dialled {
+        return None;
+    }
+    conn.peer.remote.map(|remote| remote.ip())
 }

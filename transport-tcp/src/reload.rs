@@ -50,10 +50,12 @@ async fn replace_before(weak: Weak<Shared>, generation: u64) {
         let is_current = pool
             .route(conn.peer.addr, conn.peer.name.as_deref())
             .is_some_and(|current| Arc::ptr_eq(current, &conn));
+        // A replaced connection needs no dial, and an unused one is replaced at its next packet.
         if is_current && conn.last_used() >= reloaded {
             shared.dial(&mut pool, conn.peer.addr, conn.peer.name.as_deref());
         }
     }
+
     // A dropped transport must be able to end while this task sleeps.
     drop(shared);
     sleep(RELOAD_GRACE).await;

@@ -30,11 +30,12 @@ impl Shared {
 
     /// Opens a stream that the peer of this connection has requested.
     pub(crate) fn open_requested(self: &Arc<Self>, conn: &Conn, token: Token) {
-        let slot = Arc::clone(&self.requested_slots).try_acquire_owned();
         // Only the node that has dialled the connection can reach the peer.
-        let Some(slot) = slot.ok().filter(|_| conn.peer.dialled) else {
-            return self.counters.stream_requests_refused.add_one();
+        let slot = match Arc::clone(&self.requested_slots).try_acquire_owned() {
+            Ok(slot) if conn.peer.dialled => slot,
+            _ => return self.counters.stream_requests_refused.add_one(),
         };
+
         let addr = conn.peer.addr;
         let to = conn.peer.remote.unwrap_or(addr);
         let name = conn.peer.name.clone();
@@ -48,6 +49,7 @@ impl Shared {
                 () = shared.until_closed() => return,
                 connected = timeout(within, connecting) => connected,
             };
+
             match connected {
                 Ok(Ok((link, _))) => {
                     shared.deliver_stream(link, Source { addr, authenticated_name: name });

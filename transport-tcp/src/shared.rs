@@ -86,6 +86,7 @@ impl Shared {
             per_source: config.max_connections_per_source,
             waiting: config.max_packets_waiting,
         };
+
         let tls = config.tls.clone();
         let shared = Arc::new_cyclic(|weak: &Weak<Self>| Self {
             reloader: Reloader::new(weak.clone(), runtime.clone()),
@@ -143,7 +144,8 @@ impl Shared {
     }
 
     pub(crate) fn stream(&self, link: Link, total: Option<Duration>) -> TcpStream {
-        let (read, write) = (self.config.read_timeout, self.config.write_timeout);
+        let read = self.config.read_timeout;
+        let write = self.config.write_timeout;
         let counters = Arc::clone(&self.counters);
         TimedStream::new(
             TcpLink::new(link, self.certificates.subscribe()),

@@ -63,6 +63,7 @@ impl Trust {
                     return;
                 }
             }
+            // The transport is gone, so no reload can reject the peer any more.
             std::future::pending().await
         }))
     }
@@ -73,6 +74,7 @@ impl Trust {
                 return Ok(());
             }
         }
+
         *self = Self::Ended;
         Err(io::Error::new(
             io::ErrorKind::PermissionDenied,

@@ -22,8 +22,10 @@ impl Requests {
         let mut token = Token::default();
         let filled = SysRng.try_fill_bytes(&mut token);
         filled.map_err(|_| io::Error::other("the system returned no random numbers"))?;
+
         let (sender, opened) = oneshot::channel();
         let mut requests = lock(&self.0);
+        // Requests that have timed out or were cancelled leave their tokens behind.
         requests.retain(|_, waiting| !waiting.is_closed());
         requests.insert(token, sender);
         Ok((token, opened))

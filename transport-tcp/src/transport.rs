@@ -57,6 +57,7 @@ impl TcpTransport {
     pub fn bind(config: TcpConfig) -> Result<Self, BindError> {
         config.validate()?;
         let runtime = Handle::try_current().map_err(|_| BindError::NoRuntime)?;
+
         let addr = canonical_addr(config.bind_addr);
         let failed = |source| BindError::Socket { addr, source };
         let dual_stack = addr.is_ipv6() && addr.ip().is_unspecified();
@@ -64,10 +65,12 @@ impl TcpTransport {
             .and_then(TcpListener::from_std)
             .map_err(failed)?;
         let local = Local { addr: listener.local_addr().map_err(failed)?, dual_stack };
+
         let advertised = AdvertisedAddr::new(config.advertise_addr.map(canonical_addr), local)
             .map_err(BindError::Interfaces)?;
         let advertised = Arc::new(advertised);
         let endpoint = Endpoint::new(config, Network::Tcp(Arc::clone(&advertised)), runtime);
+
         let shared = &endpoint.shared;
         shared.reloader.log_warnings();
         let accepting = tokio::spawn(accept_connections(Arc::clone(shared), listener));
@@ -119,7 +122,9 @@ impl TcpTransport {
     }
 
     fn abort_tasks(&self) {
-        self.tasks.iter().for_each(AbortHandle::abort);
+        for task in &self.tasks {
+            task.abort();
+        }
     }
 }
 
@@ -155,7 +160,9 @@ impl Transport for TcpTransport {
         if addr != before {
             // Peers link these connections to the old address, which the machine may have lost.
             let mut pool = self.endpoint.shared.pool();
-            pool.all().for_each(|conn| conn.close());
+            for conn in pool.all() {
+                conn.close();
+            }
             pool.clear_backoffs();
         }
         Ok(addr)

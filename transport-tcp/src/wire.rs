@@ -109,10 +109,10 @@ impl Wire {
 
     /// Writes a control message, unless the peer reads too slowly.
     pub(crate) fn send_control(&mut self, socket: &Socket, control: Control) -> io::Result<()> {
-        match self.unsent.len() > MAX_UNSENT_BYTES {
-            true => Ok(()),
-            false => self.write(socket, &[&control.frame()]),
+        if self.unsent.len() > MAX_UNSENT_BYTES {
+            return Ok(());
         }
+        self.write(socket, &[&control.frame()])
     }
 
     fn write(&mut self, socket: &Socket, parts: &[&[u8]]) -> io::Result<()> {
@@ -127,9 +127,12 @@ impl Wire {
 
     /// Passes bytes to the system until it takes no more.
     pub(crate) fn flush(&mut self, socket: &Socket) -> io::Result<()> {
-        while let Some(tls) = self.tls.as_mut().filter(|tls| tls.wants_write()) {
-            tls.write_tls(&mut self.unsent)?;
+        if let Some(tls) = &mut self.tls {
+            while tls.wants_write() {
+                tls.write_tls(&mut self.unsent)?;
+            }
         }
+
         let mut written = 0;
         while written < self.unsent.len() {
             match socket.try_write(&self.unsent[written..]) {
@@ -138,10 +141,12 @@ impl Wire {
                 Err(error) => return Err(error),
             }
         }
-        match written == self.unsent.len() {
+
+        if written == self.unsent.len() {
             // Frees the memory, since most connections are idle.
-            true => self.unsent = Vec::new(),
-            false => drop(self.unsent.drain(..written)),
+            self.unsent = Vec::new();
+        } else {
+            self.unsent.drain(..written);
         }
         socket.advance_flush()
     }
@@ -183,6 +188,7 @@ impl Wire {
     ) -> io::Result<()> {
         // The handshake may have read the first frames already.
         self.decrypt(&[], arrived)?;
+
         for _ in 0..READS_AT_ONCE {
             match socket.try_read(buffer) {
                 Ok(0) => arrived.is_end = true,
@@ -203,6 +209,7 @@ impl Wire {
             self.partial.extend_from_slice(received);
             return Ok(());
         };
+
         loop {
             if !received.is_empty() {
                 tls.read_tls(&mut received)?;
@@ -210,11 +217,14 @@ impl Wire {
             let state = tls
                 .process_new_packets()
                 .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
-            let (start, len) = (self.partial.len(), state.plaintext_bytes_to_read());
+
+            let start = self.partial.len();
+            let len = state.plaintext_bytes_to_read();
             if len > 0 {
                 self.partial.resize(start + len, 0);
                 tls.reader().read_exact(&mut self.partial[start..])?;
             }
+
             arrived.is_end |= state.peer_has_closed();
             // rustls takes no bytes after `close_notify`, and TLS requires that they are ignored.
             if received.is_empty() || arrived.is_end {
@@ -223,10 +233,12 @@ impl Wire {
         }
     }
 
+    /// Moves the complete frames from `partial` to `arrived`.
     fn take_frames(&mut self, arrived: &mut Arrived) -> io::Result<()> {
         let mut rest = &self.partial[..];
         while let Some((&len, after)) = rest.split_first_chunk::<2>() {
             let len = usize::from(u16::from_be_bytes(len));
+            // The length 0 marks a control message, since empty packets are never sent.
             let body_bytes = if len == 0 { CONTROL_BYTES } else { len };
             let Some((body, after)) = after.split_at_checked(body_bytes) else { break };
             match len {
@@ -235,10 +247,13 @@ impl Wire {
             }
             rest = after;
         }
-        let taken = self.partial.len() - rest.len();
-        match rest.is_empty() {
-            true => self.partial = Vec::new(),
-            false => drop(self.partial.drain(..taken)),
+
+        if rest.is_empty() {
+            // Frees the memory, since most connections are idle.
+            self.partial = Vec::new();
+        } else {
+            let taken = self.partial.len() - rest.len();
+            self.partial.drain(..taken);
         }
         Ok(())
     }

@@ -52,7 +52,9 @@ impl Acceptor {
             shared.counters.names_refused.add_one();
             return Err(HandOverError::MissingName);
         }
+
         let has_begun = shared.begin_handshake(Link::Supplied(stream), remote, name);
+        // Only a stream with a source can exceed the limit of its source.
         match remote {
             Some(remote) if !has_begun => Err(HandOverError::TooManyHandshakes { remote }),
             _ => Ok(()),

@@ -79,11 +79,15 @@ impl AsyncRead for SuppliedStream {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let Some(byte) = self.peeked.take_if(|_| buf.remaining() > 0) else {
-            return self.inner().poll_read(cx, buf);
-        };
-        buf.put_slice(&[byte]);
-        Poll::Ready(Ok(()))
+        match self.peeked {
+            // A full buffer has no room for the byte, which then stays for the next read.
+            Some(byte) if buf.remaining() > 0 => {
+                self.peeked = None;
+                buf.put_slice(&[byte]);
+                Poll::Ready(Ok(()))
+            }
+            _ => self.inner().poll_read(cx, buf),
+        }
     }
 }
 

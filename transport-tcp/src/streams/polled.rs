@@ -65,6 +65,7 @@ impl PolledStream {
         let mut buffer = ReadBuf::new(buffer);
         let polled = Pin::new(&mut state.stream).poll_read(&mut self.context(), &mut buffer);
         state.is_drained = polled.is_pending();
+
         match polled {
             Poll::Ready(Ok(())) => Ok(buffer.filled().len()),
             // TLS reports an end without `close_notify` in this way. The packets before that end are valid.
@@ -79,6 +80,7 @@ impl PolledStream {
         if let Some(kind) = state.failure {
             return Err(kind.into());
         }
+
         let polled = state.stream.inner().poll_write(&mut self.context(), bytes);
         state.is_write_blocked = polled.is_pending();
         match polled {
@@ -97,6 +99,7 @@ impl PolledStream {
         if let Some(kind) = state.failure {
             return Err(kind.into());
         }
+
         if state.needs_flush {
             match state.stream.inner().poll_flush(&mut self.context()) {
                 Poll::Ready(Ok(())) => state.needs_flush = false,

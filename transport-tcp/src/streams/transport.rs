@@ -54,6 +54,7 @@ impl StreamTransport {
         }
         let pool_config = config.for_pool();
         pool_config.validate()?;
+
         let runtime = Handle::try_current().map_err(|_| BindError::NoRuntime)?;
         let requires_names = config.own_name.is_some();
         let network = Network::Supplied { addr, dialler: Dialler::new(dial), requires_names };
