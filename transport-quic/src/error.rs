@@ -236,7 +236,7 @@ pub(crate) fn describe(error: &ConnectionError) -> String {
             if let Some(text) = alert_in(code).and_then(alerts::describe_sent) {
                 return text;
             }
-            if (CRYPTO_ERRORS..CRYPTO_ERRORS + 0x100).contains(&code) {
+            if alert_in(code).is_some() {
                 return format!("this node rejected the peer: {}", error.reason);
             }
             format!("the peer violated the QUIC protocol: {error}")

@@ -20,6 +20,7 @@ pub fn check_greeting(bytes: &[u8]) -> bool {
         assert!(hello.links.len() <= MAX_LINKS);
         assert_eq!(Hello::decode(&hello.encode()), Some(hello));
     }
+
     let offer = BINDING.check_offer(bytes, &SECRETS);
     if let Some((offered, secret)) = &offer {
         let tag = &BINDING.offer(offered.addr, &[*secret])[hello::BYTES + 1..];
@@ -46,7 +47,7 @@ pub fn sample_greetings() -> Vec<Vec<u8>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::key_proof::MAX_PROOF_BYTES;
+    use crate::flow_control::MAX_PROOF_BYTES;
 
     const ADDR: SocketAddr =
         SocketAddr::new(std::net::IpAddr::V6(std::net::Ipv6Addr::LOCALHOST), 1);

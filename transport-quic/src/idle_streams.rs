@@ -73,6 +73,7 @@ impl IdleListener {
                 sleep(ERROR_BACKOFF).await;
                 continue;
             };
+
             match Arc::clone(&self.unknown).try_acquire_owned() {
                 Ok(place) => {
                     let listener = Arc::clone(&self);
@@ -102,7 +103,12 @@ impl IdleListener {
             Ok(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => return,
             _ => None,
         };
-        if expected.is_none_or(|expected| expected.send(stream).is_err()) {
+
+        let is_delivered = match expected {
+            Some(caller) => caller.send(stream).is_ok(),
+            None => false,
+        };
+        if !is_delivered {
             self.counters.idle_streams_refused.add_one();
         }
     }
@@ -110,16 +116,20 @@ impl IdleListener {
     /// Waits for the TCP connection of a peer that has opened this QUIC stream.
     pub(crate) async fn accept(&self, mut stream: QuicStream) -> io::Result<TcpStream> {
         let accepting = async {
+            // The byte is `REQUEST`.
             stream.read_u8().await?;
+
             let mut token = Token::default();
             let filled = SysRng.try_fill_bytes(&mut token);
             filled.map_err(|_| io::Error::other("the system returned no random numbers"))?;
             let (sender, connected) = oneshot::channel();
             {
                 let mut expected = lock(&self.expected);
+                // Calls that have timed out or were cancelled leave their tokens behind.
                 expected.retain(|_, waiting| !waiting.is_closed());
                 expected.insert(token, sender);
             }
+
             stream.write_all(&token).await?;
             connected.await.map_err(|_| io::ErrorKind::ConnectionAborted.into())
         };

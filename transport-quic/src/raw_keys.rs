@@ -29,6 +29,7 @@ pub(crate) fn configs(empty: &TlsConfig) -> Result<(ServerConfig, ClientConfig),
     })?;
     server.cert_resolver = Arc::new(AlwaysResolvesServerRawPublicKeys::new(Arc::new(key)));
     server.alpn_protocols = vec![ALPN.to_vec()];
+
     let mut client = ClientConfig::clone(empty.client());
     let verifier = AnyRawKey(provider.signature_verification_algorithms);
     client.dangerous().set_certificate_verifier(Arc::new(verifier));

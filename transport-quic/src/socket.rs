@@ -77,10 +77,13 @@ impl Socket {
         let Some(segment_size) = transmit.segment_size else {
             return self.state.send(udp.into(), transmit);
         };
+
         match self.state.try_send(udp.into(), transmit) {
             Err(error) if error.kind() != io::ErrorKind::WouldBlock => {}
             sent => return sent,
         }
+
+        // The system has refused the batch.
         for contents in transmit.contents.chunks(segment_size.max(1)) {
             let one = Transmit { contents, segment_size: None, ..transmit.clone() };
             if self.state.send(udp.into(), &one).is_err() {
@@ -104,7 +107,9 @@ impl Socket {
     ) -> Option<usize> {
         let mut filled = None;
         let _: io::Result<()> = udp.try_io(Interest::READABLE, || {
-            let count = *filled.insert(self.state.recv(udp.into(), bufs, meta)?);
+            let count = self.state.recv(udp.into(), bufs, meta)?;
+            filled = Some(count);
+
             let is_empty = cfg!(target_os = "linux") && count < bufs.len().min(BATCH_SIZE);
             // This error clears the readiness in tokio. It does not reach the caller.
             if is_empty { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(()) }
@@ -118,6 +123,7 @@ impl Socket {
         let datagrams = len.div_ceil(segment);
         self.counters.udp_bytes_sent.add(len);
         self.counters.udp_datagrams_sent.add(datagrams);
+
         // Concurrent senders can lose an update, which only moves the start or the end of the batches.
         let surplus = match self.surplus.load(Ordering::Relaxed) {
             surplus if segment >= FULL_DATAGRAM_BYTES => (surplus + datagrams).min(MAX_SURPLUS),
@@ -191,6 +197,7 @@ impl AsyncUdpSocket for Socket {
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         let udp = self.udp();
+        // After the close, datagrams are lost.
         let Some(udp) = &*udp else { return Ok(()) };
         udp.try_io(Interest::WRITABLE, || self.send(udp, transmit))?;
         self.count_sent(transmit);
@@ -351,7 +358,9 @@ mod tests {
                 segment_size: None,
                 src_ip: None,
             };
-            (0..datagrams).for_each(|_| socket.count_sent(&transmit));
+            for _ in 0..datagrams {
+                socket.count_sent(&transmit);
+            }
             socket.max_transmit_segments()
         };
         // An idle node alternates push/pulls and probes.

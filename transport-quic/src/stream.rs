@@ -68,19 +68,22 @@ impl Drop for BiStream {
         let Some(mut send) = self.send.take() else { return };
         // This fails if the stream is finished already.
         let _ = send.finish();
-        if let (Ok(runtime), Some(tracker)) =
-            (tokio::runtime::Handle::try_current(), self.guard.lingering())
-        {
-            let guard = Arc::clone(&self.guard);
-            runtime.spawn(async move {
-                // The stream is over when the peer has received or refused the bytes, or at the timeout.
-                let mut delivered = pin!(timeout(guard.tail_timeout(), send.stopped()));
-                if timeout(MAX_LINGER_WAIT, &mut delivered).await.is_err() {
-                    drop(tracker);
-                    let _ = delivered.await;
-                }
-            });
-        }
+
+        // Without its transport or a runtime, the stream cannot wait for its bytes.
+        let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
+        let Some(tracker) = self.guard.lingering() else { return };
+
+        let guard = Arc::clone(&self.guard);
+        runtime.spawn(async move {
+            // The stream is over when the peer has received or refused the bytes, or at the
+            // timeout.
+            let mut delivered = pin!(timeout(guard.tail_timeout(), send.stopped()));
+            if timeout(MAX_LINGER_WAIT, &mut delivered).await.is_err() {
+                // A closing transport waits no longer, but `guard` keeps the connection open.
+                drop(tracker);
+                let _ = delivered.await;
+            }
+        });
     }
 }
 
@@ -106,6 +109,8 @@ impl AsyncWrite for BiStream {
         let write = || AsyncWrite::poll_write(send, cx, data);
         let (outcome, driver) =
             if data.len() <= MAX_SMALL_WRITE_BYTES { defer_wake(write) } else { (write(), None) };
+
+        // Writes of several streams can share a datagram. A single writer gains nothing by waiting.
         match driver {
             Some(driver) if wrote_last => driver.send_now(),
             Some(driver) => driver.send_with_others(),

@@ -8,6 +8,7 @@ use quinn::ConnectionError;
 use tokio::time::{Instant, sleep};
 
 use super::Shared;
+use super::dial::Urgency;
 use super::retire::{retire, retire_late};
 use crate::connection::{Conn, Verdict};
 use crate::error::{CloseCode, DialError, describe};
@@ -23,10 +24,12 @@ impl Shared {
         if is_late && conn.verdict(&certificates) == Verdict::Refused {
             return Err(CloseCode::Untrusted);
         }
+
         let mut admitted = pool.admit(conn)?;
         // The waiting packets are sent before the lock is released, so that they precede new ones.
         self.send_waiting(&mut admitted);
         drop(pool);
+
         if let Some(evicted) = admitted.evicted {
             self.counters.connections_evicted.add_one();
             CloseCode::Evicted.close(&evicted.quinn);
@@ -35,6 +38,7 @@ impl Shared {
             self.counters.connections_replaced.add_one();
             tokio::spawn(retire(Arc::downgrade(self), replaced));
         }
+
         tokio::spawn(Arc::clone(conn).run(Arc::clone(self)));
         if is_late {
             tokio::spawn(retire_late(Arc::downgrade(self), Arc::clone(conn)));
@@ -64,6 +68,7 @@ impl Shared {
         }
         pool.remove(conn);
         drop(pool);
+
         match reason {
             ConnectionError::Reset => self.counters.peers_restarted.add_one(),
             ConnectionError::ConnectionClosed(_) | ConnectionError::TransportError(_) => {
@@ -79,15 +84,23 @@ impl Shared {
     /// Lets a connection claim the advertised address of its peer, once, and checks whether that address answers.
     pub(crate) fn claim(self: &Arc<Self>, conn: &Arc<Conn>) {
         let Some(addr) = conn.claimed_addr() else { return };
+        // No peer may claim this node's own address, and only the first packet of a connection
+        // claims.
         if addr == self.advertised.get() || conn.claimed_at.set(Instant::now()).is_err() {
             return;
         }
+
         let mut pool = lock(&self.pool);
         pool.claim(conn, addr);
         match pool.route(addr, conn.name.as_deref()) {
             Some(route) => route.request_answer(),
-            None => drop(self.dial_from(&mut pool, addr, conn.name.as_deref(), true)),
+            None => {
+                self.dial_from(&mut pool, addr, conn.name.as_deref(), Urgency::Urgent);
+            }
         }
+
+        // If the address stays silent, the claim counts after the delay, and waiting packets can
+        // use it.
         let shared = Arc::downgrade(self);
         let delay = conn.claim_delay(self.config.unanswered_timeout);
         tokio::spawn(async move {
@@ -120,16 +133,15 @@ impl Shared {
 /// Returns whether the peer rejected a connection right after the handshake, because of the certificate, the name or a
 /// limit.
 fn refused_at_once(conn: &Conn, reason: &ConnectionError) -> bool {
-    conn.dialled
-        && match reason {
-            ConnectionError::ConnectionClosed(_) => true,
-            ConnectionError::ApplicationClosed(close) => {
-                let code = CloseCode::of(close.error_code);
-                matches!(
-                    code,
-                    Some(CloseCode::TooMany | CloseCode::WrongName | CloseCode::NoDatagrams)
-                )
-            }
-            _ => false,
+    if !conn.dialled {
+        return false;
+    }
+    match reason {
+        ConnectionError::ConnectionClosed(_) => true,
+        ConnectionError::ApplicationClosed(close) => {
+            let code = CloseCode::of(close.error_code);
+            matches!(code, Some(CloseCode::TooMany | CloseCode::WrongName | CloseCode::NoDatagrams))
         }
+        _ => false,
+    }
 }
