@@ -31,7 +31,7 @@ const MAX_ANSWERS_PER_SECOND: u32 = 32;
 const MAX_EXTENSION_REQUESTS: u8 = 3;
 
 /// The record that this node shows to its member. Each number is an incarnation.
-pub(crate) enum Doubt {
+pub(crate) enum DisputedRecord {
     /// The named member has raised a suspicion.
     Suspect(u32, NodeId),
     /// The member is dead or has left. The record comes with a ping, whose ack has this purpose.
@@ -48,18 +48,18 @@ pub(crate) enum Claim<'a> {
 
 impl Membership {
     /// Sends a member a record of itself.
-    pub(crate) fn show_record(&mut self, to: Peer, doubt: Doubt, now: Instant) {
+    pub(crate) fn show_record(&mut self, to: Peer, doubt: DisputedRecord, now: Instant) {
         if self.local.has_left() {
             return;
         }
         match doubt {
-            Doubt::Suspect(incarnation, from) => {
+            DisputedRecord::Suspect(incarnation, from) => {
                 self.send_later(Outgoing::Suspicion { to, incarnation, from });
             }
-            Doubt::Gone(incarnation, purpose) => {
+            DisputedRecord::Gone(incarnation, purpose) => {
                 self.send_ping(to, Some(incarnation), now + self.config.probe_timeout, purpose);
             }
-            Doubt::Announcement(incarnation, node) => {
+            DisputedRecord::Announcement(incarnation, node) => {
                 self.send_later(Outgoing::Record { to, node, incarnation });
             }
         }
@@ -117,7 +117,7 @@ impl Membership {
     pub(crate) fn send_suspicion_to_member(&mut self, position: usize) {
         let record = self.members.at(position);
         let Some(suspicion) = record.suspicion() else { return };
-        let doubt = Doubt::Suspect(record.incarnation(), suspicion.suspecting[0].clone());
+        let doubt = DisputedRecord::Suspect(record.incarnation(), suspicion.suspecting[0].clone());
         self.show_record(self.peer_at(position), doubt, self.clock);
     }
 
@@ -171,7 +171,11 @@ impl Membership {
         now: Instant,
     ) {
         if self.allows_answer_to_packet(received, now) {
-            self.show_record(to, Doubt::Suspect(incarnation, self.local.id().clone()), now);
+            self.show_record(
+                to,
+                DisputedRecord::Suspect(incarnation, self.local.id().clone()),
+                now,
+            );
         }
     }
 
@@ -183,7 +187,7 @@ impl Membership {
         if tombstone.asked_at.is_none_or(|at| now.saturating_duration_since(at) >= spacing) {
             tombstone.asked_at = Some(now);
             let to = Peer::of(&tombstone.node);
-            let doubt = Doubt::Gone(tombstone.incarnation, Purpose::AskToRefute);
+            let doubt = DisputedRecord::Gone(tombstone.incarnation, Purpose::AskToRefute);
             self.show_record(to, doubt, now);
         }
     }
@@ -193,7 +197,7 @@ impl Membership {
         let Ok(name) = NodeId::new(alive.node) else { return };
         if self.allows_answer(now) {
             let to = Peer::named(canonical(alive.addr), name);
-            self.show_record(to, Doubt::Gone(left_at, Purpose::AskToRefute), now);
+            self.show_record(to, DisputedRecord::Gone(left_at, Purpose::AskToRefute), now);
         }
     }
 
@@ -207,7 +211,7 @@ impl Membership {
         let received = Arc::new(Node { extensions: self.read_extensions(extensions), ..node });
         if self.allows_answer(now) {
             for node in [stored, received] {
-                let doubt = Doubt::Announcement(alive.incarnation, node);
+                let doubt = DisputedRecord::Announcement(alive.incarnation, node);
                 self.show_record(self.peer_at(position), doubt, now);
             }
         }
@@ -219,7 +223,8 @@ impl Membership {
         let Some(position) = self.members.position(member).filter(is_live) else { return };
         if self.allows_answer(now) {
             let record = self.members.at(position);
-            let doubt = Doubt::Announcement(record.incarnation(), Arc::clone(&record.node));
+            let doubt =
+                DisputedRecord::Announcement(record.incarnation(), Arc::clone(&record.node));
             self.show_record(self.peer_at(position), doubt, now);
         }
     }
@@ -230,7 +235,8 @@ impl Membership {
         let record = self.members.at_mut(position);
         if may_request_extensions(record) {
             record.extension_requests += 1;
-            let doubt = Doubt::Announcement(record.incarnation(), Arc::clone(&record.node));
+            let doubt =
+                DisputedRecord::Announcement(record.incarnation(), Arc::clone(&record.node));
             self.show_record(self.peer_at(position), doubt, self.clock);
         }
     }

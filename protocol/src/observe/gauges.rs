@@ -72,7 +72,7 @@ impl Membership {
             },
             pending: self.pending(),
             view_unconfirmed: age(self.sync.differs_since()),
-            member_state_bytes: self.maps.bytes(),
+            member_state_bytes: self.member_states.bytes(),
         }
     }
 }

@@ -7,7 +7,7 @@
 use std::time::{Duration, Instant};
 
 use crate::membership::Membership;
-use crate::membership::correct::Doubt;
+use crate::membership::correct::DisputedRecord;
 use crate::membership::probe::pings::Purpose;
 use crate::membership::timer::Timer;
 use crate::node::{NodeId, NodeState, Peer};
@@ -33,7 +33,7 @@ impl Membership {
         let member = Peer::named(record.node.addr, name.clone());
         let incarnation = record.incarnation;
         let purpose = Purpose::Reconnect { member: name.clone() };
-        self.show_record(member, Doubt::Gone(incarnation, purpose), now);
+        self.show_record(member, DisputedRecord::Gone(incarnation, purpose), now);
         self.watch_for_return(name.clone(), now);
     }
 }

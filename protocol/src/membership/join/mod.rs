@@ -24,7 +24,7 @@ mod start;
 use std::collections::{BTreeMap, VecDeque};
 
 use self::backoff::{DeferredJoin, JoinBurst};
-use self::rediscover::Meeting;
+use self::rediscover::Rediscovery;
 use self::sources::Sources;
 use super::OperationId;
 use super::timer::TimerKey;
@@ -38,7 +38,7 @@ pub(crate) struct Joins {
     deferred: BTreeMap<OperationId, DeferredJoin>,
     burst: Option<JoinBurst>,
     sources: Sources,
-    meeting: Meeting,
+    rediscovery: Rediscovery,
     reconnect_timer: Option<TimerKey>,
 }
 

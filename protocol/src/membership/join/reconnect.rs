@@ -13,7 +13,7 @@ use std::time::Instant;
 
 use rand::RngExt;
 
-use crate::membership::correct::Doubt;
+use crate::membership::correct::DisputedRecord;
 use crate::membership::io::exchange::Purpose as ExchangePurpose;
 use crate::membership::probe::pings::Purpose;
 use crate::membership::timer::Timer;
@@ -64,7 +64,11 @@ impl Membership {
             let (peer, incarnation) = failed.swap_remove(self.rng.random_range(0..failed.len()));
             self.stats.reconnects += 1;
             let Some(member) = peer.name.clone() else { continue };
-            self.show_record(peer, Doubt::Gone(incarnation, Purpose::Reconnect { member }), now);
+            self.show_record(
+                peer,
+                DisputedRecord::Gone(incarnation, Purpose::Reconnect { member }),
+                now,
+            );
         }
     }
 

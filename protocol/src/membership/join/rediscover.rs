@@ -23,12 +23,12 @@ const UNKNOWN_FOR: Duration = Duration::from_secs(2);
 
 /// The state of these exchanges. `unknown` is a peer that pinged this node by name, and when it first did so.
 #[derive(Debug, Default)]
-pub(crate) struct Meeting {
+pub(crate) struct Rediscovery {
     unknown: Option<(Peer, Instant)>,
     last: Option<Instant>,
 }
 
-impl Meeting {
+impl Rediscovery {
     /// Returns the stored unknown peer after [`UNKNOWN_FOR`], unless it has become a member by then. Only one such peer
     /// is stored at a time.
     fn unknown_for_long(&mut self, pinging: Peer, members: &Members, now: Instant) -> Option<Peer> {
@@ -63,7 +63,7 @@ impl Membership {
         let Some(peer) = (if is_alone {
             Some(pinging)
         } else {
-            self.joins.meeting.unknown_for_long(pinging, &self.members, now)
+            self.joins.rediscovery.unknown_for_long(pinging, &self.members, now)
         }) else {
             return;
         };
@@ -83,14 +83,14 @@ impl Membership {
     fn ask_unknown(&mut self, peer: Peer, now: Instant) {
         let is_early = self
             .joins
-            .meeting
+            .rediscovery
             .last
             .is_some_and(|last| now.saturating_duration_since(last) < SPACING);
         if is_early || self.io.is_exchanging(Purpose::Meet) || self.io.is_exchanging(Purpose::Join)
         {
             return;
         }
-        self.joins.meeting.last = Some(now);
+        self.joins.rediscovery.last = Some(now);
         self.start_exchange(peer, StreamRequestKind::PushPull { join: false }, Purpose::Meet);
     }
 }

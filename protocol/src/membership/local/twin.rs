@@ -22,7 +22,7 @@ use std::time::Instant;
 
 use super::LocalNode;
 use crate::extensions::{Capability, Extensions};
-use crate::membership::correct::Doubt;
+use crate::membership::correct::DisputedRecord;
 use crate::membership::io::exchange::Purpose as ExchangePurpose;
 use crate::membership::io::outgoing::Outgoing;
 use crate::membership::io::received::Received;
@@ -95,7 +95,11 @@ impl Membership {
             !self.is_self(&claim.id) && are_twins(&self.members.at(position).node, &claim);
         if is_twin && self.allows_answer(now) {
             // The incarnation does not matter to the twins. The lowest one changes no record.
-            self.show_record(self.peer_at(position), Doubt::Announcement(1, Arc::new(claim)), now);
+            self.show_record(
+                self.peer_at(position),
+                DisputedRecord::Announcement(1, Arc::new(claim)),
+                now,
+            );
         }
     }
 
@@ -145,7 +149,11 @@ impl Membership {
             }
             // The ping comes first, since it makes the twin accept updates from this address.
             self.send_ping(to.clone(), None, now + interval * UNLISTED_INTERVALS, Purpose::Twin);
-            self.show_record(to, Doubt::Announcement(1, Arc::clone(&self.own_record().node)), now);
+            self.show_record(
+                to,
+                DisputedRecord::Announcement(1, Arc::clone(&self.own_record().node)),
+                now,
+            );
         }
     }
 

@@ -36,9 +36,9 @@ impl Membership {
     /// Nothing is checked if the last change is older than [`stream_timeout`](crate::Config::stream_timeout).
     pub fn begin_state_confirmation(&mut self, now: Instant) {
         let timeout = self.config.stream_timeout;
-        let own = self.maps.store.get(self.local.id());
+        let own = self.member_states.store.get(self.local.id());
         let recent = own.filter(|copy| copy.changed_at.is_some_and(|at| now < at + timeout));
-        self.maps.confirming = recent.map(|copy| copy.state.version()).map(|version| {
+        self.member_states.confirming = recent.map(|copy| copy.state.version()).map(|version| {
             let members = self.select(now).any_alive(MAX_ASKED, shares_state).into_iter();
             let ask = |at| Asked { member: self.members.at(at).id.clone(), pull: None, at: None };
             Box::new(Confirming {
@@ -54,7 +54,7 @@ impl Membership {
     /// Call it repeatedly until it returns `true`, which takes at most `stream_timeout`. A member that does not answer
     /// within a probe interval is skipped.
     pub fn check_state_confirmed(&mut self, now: Instant) -> bool {
-        let confirming = self.maps.confirming.take().filter(|_| self.replicates_maps());
+        let confirming = self.member_states.confirming.take().filter(|_| self.replicates_maps());
         let Some(mut confirming) = confirming else { return true };
         let gossip_time = self.maps_gossip_time();
         let max_wait = self.config.probe_interval.max(gossip_time);
@@ -74,8 +74,8 @@ impl Membership {
             let has_others = self.members.live() - 1 > MAX_ASKED;
             confirming.ends_at = confirming.ends_at.min(now + gossip_time * has_others.into());
         }
-        self.maps.confirming = Some(confirming).filter(|it| now < it.ends_at);
-        self.maps.confirming.is_none()
+        self.member_states.confirming = Some(confirming).filter(|it| now < it.ends_at);
+        self.member_states.confirming.is_none()
     }
 
     fn ask_for_confirmation(&mut self, member: &NodeId, version: u64) -> Option<OperationId> {
@@ -89,7 +89,9 @@ impl Membership {
 
     /// Processes the deltas of a member's answer. `None` means that the pull has failed.
     pub(super) fn confirmation_answered(&mut self, id: OperationId, deltas: Option<&[u8]>) {
-        let Some(Confirming { version, waiting, .. }) = self.maps.confirming.as_deref_mut() else {
+        let Some(Confirming { version, waiting, .. }) =
+            self.member_states.confirming.as_deref_mut()
+        else {
             return;
         };
         let Some(index) = waiting.iter().position(|asked| asked.pull == Some(id)) else { return };

@@ -33,10 +33,10 @@ impl Membership {
         let is_behind = self.is_self(head.member)
             && head.run == self.local.run()
             && head.version < state.version();
-        if !is_behind || self.maps.deliveries.available_at(Duration::ZERO, now) > now {
+        if !is_behind || self.member_states.deliveries.available_at(Duration::ZERO, now) > now {
             return;
         }
-        self.maps.deliveries.spend(gossip_time(&self.config, self.members.len()), now);
+        self.member_states.deliveries.spend(gossip_time(&self.config, self.members.len()), now);
         let write = |limit, out: &mut Vec<u8>| {
             Delta::write((&own, head.run), state.changes_since(head.version), limit, out)
         };

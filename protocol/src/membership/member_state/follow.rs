@@ -16,7 +16,7 @@ impl Membership {
     /// Removes a member's map if the member is gone or has restarted. Call it before the event about the member.
     pub(crate) fn remove_outdated_map(&mut self, position: usize, now: Instant) {
         let record = self.members.at(position);
-        let Some(copy) = self.maps.store.get_mut(&record.id) else { return };
+        let Some(copy) = self.member_states.store.get_mut(&record.id) else { return };
         let is_incomplete = record.node.extensions.is_empty();
         let is_same_run = is_incomplete || record.node.run_id() == Some(copy.run);
         if record.state().is_live() && is_same_run {
@@ -33,15 +33,15 @@ impl Membership {
     pub(crate) fn restore_map(&mut self, position: usize) {
         let record = self.members.at(position);
         let restored =
-            record.node.run_id().and_then(|run| self.maps.store.restore(&record.id, run));
+            record.node.run_id().and_then(|run| self.member_states.store.restore(&record.id, run));
         if let Some(state) = restored {
             self.io.push_event(Event::MemberState { member: record.id.clone(), state });
         }
     }
 
     fn retire_map(&mut self, member: NodeId, may_return: bool, now: Instant) {
-        self.maps.store.retire(&member, may_return, MAX_RETIRED + self.members.len(), now);
-        self.maps.pushes.cancel(&member);
+        self.member_states.store.retire(&member, may_return, MAX_RETIRED + self.members.len(), now);
+        self.member_states.pushes.cancel(&member);
         self.note_own_digest();
         self.io.push_event(Event::MemberState { member, state: MemberState::default() });
         if may_return {
@@ -50,15 +50,15 @@ impl Membership {
     }
 
     fn arm_map_expiry(&mut self, at: Instant) {
-        self.timers.advance(&mut self.maps.expiry_timer, at, Timer::MapsExpiry);
+        self.timers.advance(&mut self.member_states.expiry_timer, at, Timer::MapsExpiry);
     }
 
     pub(crate) fn expire_maps(&mut self, now: Instant) {
-        self.maps.expiry_timer = None;
-        for member in self.maps.store.expire(now) {
+        self.member_states.expiry_timer = None;
+        for member in self.member_states.store.expire(now) {
             self.retire_map(member, false, now);
         }
-        if let Some(at) = self.maps.store.next_expiry() {
+        if let Some(at) = self.member_states.store.next_expiry() {
             self.arm_map_expiry(at);
         }
     }

@@ -45,14 +45,15 @@ impl Loading {
 impl Membership {
     /// Records a join, after which this node may lack all maps.
     pub(crate) fn begin_loading_maps(&mut self, seed: Option<NodeId>) {
-        self.maps.loading = Loading { seed, comparisons: 0, progress_at: Some(self.clock) };
+        self.member_states.loading =
+            Loading { seed, comparisons: 0, progress_at: Some(self.clock) };
     }
 
     /// Returns whether this node has recently joined, and still loads the maps of the members.
     pub(crate) fn is_loading_maps(&self, now: Instant) -> bool {
-        let loading = &self.maps.loading;
-        let is_comparing = self.maps.pulls.comparisons().any(|(member, comparison)| {
-            loading.awaits(member) && !comparison.is_reached(self.maps.store.digest())
+        let loading = &self.member_states.loading;
+        let is_comparing = self.member_states.pulls.comparisons().any(|(member, comparison)| {
+            loading.awaits(member) && !comparison.is_reached(self.member_states.store.digest())
         });
         let is_awaited = |want: &Want| want.awaited > 0 && want.size != Size::Rejected;
         !loading.has_expired(now)
@@ -61,10 +62,10 @@ impl Membership {
 
     /// Returns the wants for the maps of live members.
     fn missing_maps(&self) -> impl Iterator<Item = (&(NodeId, RunId), &Want)> {
-        self.maps.pulls.wants.iter().filter(|((member, run), want)| {
+        self.member_states.pulls.wants.iter().filter(|((member, run), want)| {
             self.replicates_maps()
                 && self.running_member(member, *run).is_some()
-                && want.version > self.maps.store.last_version(member, *run)
+                && want.version > self.member_states.store.last_version(member, *run)
         })
     }
 
@@ -73,7 +74,7 @@ impl Membership {
     /// Nodes that lack the same map have equal digests, and gossip forwards only what has arrived. So without these
     /// notices, most nodes behind a firewall would not report the map.
     pub(super) fn show_missing_maps(&mut self) {
-        if self.maps.pulls.wants.is_empty() {
+        if self.member_states.pulls.wants.is_empty() {
             return;
         }
         let wait = self.maps_gossip_time() * SHOWN_AFTER;
@@ -98,7 +99,7 @@ impl Membership {
             self.missing_maps().partition(|(_, want)| want.size == Size::Rejected);
         late.retain(|((member, _), want)| {
             // A joiner's map may wait behind others. The map of a suspect may be lost with its owner.
-            let since = self.maps.loading.progress_at.filter(|_| want.awaited > 0);
+            let since = self.member_states.loading.progress_at.filter(|_| want.awaited > 0);
             since.unwrap_or(want.lacked_since) + MAX_WAIT <= now
                 && self.members.get(member).is_some_and(|it| it.state() == NodeState::Alive)
         });

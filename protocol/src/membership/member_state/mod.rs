@@ -127,7 +127,7 @@ impl Membership {
         let own = self.local.id().clone();
         let old = self.member_state(&own);
         let Some(new) = old.with_batch(batch)? else { return Ok(()) };
-        let size = self.maps.store.bytes() - old.size() + new.size();
+        let size = self.member_states.store.bytes() - old.size() + new.size();
         let limit = self.config.max_member_state_bytes;
         if new.size() > old.size() && size > limit {
             return Err(StateError::TotalTooLarge { size, limit });
@@ -138,7 +138,7 @@ impl Membership {
 
     /// Returns the state of this node, or of a live member. It is empty for any other name.
     pub fn member_state(&self, name: &str) -> MemberState {
-        self.maps.store.get(name).map(|copy| copy.state.clone()).unwrap_or_default()
+        self.member_states.store.get(name).map(|copy| copy.state.clone()).unwrap_or_default()
     }
 
     /// Returns whether this node exchanges member state with others.
@@ -151,15 +151,15 @@ impl Membership {
         let own = self.local.id().clone();
         let state = self.member_state(&own);
         if state.version() > 0 {
-            self.maps.store.put(&own, self.local.run(), state, Some(now));
-            self.maps.pushes.cancel(&own);
+            self.member_states.store.put(&own, self.local.run(), state, Some(now));
+            self.member_states.pushes.cancel(&own);
             self.queue_push(&own, 0, now);
         }
     }
 
     /// Stores a later version of a map, reports it, and forwards the change.
     fn advance_map(&mut self, member: NodeId, run: RunId, state: MemberState, now: Instant) {
-        let since = self.maps.store.put(&member, run, state.clone(), Some(now));
+        let since = self.member_states.store.put(&member, run, state.clone(), Some(now));
         self.queue_push(&member, since, now);
         self.note_version((member.clone(), run), state.version(), now);
         self.io.push_event(Event::MemberState { member, state });
@@ -195,7 +195,7 @@ impl Membership {
             self.check_own_map(delta.head, now);
             return Effect::Known;
         }
-        if version <= self.maps.store.last_version(member, run) {
+        if version <= self.member_states.store.last_version(member, run) {
             return Effect::Known;
         }
         let Some(member) = self.running_member(member, run) else { return Effect::Missing };
@@ -206,7 +206,8 @@ impl Membership {
         let new = old.with_changes(delta.span, &delta.entries);
         let growth = new.size().saturating_sub(old.size());
         let limit = self.config.max_member_state_bytes.saturating_mul(2);
-        if new.size() > MemberState::MAX_BYTES || !self.maps.store.make_room(growth, limit) {
+        if new.size() > MemberState::MAX_BYTES || !self.member_states.store.make_room(growth, limit)
+        {
             self.count_drop(DropReason::MemberStateLimit);
             self.io.push_event(Event::MemberStateRejected(member));
             if let Some(want) = self.want(delta.head, now) {
@@ -234,7 +235,8 @@ impl Membership {
     /// Returns the name of the member if it is live in this run. If its record has lost the run id, its map has it.
     fn running_member(&self, name: &str, run: RunId) -> Option<NodeId> {
         let record = self.members.get(name).filter(|record| record.state().is_live())?;
-        let current = record.node.run_id().or_else(|| Some(self.maps.store.get(name)?.run));
+        let current =
+            record.node.run_id().or_else(|| Some(self.member_states.store.get(name)?.run));
         (current == Some(run)).then(|| record.id.clone())
     }
 }

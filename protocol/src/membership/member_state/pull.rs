@@ -85,24 +85,24 @@ impl Pulls {
 impl Membership {
     /// Ends the comparisons with members that have shown this node's new digest.
     pub(super) fn note_own_digest(&mut self) {
-        let own = self.maps.store.digest();
-        self.maps.pulls.hints.retain(|hint| !hint.comparison.is_reached(own));
+        let own = self.member_states.store.digest();
+        self.member_states.pulls.hints.retain(|hint| !hint.comparison.is_reached(own));
     }
 
     /// Records that a copy has advanced.
     pub(super) fn note_version(&mut self, map: (NodeId, RunId), version: u64, now: Instant) {
         self.note_own_digest();
         let urgent_at = now + self.maps_gossip_time();
-        let pulls = &mut self.maps.pulls;
+        let pulls = &mut self.member_states.pulls;
         // While members write, digests differ anyway, and hide a missed change. So the comparisons must continue.
         if pulls.backoff_until.is_some() && pulls.hints.iter().next().is_some() {
             self.arm_pull(now);
         }
-        let pulls = &mut self.maps.pulls;
+        let pulls = &mut self.member_states.pulls;
         pulls.end_backoff();
         let Some(want) = pulls.wants.get_mut(&map) else { return };
         if want.awaited > 0 {
-            self.maps.loading.progress_at = Some(now);
+            self.member_states.loading.progress_at = Some(now);
         }
         match want.version > version {
             true => want.note_progress(version, urgent_at, now),
@@ -113,9 +113,9 @@ impl Membership {
     /// Records that this node lacks a version. Returns `None` if there are too many wants.
     pub(super) fn want(&mut self, head: Head<'_>, now: Instant) -> Option<&mut Want> {
         let map = (NodeId::new(head.member).ok()?, head.run);
-        let changed_at = self.maps.store.get(head.member).and_then(|copy| copy.changed_at);
+        let changed_at = self.member_states.store.get(head.member).and_then(|copy| copy.changed_at);
         let urgent_at = changed_at.map_or(now, |at| now.max(at + self.maps_gossip_time()));
-        let wants = &mut self.maps.pulls.wants;
+        let wants = &mut self.member_states.pulls.wants;
         if wants.len() >= MAX_WANTS + self.members.len() && !wants.contains_key(&map) {
             return None;
         }
@@ -133,7 +133,7 @@ impl Membership {
             }
         }
         if !heads.is_empty() {
-            self.arm_pull(self.maps.pulls.next_start(now, self.maps_gossip_time(), now));
+            self.arm_pull(self.member_states.pulls.next_start(now, self.maps_gossip_time(), now));
         }
     }
 
@@ -146,7 +146,7 @@ impl Membership {
         now: Instant,
     ) -> bool {
         let gossip_time = self.maps_gossip_time();
-        let MemberStates { pulls, loading, store, .. } = &mut self.maps;
+        let MemberStates { pulls, loading, store, .. } = &mut self.member_states;
         if store.digest().matches(digest) {
             // The owner has no later version, so an old notice of one was false.
             pulls
@@ -170,14 +170,14 @@ impl Membership {
         if let Some(seed) = loading.seed.clone().filter(is_unplanned) {
             self.compare_maps_blindly(&seed, now);
         }
-        self.arm_pull(due.max(self.maps.pulls.next_start(now, gossip_time, now)));
+        self.arm_pull(due.max(self.member_states.pulls.next_start(now, gossip_time, now)));
         true
     }
 
     /// Plans a comparison with a member whose digest does not arrive.
     pub(crate) fn compare_maps_blindly(&mut self, source: &NodeId, now: Instant) {
         if self.replicates_maps() && self.members.get(source).is_some_and(shares_state) {
-            self.maps.pulls.hints.add(source, Comparison::Rest, now, now);
+            self.member_states.pulls.hints.add(source, Comparison::Rest, now, now);
             self.arm_pull(now);
         }
     }
@@ -194,8 +194,8 @@ impl Membership {
     pub(super) fn start_pull(&mut self, source: NodeId, reason: Reason, now: Instant) {
         let id = self.next_operation();
         let gossip_time = self.maps_gossip_time();
-        let allows_large = reason == Reason::Large || self.maps.pulls.has_room_for_large();
-        let mut wants = std::mem::take(&mut self.maps.pulls.wants);
+        let allows_large = reason == Reason::Large || self.member_states.pulls.has_room_for_large();
+        let mut wants = std::mem::take(&mut self.member_states.pulls.wants);
         let mut listed: Vec<_> = wants.iter_mut().collect();
         listed.retain(|((member, run), want)| {
             (want.size == Size::Unknown) != (reason == Reason::Large)
@@ -224,7 +224,7 @@ impl Membership {
             self.request_exchange(id, self.peer_at(position), kind, Purpose::MemberState, None);
         }
         self.stats.member_state_pulls += 1;
-        let pulls = &mut self.maps.pulls;
+        let pulls = &mut self.member_states.pulls;
         pulls.wants = wants;
         if reason != Reason::Large {
             pulls.budget.spend(gossip_time / 3, now);
@@ -237,17 +237,18 @@ impl Membership {
 
     /// Plans the next comparison of a node that gets no pushes and no digests. Its probes can be too rare for that.
     pub(super) fn compare_without_packets(&mut self, now: Instant) {
-        if self.misses_packets(now) && self.maps.pulls.hints.iter().next().is_none() {
+        if self.misses_packets(now) && self.member_states.pulls.hints.iter().next().is_none() {
             self.compare_with_any(now + self.config.probe_interval, now);
         }
     }
 
     /// Plans a comparison with a random member, if few others run. The end of a partition must find room.
     fn compare_with_any(&mut self, due: Instant, now: Instant) {
-        let has_room = self.maps.pulls.running.iter().filter(|it| it.comparison.is_some()).count()
-            < MAX_RANDOM_COMPARISONS;
+        let has_room =
+            self.member_states.pulls.running.iter().filter(|it| it.comparison.is_some()).count()
+                < MAX_RANDOM_COMPARISONS;
         if let Some(other) = has_room.then(|| self.any_sharing_member()).flatten() {
-            self.maps.pulls.hints.add(&other, Comparison::Rest, due, now);
+            self.member_states.pulls.hints.add(&other, Comparison::Rest, due, now);
             self.arm_pull(due);
         }
     }
@@ -255,7 +256,7 @@ impl Membership {
     /// Returns whether this node has maps, but has received no packet for two probe intervals.
     fn misses_packets(&self, now: Instant) -> bool {
         let is_old = |at: Instant| at + self.config.probe_interval * 2 <= now;
-        !self.maps.store.is_empty() && self.diagnostics.last_packet().is_none_or(is_old)
+        !self.member_states.store.is_empty() && self.diagnostics.last_packet().is_none_or(is_old)
     }
 
     fn encode_pull<'a>(
@@ -264,7 +265,7 @@ impl Membership {
         wanted: impl Iterator<Item = &'a (NodeId, RunId)>,
         now: Instant,
     ) -> Vec<u8> {
-        let store = &self.maps.store;
+        let store = &self.member_states.store;
         match pull.wants_all {
             // The version of a retired copy is listed only to keep the map out of the answer.
             true => pull.encode(store.heads(now).filter(|head| {
@@ -293,13 +294,13 @@ impl Membership {
                 .ok(),
             _ => None,
         };
-        let running = &mut self.maps.pulls.running;
+        let running = &mut self.member_states.pulls.running;
         let Some(index) = running.iter().position(|running| running.id == id) else {
             return self.confirmation_answered(id, answer.map(|(_, deltas)| deltas));
         };
         let pull = running.remove(index);
         if answer.is_some() {
-            self.maps.pulls.note_answer(&pull, now);
+            self.member_states.pulls.note_answer(&pull, now);
         }
         let error = match &response {
             StreamResponse::Failed(error) => Some(error),
@@ -310,7 +311,7 @@ impl Membership {
         let replaces_packets = answer.is_some() && self.misses_packets(now);
         if pull.comparison.is_some() && !has_timed_out && !replaces_packets {
             let first = self.maps_gossip_time() / 3;
-            let pulls = &mut self.maps.pulls;
+            let pulls = &mut self.member_states.pulls;
             pulls.ineffective = pulls.ineffective.saturating_add(1);
             let doublings = pulls.ineffective.checked_sub(FREE_ATTEMPTS);
             pulls.backoff_until = doublings.map(|doublings| now + BACKOFF.delay(first, doublings));
@@ -329,16 +330,16 @@ impl Membership {
             Some((false, _)) => None,
             // After the first comparison, the digest in a later ping replaces a failed pull. A busy seed is retried.
             None => pull.comparison.filter(|comparison| {
-                let loading = &self.maps.loading;
+                let loading = &self.member_states.loading;
                 let is_busy_seed = !is_unreachable && loading.seed.as_ref() == Some(&pull.source);
                 let is_awaited =
                     (loading.comparisons == 0 || is_busy_seed) && !loading.has_expired(now);
-                is_awaited && !comparison.is_reached(self.maps.store.digest())
+                is_awaited && !comparison.is_reached(self.member_states.store.digest())
             }),
         };
-        let loading = &mut self.maps.loading;
+        let loading = &mut self.member_states.loading;
         if let Some(next) = next {
-            self.maps.pulls.hints.add(&pull.source, next, now, now);
+            self.member_states.pulls.hints.add(&pull.source, next, now, now);
         } else if pull.comparison.is_some() {
             loading.comparisons = loading.comparisons.saturating_add(1);
             loading.seed.take_if(|seed| *seed == pull.source);
@@ -365,12 +366,12 @@ impl Membership {
         effects: &[Effect],
         now: Instant,
     ) -> Option<Comparison> {
-        let pulls = &mut self.maps.pulls;
+        let pulls = &mut self.member_states.pulls;
         if effects.contains(&Effect::Applied) {
             // The parts of one large answer count as one pull.
             pulls.budget = Budget::default();
-            if self.maps.loading.awaits(&pull.source) {
-                self.maps.loading.progress_at = Some(now);
+            if self.member_states.loading.awaits(&pull.source) {
+                self.member_states.loading.progress_at = Some(now);
             }
         }
         let is_useful =
@@ -397,16 +398,17 @@ impl Membership {
         let is_large = pull.reason == Reason::Large;
         if is_large && effects.contains(&Effect::Rejected) {
             let longest_backoff = BACKOFF.delay(self.maps_gossip_time() / 3, BACKOFF.0);
-            self.maps.pulls.retry_rejected_at = Some(now + longest_backoff);
+            self.member_states.pulls.retry_rejected_at = Some(now + longest_backoff);
         }
         // A member that never sends its large changes must not cause pulls without end.
         let continues = !is_large || missing.len() < effects.len();
-        let is_awaited = pull.comparison.is_some() && self.maps.loading.awaits(&pull.source);
+        let is_awaited =
+            pull.comparison.is_some() && self.member_states.loading.awaits(&pull.source);
         let mut is_incomplete = false;
         for head in missing {
             if self.is_unwanted(head) {
                 self.show_other_run(head.member, now);
-                self.maps.store.skip(head, MAX_RETIRED + self.members.len(), now);
+                self.member_states.store.skip(head, MAX_RETIRED + self.members.len(), now);
                 continue;
             }
             is_incomplete |= self.running_member(head.member, head.run).is_none();

@@ -88,12 +88,12 @@ impl Membership {
     }
 
     pub(super) fn arm_pull(&mut self, at: Instant) {
-        self.timers.advance(&mut self.maps.pulls.timer, at, Timer::MapsPull);
+        self.timers.advance(&mut self.member_states.pulls.timer, at, Timer::MapsPull);
     }
 
     /// Starts the pulls that are due, and schedules the next check.
     pub(crate) fn pull_maps(&mut self, now: Instant) {
-        self.timers.clear(&mut self.maps.pulls.timer);
+        self.timers.clear(&mut self.member_states.pulls.timer);
         if self.prune_pulls(now) {
             self.arm_pull(now + (self.maps_gossip_time() / 10).max(Duration::from_millis(1)));
         }
@@ -111,8 +111,8 @@ impl Membership {
 
     /// Removes the hints and wants that cannot be used. Returns whether some of them still wait for a member's record.
     fn prune_pulls(&mut self, now: Instant) -> bool {
-        let mut hints = std::mem::take(&mut self.maps.pulls.hints);
-        let mut wants = std::mem::take(&mut self.maps.pulls.wants);
+        let mut hints = std::mem::take(&mut self.member_states.pulls.hints);
+        let mut wants = std::mem::take(&mut self.member_states.pulls.wants);
         if !self.replicates_maps() {
             return false;
         }
@@ -126,15 +126,16 @@ impl Membership {
             is_waiting |= is_new
                 && !(is_known
                     && want.sources.iter().all(|(source, _)| self.can_serve_maps(source)));
-            (is_known || is_new) && want.version > self.maps.store.last_version(member, *run)
+            (is_known || is_new)
+                && want.version > self.member_states.store.last_version(member, *run)
         });
-        self.maps.pulls.hints = hints;
-        self.maps.pulls.wants = wants;
+        self.member_states.pulls.hints = hints;
+        self.member_states.pulls.wants = wants;
         is_waiting
     }
 
     fn next_pull(&self, now: Instant) -> Option<Plan<'_>> {
-        let pulls = &self.maps.pulls;
+        let pulls = &self.member_states.pulls;
         if pulls.running.len() >= MAX_RUNNING {
             return None;
         }
@@ -169,7 +170,7 @@ impl Membership {
         let compared = hints.filter_map(|hint| {
             let due = pulls.backoff_until.map_or(hint.due, |until| until.max(hint.due));
             let urgent_at = pulls.compared_at.map_or(due, |at| at.max(due)) + w;
-            let is_seed = self.maps.loading.seed.as_ref() == Some(&hint.source);
+            let is_seed = self.member_states.loading.seed.as_ref() == Some(&hint.source);
             Some(Plan {
                 at: pulls.next_start(urgent_at, w, now).max(due).max(compare_at?),
                 urgent_at: (!is_seed).then_some(urgent_at),
@@ -184,12 +185,12 @@ impl Membership {
     /// Returns the number of pulls that have taken longer than `w`.
     pub(super) fn stalled_pulls(&self, now: Instant) -> usize {
         let w = self.maps_gossip_time();
-        self.maps.pulls.running.iter().filter(|running| running.began + w <= now).count()
+        self.member_states.pulls.running.iter().filter(|running| running.began + w <= now).count()
     }
 
     /// Returns the earliest time for a further pull of one map.
     pub(super) fn due_time(&self, want: &Want, now: Instant) -> Instant {
-        let pulls = &self.maps.pulls;
+        let pulls = &self.member_states.pulls;
         let running = pulls.running.iter().find(|running| Some(running.id) == want.pull);
         let stalled_at = running.map(|running| running.began + self.maps_gossip_time());
         let retry_at = pulls.retry_rejected_at.filter(|_| want.size == Size::Rejected);

@@ -65,7 +65,7 @@ impl Membership {
         if !self.replicates_maps() {
             return Err(refused("this node shares no member state"));
         }
-        if !self.maps.served.allows(MAX_WORK, now) {
+        if !self.member_states.served.allows(MAX_WORK, now) {
             self.count_drop(DropReason::TooManyPulls);
             return Err(refused("too many pulls of member state at this node; retry later"));
         }
@@ -74,10 +74,10 @@ impl Membership {
             return Err(refused("only members may deliver member state"));
         }
         let answer = self.answer_pull(body, now);
-        self.maps.served.add(WORK_PER_PULL + body.len());
+        self.member_states.served.add(WORK_PER_PULL + body.len());
         match answer {
             Ok(Some(answer)) => {
-                self.maps.served.add(answer.len());
+                self.member_states.served.add(answer.len());
                 Ok(answer.into())
             }
             Ok(None) => {
@@ -131,7 +131,7 @@ impl Membership {
         wants_all: bool,
     ) -> Result<Vec<Changed<'a>>, BodyError> {
         let max_heads = self.config.max_members.saturating_mul(2).saturating_add(MAX_RETIRED);
-        let store = &self.maps.store;
+        let store = &self.member_states.store;
         let mut listed = BTreeSet::new();
         let mut changed = Vec::new();
         for head in heads.take(max_heads) {
