@@ -71,10 +71,12 @@ impl Failures {
     ) -> u32 {
         let known = self.probes.iter().position(|failure| failure.member == member);
         let mut last = known.map(|at| self.probes.remove(at));
+        // Another incarnation shows that the member has refuted, so the count starts again.
         if let Some(refuted) = last.take_if(|it| it.incarnation != incarnation) {
             self.note_false_alarm(refuted.recent_until);
         }
         let in_a_row = last.map_or(0, |last| last.in_a_row).saturating_add(1);
+
         if self.probes.len() == MAX_MEMBERS {
             self.probes.remove(0);
         }

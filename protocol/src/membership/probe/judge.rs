@@ -44,8 +44,8 @@ pub(super) fn judge(silence: &Silence) -> (Verdict, i32) {
     let caution = u32::from(silence.had_false_alarm);
     // A flapping link can lose all packets of any number of probes in a row, and carry other answers in between. So no
     // number of such probes is enough for a suspicion.
-    let blames_own_link =
-        silence.has_bad_link && !silence.has_contact && silence.silent_relays == silence.relays;
+    let all_relays_are_silent = silence.silent_relays == silence.relays;
+    let blames_own_link = silence.has_bad_link && !silence.has_contact && all_relays_are_silent;
     let needed = match silence {
         Silence { can_repeat: false, .. } => 1,
         Silence { silent_relays: 1.., had_answer: true, .. } if blames_own_link => u32::MAX,
@@ -54,18 +54,24 @@ pub(super) fn judge(silence: &Silence) -> (Verdict, i32) {
         }
         _ => 1 + caution,
     };
-    let verdict = match silence.is_trusted {
-        false => Verdict::Isolated,
-        true if silence.in_a_row < needed => Verdict::ProbeAgain,
-        true => Verdict::Suspect,
+
+    let verdict = if !silence.is_trusted {
+        Verdict::Isolated
+    } else if silence.in_a_row < needed {
+        Verdict::ProbeAgain
+    } else {
+        Verdict::Suspect
     };
-    let health_change = match silence.has_contact {
+
+    let health_change = if silence.has_contact {
         // The silent relays may be lost too.
-        true => -i32::from(silence.has_mass_failure),
-        // Healthy relays send a nack, so a missing one is a sign that this node is slow. Without such relays, each failed
-        // probe counts, as in Go.
-        false if silence.relays > 0 => silence.silent_relays as i32,
-        false => 1,
+        -i32::from(silence.has_mass_failure)
+    } else if silence.relays > 0 {
+        // Healthy relays send a nack, so a missing one is a sign that this node is slow.
+        silence.silent_relays as i32
+    } else {
+        // Without such relays, each failed probe counts, as in Go.
+        1
     };
     (verdict, health_change)
 }

@@ -6,7 +6,8 @@
 //! - Gossip waits after each late timer. Fewer packets then carry more updates each.
 //! - Probes get more time, since the answer may already wait on this host.
 //!
-//! The first packets of a refutation do not wait. One long stall is no overload, so it has little effect.
+//! The first packets of a refutation do not wait. One long stall is not an overload, so it has
+//! little effect.
 
 use std::time::{Duration, Instant};
 
@@ -50,10 +51,7 @@ impl Load {
     /// Returns how long gossip waits after a timer, and by how much a probe is extended. Without an overload, this is
     /// zero.
     pub(crate) fn delay(&self, now: Instant) -> Duration {
-        match self.is_high(now) {
-            true => self.lateness * DELAY_PER_LATENESS,
-            false => Duration::ZERO,
-        }
+        if self.is_high(now) { self.lateness * DELAY_PER_LATENESS } else { Duration::ZERO }
     }
 
     /// Ends the delay, because an urgent update must be sent.

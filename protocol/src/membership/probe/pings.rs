@@ -53,9 +53,10 @@ pub(crate) enum Purpose {
 
 /// Returns the reason to drop an answer that does not come from the pinged node.
 pub(crate) fn not_from(from: &Peer, asked: SocketAddr) -> DropReason {
-    match from.addr == asked && from.name.is_some() {
-        true => DropReason::IdentityMismatch,
-        false => DropReason::AckFromStranger,
+    if from.addr == asked && from.name.is_some() {
+        DropReason::IdentityMismatch
+    } else {
+        DropReason::AckFromStranger
     }
 }
 
@@ -165,12 +166,14 @@ impl Membership {
         );
         let sequence =
             self.prober.add_ping(to.clone(), purpose, (self.clock, expiry), &mut self.timers);
+
         // Such a ping carries no updates. Otherwise one target could use up many transmissions of an update.
         let piggyback = suspected_at.is_none() && !is_check;
         // A member that may have returned may read either format. A ping is sent in each, since no second attempt
         // follows.
         let dialect = self.dialect_for(&to);
-        let other = suspected_at.and_then(|_| self.other_dialect(dialect));
+        let other = if suspected_at.is_some() { self.other_dialect(dialect) } else { None };
+
         let ping = |to, dialect| Outgoing::Ping { to, dialect, sequence, suspected_at, piggyback };
         self.send_later(ping(to.clone(), Some(dialect)));
         if other.is_some() {
@@ -193,9 +196,11 @@ impl Membership {
         if self.probe_acked(from, ack, now) {
             return;
         }
+
         let Some(pending) = self.prober.pending_pings.get(&ack.sequence) else {
             return self.count_drop(DropReason::UnexpectedAck);
         };
+        // The ping keeps waiting, so an ack from another node cannot end it.
         if !self.is_from(from, &pending.target) {
             let reason = not_from(from, pending.target.addr);
             return self.count_drop(reason);
@@ -209,6 +214,7 @@ impl Membership {
         if let Some(name) = &pending.target.name {
             self.learn_dialect(name.as_str(), from, ack.native);
         }
+
         match pending.purpose {
             Purpose::Relay { requester, sequence, dialect, .. } => {
                 let payload = Bytes::new();
@@ -222,7 +228,9 @@ impl Membership {
             }
             Purpose::Reconnect { member } => self.reconnect_answered(member, from),
             Purpose::AskToRefute => {}
-            Purpose::Verify => _ = self.verification_answered(&pending.target),
+            Purpose::Verify => {
+                self.verification_answered(&pending.target);
+            }
             Purpose::Contact => self.note_check_answered(pending.sent_at, now),
             Purpose::Seed => self.join_seed(pending.target),
             Purpose::Twin => self.twin_answered(now),

@@ -34,6 +34,7 @@ impl Membership {
         received: &mut Received,
         now: Instant,
     ) {
+        // The ping is for a member that had this address earlier.
         if !ping.node.is_empty() && !self.is_self(ping.node) {
             self.count_drop(DropReason::WrongNode);
             return self.refuse_ping(from, ping.sequence, received);
@@ -41,13 +42,17 @@ impl Membership {
         if self.impersonates(from, ping.source) {
             return self.count_drop(DropReason::IdentityMismatch);
         }
+
+        // A sender that names this node belongs to its cluster (see `join::sources`).
         if !ping.node.is_empty() {
             received.is_accepted = true;
             self.accept_source(from.addr);
         }
+        // Another process with this node's name gets an ack only by the rules of `local::twin`.
         if self.is_from_twin(ping) {
             return self.answer_twin(from, ping.sequence, received);
         }
+
         if let Some(source) = ping.source {
             if !ping.node.is_empty() {
                 self.note_pinged_by(source.node, now);
@@ -56,19 +61,26 @@ impl Membership {
             self.learn_dialect(source.node, from, ping.native);
             self.answer_dead_member(from, source, received, now);
         }
+
+        // The size of the received packet limits the number of its answers.
         if !self.take_answer(received) {
             return;
         }
         let (to, is_member) = self.answer_address(from, ping.source);
         if is_member {
-            match to.name.as_ref().filter(|_| to.addr != from.addr) {
-                Some(member) => self.diagnostics.note_sender(member, from.addr),
-                None => received.sender.clone_from(&to.name),
+            match &to.name {
+                // The member sends from another address than the one that it announces.
+                Some(member) if to.addr != from.addr => {
+                    self.diagnostics.note_sender(member, from.addr);
+                }
+                _ => received.sender.clone_from(&to.name),
             }
         }
+
         let payload = if is_member { self.app.ack_payload() } else { Bytes::new() };
         let piggyback = std::mem::take(&mut received.may_carry_updates);
-        let (dialect, sequence) = (received.dialect, ping.sequence);
+        let dialect = received.dialect;
+        let sequence = ping.sequence;
         self.send_later(Outgoing::Ack { to, dialect, sequence, payload, piggyback });
     }
 
@@ -93,27 +105,37 @@ impl Membership {
         if self.impersonates(from, request.source) {
             return self.count_drop(DropReason::IdentityMismatch);
         }
+
         // Old nodes with Go's format send no port, because all nodes use the same one.
         let mut asked = canonical(request.target);
         if asked.port() == 0 {
             asked.set_port(self.own_record().node.addr.port());
         }
+        // Only members are pinged, so a request cannot direct packets to an arbitrary address.
         let target = match self.members.get(request.node) {
             Some(record) if record.node.addr == asked => Peer::of(&record.node),
             _ => return self.count_drop(DropReason::RelayTarget),
         };
+
         if !self.take_answer(received) {
             return;
         }
         if self.prober.relays >= self.config.max_relays {
             return self.count_drop(DropReason::TooManyRelays);
         }
+
         let (requester, _) = self.answer_address(from, request.source);
-        let nack = request.nack.then(|| now + self.nack_delay());
         let expiry = now + self.config.probe_timeout;
+        // `send_ping` gives this number to the ping below.
         let own_sequence = self.prober.next_sequence;
-        let nack = nack.map(|at| self.timers.arm(at, Timer::RelayNack(own_sequence)));
-        let (sequence, dialect) = (request.sequence, received.dialect);
+        let nack = if request.nack {
+            let at = now + self.nack_delay();
+            Some(self.timers.arm(at, Timer::RelayNack(own_sequence)))
+        } else {
+            None
+        };
+        let sequence = request.sequence;
+        let dialect = received.dialect;
         let purpose = Purpose::Relay { requester, sequence, nack, dialect };
         self.send_ping(target, None, expiry, purpose);
     }
@@ -123,7 +145,8 @@ impl Membership {
     /// The probing node asks relays after the timeout of its direct ping, and counts the nacks at the end of its probe
     /// interval. The relay assumes that both nodes have the same intervals.
     fn nack_delay(&self) -> Duration {
-        let (interval, timeout) = (self.config.probe_interval, self.config.probe_timeout);
+        let interval = self.config.probe_interval;
+        let timeout = self.config.probe_timeout;
         let left = if interval.is_zero() { timeout } else { interval.saturating_sub(timeout) };
         left.min(timeout).mul_f64(0.8)
     }
@@ -168,7 +191,8 @@ impl Membership {
     ) -> (Peer, bool) {
         let known = source.and_then(|source| {
             let known = self.members.known(source.node)?;
-            let (node, is_member) = (known.node, !known.is_reaped);
+            let node = known.node;
+            let is_member = !known.is_reaped;
             let same_version = node.addr.is_ipv4() == from.addr.is_ipv4();
             let same = same_version && node.addr == canonical(source.addr);
             same.then(|| (Peer::of(node), is_member))

@@ -115,8 +115,10 @@ impl Prober {
         let (_, rtt) = self.schedule.successor.as_ref().filter(|(name, _)| name == member)?;
         let longest = config.probe_timeout;
         let timeout = ((*rtt)? * QUICK_ROUND_TRIPS).max(longest / MAX_SPEEDUP);
+
         let has_witnesses = config.lifeguard.health_aware_probe && config.indirect_probes > 1;
         let is_reliable = !self.schedule.failures.has_recent(member, now);
+        // A quick probe fails sooner, so nothing else may explain a late answer.
         let applies = config.probes_on_ring() && has_witnesses && is_reliable && self.is_fit(now);
         (applies && timeout < longest).then_some(timeout)
     }
@@ -131,19 +133,23 @@ impl Membership {
         self.search_for_contact(now);
         self.check_steady(now);
         self.check_twin(now);
+
         // A round that started at this very time also counts for this tick.
         self.prober.schedule.is_overdue |=
             self.prober.running.iter().all(|probe| probe.sent_at != now);
         self.start_overdue_round(now);
     }
 
+    /// Starts the round that is due, unless the last one is still running.
     pub(super) fn start_overdue_round(&mut self, now: Instant) {
-        if !self.prober.running.is_empty()
-            || !std::mem::take(&mut self.prober.schedule.is_overdue)
-            || self.local.has_left()
-        {
+        if !self.prober.running.is_empty() {
             return;
         }
+        let is_overdue = std::mem::take(&mut self.prober.schedule.is_overdue);
+        if !is_overdue || self.local.has_left() {
+            return;
+        }
+
         let failures = std::mem::take(&mut self.prober.schedule.failed_in_round);
         let rounds = &mut self.prober.schedule.failed_rounds;
         *rounds = if failures > 0 && self.prober.isolation.is_slow {
@@ -151,12 +157,16 @@ impl Membership {
         } else {
             0
         };
+
         let mut targets = std::mem::take(&mut self.prober.schedule.scratch);
-        match self.uses_ring(now) {
-            true => self.choose_on_ring(failures, &mut targets, now),
-            false => targets.extend(self.take_preferred().or_else(|| self.next_to_probe(now))),
+        if self.uses_ring(now) {
+            self.choose_on_ring(failures, &mut targets, now);
+        } else if let Some(position) = self.take_preferred().or_else(|| self.next_to_probe(now)) {
+            targets.push(position);
         }
-        targets.drain(..).for_each(|position| self.start_probe(position, now));
+        for position in targets.drain(..) {
+            self.start_probe(position, now);
+        }
         self.prober.schedule.scratch = targets;
     }
 
@@ -179,9 +189,16 @@ impl Membership {
         if self.prober.schedule.rounds >= ROUND_ROBIN_EVERY || self.select(now).needs_round_robin()
         {
             self.prober.schedule.rounds = 0;
-            targets.extend(self.next_to_probe(now));
+            if let Some(position) = self.next_to_probe(now) {
+                targets.push(position);
+            }
         }
-        targets.extend(self.take_preferred());
+        if let Some(position) = self.take_preferred() {
+            targets.push(position);
+        }
+
+        // A degraded or overloaded node probably causes its failures itself, so it probes no more
+        // members than usual.
         let most = if self.prober.is_fit(now) || self.prober.has_lasting_contact(now) {
             MAX_WIDTH
         } else {
@@ -191,6 +208,8 @@ impl Membership {
         if let Some(successor) = self.select(now).ring_probes(width, most, targets) {
             self.prober.schedule.set_successor(&self.members.at(successor).id);
         }
+
+        // A failed probe is repeated unless its member has become suspect or has refuted since.
         let repeated =
             self.prober.schedule.failures.unanswered().filter_map(|(name, incarnation)| {
                 let position = self.members.position(name.as_str())?;
@@ -199,6 +218,7 @@ impl Membership {
                     .then_some(position)
             });
         targets.extend(repeated.take(MAX_WIDTH));
+
         targets.sort_unstable();
         targets.dedup();
     }
