@@ -9,7 +9,7 @@ pub use super::gossip::encoded::Part;
 pub use super::gossip::queue::{BroadcastQueue, Space};
 pub use super::scale::{push_pull_interval, retransmit_limit};
 use super::table::members::Record;
-pub use super::table::members::partition_to_end;
+pub use super::table::reap::partition_to_end;
 pub use super::table::suspicion::{suspicion_timeout, suspicion_timeout_after};
 use super::{Membership, Relation};
 use crate::message::{Alive, Dead, Message, Suspect};

@@ -34,6 +34,7 @@ impl Membership {
             return;
         }
         let Ok(name) = NodeId::new(leave.node) else { return };
+
         let leaves = &mut self.members.early_leaves.0;
         leaves.retain(|early| now < early.expires_at);
         if leaves.iter().any(|early| early.name == name && early.incarnation >= leave.incarnation) {
@@ -42,6 +43,7 @@ impl Membership {
         if leaves.len() == MAX_LEAVES {
             leaves.pop_front();
         }
+
         let expires_at = now + self.config.gossip_to_the_dead_time;
         leaves.push_back(EarlyLeave { name, incarnation: leave.incarnation, expires_at });
     }

@@ -22,6 +22,7 @@ use rand::{RngExt, SeedableRng};
 
 use super::digest::ViewDigest;
 use super::early_leaves::EarlyLeaves;
+use super::reap::partition_to_end;
 use super::suspicion::Suspicion;
 use super::tombstones::{Tombstone, Tombstones};
 use super::zones::{ZoneId, Zones};
@@ -330,6 +331,7 @@ impl Members {
         debug_assert!(self.position(record.id.as_str()).is_none());
         self.tombstones.remove(record.id.as_str());
         self.count(&mut record);
+
         let last = self.ring.len();
         let at = rng.random_range(0..=last);
         if last == self.ring.capacity() {
@@ -354,6 +356,7 @@ impl Members {
             self.ring[position].node = node;
             return;
         }
+
         self.remove_from_tables(position);
         let record = &mut self.ring[position];
         record.node = node;
@@ -366,7 +369,8 @@ impl Members {
     /// Changes the zone of a member to the one in its new announcement.
     fn move_to_zone(&mut self, position: usize, node: &Node) {
         let record = &mut self.ring[position];
-        let (former, is_live) = (record.zone, record.state.is_live());
+        let former = record.zone;
+        let is_live = record.state.is_live();
         record.zone = self.zones.add(node);
         if is_live {
             self.zones.set_live(former, false);
@@ -377,7 +381,8 @@ impl Members {
 
     /// Adds the position of a record to the lookup tables.
     fn add_to_tables(&mut self, at: usize) {
-        let (ring, hasher) = (&self.ring, &self.hasher);
+        let ring = &self.ring;
+        let hasher = &self.hasher;
         let name = |&at: &u32| hasher.hash_one(ring[at as usize].id.as_str());
         let addr = |&at: &u32| hasher.hash_one(ring[at as usize].node.addr);
         let position = at as u32;
@@ -440,6 +445,7 @@ impl Members {
             (true, false) => self.view.remove(record.id.as_str(), record.incarnation),
             _ => {}
         }
+
         record.state = state;
         record.since = now;
         record.is_abandoned = false;
@@ -471,7 +477,9 @@ impl Members {
     ) -> Vec<NodeId> {
         let removed = self.remove(expired);
         let names = removed.iter().map(|record| record.id.clone()).collect();
-        removed.into_iter().for_each(|record| self.tombstones.add(record.into_tombstone(now)));
+        for record in removed {
+            self.tombstones.add(record.into_tombstone(now));
+        }
         names
     }
 
@@ -484,7 +492,9 @@ impl Members {
         let keep = partition_to_end(&mut self.ring, expired);
         let removed: Vec<Record> = self.ring.drain(keep..).collect();
         debug_assert!(removed.iter().all(|record| record.state.is_gone()));
-        removed.iter().for_each(|record| self.zones.remove(record.zone));
+        for record in &removed {
+            self.zones.remove(record.zone);
+        }
         if !removed.is_empty() {
             self.reindex();
         }
@@ -529,6 +539,8 @@ impl Members {
         let n = self.ring.len();
         let k = k.min(n);
         let mut chosen = Vec::with_capacity(k);
+
+        // In a small table, random draws would often repeat a record.
         if n >= 3 * k {
             for _ in 0..8 * k {
                 let at = rng.random_range(0..n);
@@ -540,6 +552,7 @@ impl Members {
                 }
             }
         }
+
         let is_left = |at: &usize| !chosen.contains(at) && wanted(&self.ring[*at]);
         let mut rest: Vec<usize> = (0..n).filter(is_left).collect();
         rest.shuffle(rng);
@@ -575,25 +588,10 @@ impl Members {
     fn reindex(&mut self) {
         self.by_name.clear();
         self.by_addr.clear();
-        (0..self.ring.len()).for_each(|at| self.add_to_tables(at));
-    }
-}
-
-/// Moves the items that `expired` accepts to the end, and returns the number of the others.
-///
-/// The order equals that of Go `moveDeadNodes`, and determines the rest of a probe round.
-pub fn partition_to_end<T>(items: &mut [T], mut expired: impl FnMut(&T) -> bool) -> usize {
-    let mut keep = items.len();
-    let mut at = 0;
-    while at < keep {
-        if expired(&items[at]) {
-            keep -= 1;
-            items.swap(at, keep);
-        } else {
-            at += 1;
+        for at in 0..self.ring.len() {
+            self.add_to_tables(at);
         }
     }
-    keep
 }
 
 /// Returns the random generator behind all random choices of a state machine.

@@ -17,7 +17,7 @@ pub(crate) mod digest;
 mod early_leaves;
 pub(crate) mod extension;
 pub(crate) mod members;
-mod reap;
+pub(super) mod reap;
 pub(crate) mod suspicion;
 pub(crate) mod tombstones;
 pub(crate) mod transition;

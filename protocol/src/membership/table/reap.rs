@@ -16,6 +16,7 @@ impl Membership {
         let own = self.local.id().clone();
         move |record: &Record| {
             record.state().is_gone()
+                // This node's own record stays after a leave, since `own_record` relies on it.
                 && record.id != own
                 && now.saturating_duration_since(record.since) > age
         }
@@ -39,4 +40,21 @@ impl Membership {
     pub fn tombstones(&self) -> impl Iterator<Item = &Tombstone> {
         self.members.tombstones.iter()
     }
+}
+
+/// Moves the items that `expired` accepts to the end, and returns the number of the others.
+///
+/// The order equals that of Go `moveDeadNodes`, and determines the rest of a probe round.
+pub fn partition_to_end<T>(items: &mut [T], mut expired: impl FnMut(&T) -> bool) -> usize {
+    let mut keep = items.len();
+    let mut at = 0;
+    while at < keep {
+        if expired(&items[at]) {
+            keep -= 1;
+            items.swap(at, keep);
+        } else {
+            at += 1;
+        }
+    }
+    keep
 }

@@ -154,10 +154,12 @@ impl Membership {
         if record.suspicion.is_some() {
             return self.confirm_suspicion(position, suspect, probe, now);
         }
+
         // A node that has left receives refutations only by chance, so it suspects no member.
         if record.state() != NodeState::Alive || self.local.has_left() {
             return;
         }
+
         if self.is_self(suspect.node) {
             // Suspicions from push/pull states name this node.
             let by = Some(suspect.from).filter(|name| !self.is_self(name));
@@ -166,6 +168,7 @@ impl Membership {
         let Ok(from) = NodeId::new(suspect.from) else {
             return self.count_drop(DropReason::BadName);
         };
+
         let id = record.node.id.clone();
         self.stats.suspicions += 1;
         let message = if is_witnessed { Message::WitnessedSuspect } else { Message::Suspect };
@@ -190,6 +193,7 @@ impl Membership {
         let plan = self.suspicion_plan();
         let unverified = plan.first_timeout().saturating_sub(self.verification_time(plan.min));
         let timer = self.timers.arm(now + unverified, Timer::Suspicion(id));
+
         self.members.set_incarnation(position, incarnation);
         let record = self.members.at_mut(position);
         record.suspicion = Some(Box::new(Suspicion {
@@ -215,7 +219,8 @@ impl Membership {
         if record.state() != NodeState::Alive || self.is_self(id.as_str()) {
             return;
         }
-        let (incarnation, own) = (record.incarnation(), self.local.id().clone());
+        let incarnation = record.incarnation();
+        let own = self.local.id().clone();
         self.stats.suspicions += 1;
         self.begin_suspicion(position, incarnation, own, None, now);
         self.send_suspicion_to_member(position);
@@ -223,7 +228,8 @@ impl Membership {
 
     fn suspicion_plan(&self) -> SuspicionPlan {
         // Only live members can confirm. Members that left must not count.
-        let (n, live) = (self.members.len(), self.members.live());
+        let n = self.members.len();
+        let live = self.members.live();
         let config = &self.config;
         // A node that does not probe still receives suspicions, and must leave time to refute them.
         let interval = match config.probe_interval {
@@ -252,12 +258,14 @@ impl Membership {
         let Some(suspicion) = record.suspicion.as_mut() else {
             return;
         };
+        // This node's failed probe is stored even if it no longer counts as a confirmation.
         if probe.is_some() {
             suspicion.probe = probe;
         }
         let Some(timeout) = suspicion.confirm(suspect.from) else {
             return;
         };
+
         self.shorten_suspicion(position, timeout, now);
         self.stats.suspicions_confirmed += 1;
         self.queue_update(id, &Message::Suspect(*suspect), None, now);
@@ -271,6 +279,7 @@ impl Membership {
         if self.members.suspects() == 0 {
             return;
         }
+
         for position in 0..self.members.len() {
             let suspicion = self.members.at(position).suspicion.as_ref();
             // Probes on the ring skip a member that they have already failed at.
@@ -278,20 +287,18 @@ impl Membership {
                 self.send_suspicion_to_member(position);
             }
         }
+
+        let is_own_unconfirmed = |suspicion: &Suspicion| {
+            suspicion.confirmations() == 0 && suspicion.suspecting[0] == *self.local.id()
+        };
         let unconfirmed: Vec<(NodeId, u32)> = (self.members.iter())
-            .filter(|record| {
-                let suspicion = record.suspicion.as_ref();
-                suspicion
-                    .is_some_and(|s| s.confirmations() == 0 && s.suspecting[0] == *self.local.id())
-            })
+            .filter(|record| record.suspicion().is_some_and(is_own_unconfirmed))
             .map(|record| (record.node.id.clone(), record.incarnation()))
             .collect();
         let own = self.local.id().clone();
         for (id, incarnation) in unconfirmed {
-            let node = id.clone();
-            let (node, from) = (node.as_str(), own.as_str());
-            let suspect = Message::Suspect(Suspect { incarnation, node, from });
-            self.queue_update(id, &suspect, None, now);
+            let suspect = Message::Suspect(Suspect { incarnation, node: &id, from: &own });
+            self.queue_update(id.clone(), &suspect, None, now);
         }
     }
 

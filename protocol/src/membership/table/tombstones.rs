@@ -81,10 +81,11 @@ impl Tombstones {
     /// Returns whether an alive message about a reaped member is outdated.
     pub(crate) fn rejects(&self, alive: &Alive<'_>, dead_window: Duration, now: Instant) -> bool {
         self.get(alive.node).is_some_and(|tombstone| {
-            tombstone.node.addr == canonical(alive.addr)
+            let is_same_address = tombstone.node.addr == canonical(alive.addr);
+            let age = now.saturating_duration_since(tombstone.reaped_at);
+            is_same_address
                 && alive.incarnation <= tombstone.incarnation
-                && now.saturating_duration_since(tombstone.reaped_at)
-                    <= dead_window * REJECTION_WINDOWS
+                && age <= dead_window * REJECTION_WINDOWS
         })
     }
 

@@ -17,7 +17,6 @@ use std::time::{Duration, Instant};
 
 use super::extension;
 use super::members::Record;
-use super::suspicion::Suspicion;
 use crate::membership::io::exchange::Purpose as ExchangePurpose;
 use crate::membership::probe::isolation::Pings;
 use crate::membership::probe::pings::Purpose;
@@ -102,17 +101,21 @@ impl Membership {
 
     /// Returns whether a reported death has to wait for a verification, and schedules the verification.
     pub(super) fn defer_death(&mut self, position: usize, dead: &Dead<'_>, now: Instant) -> bool {
-        let Some(reporter) = NodeId::new(dead.from).ok().filter(|_| self.verifies_deaths()) else {
+        if !self.verifies_deaths() {
             return false;
-        };
+        }
+        // `record_death` drops and counts a report without a valid sender.
+        let Ok(reporter) = NodeId::new(dead.from) else { return false };
         if self.is_verified(position, now) {
             return false;
         }
+
         let Dead { incarnation, node, from } = *dead;
         if self.members.at(position).suspicion.is_none() {
             self.suspect(&Suspect { incarnation, node, from }, None, now);
             self.send_suspicion_to_member(position);
         }
+
         if let Some(suspicion) = &mut self.members.at_mut(position).suspicion {
             suspicion.verification.reported.get_or_insert((reporter, incarnation));
             let timeout = suspicion.min / 2;
@@ -135,6 +138,7 @@ impl Membership {
                         now,
                     )
             };
+            // On a slow path, the ack of the first ping may still be on its way.
             unanswered == PINGS && began.is_some_and(is_trusted) && !self.awaits_ack(position, now)
         })
     }
@@ -151,37 +155,48 @@ impl Membership {
         if !self.verifies_deaths() || self.is_verified(position, now) {
             return false;
         }
+
         // While other answers arrive, the pings only wait for a slow network. Otherwise they may be lost, and start again.
         let began = self.members.at(position).suspicion().and_then(|it| it.verification.began);
         let is_slow = began.is_some_and(|began| self.has_contact_since(began))
             || self.awaits_ack(position, now);
+
         let record = self.members.at_mut(position);
         let incarnation = record.incarnation();
         let Some(suspicion) = &mut record.suspicion else { return false };
         let verification = &mut suspicion.verification;
         if verification.unanswered < PINGS || !is_slow {
+            // The count runs from 1 to `PINGS`, and then starts again.
             verification.unanswered = verification.unanswered % PINGS + 1;
         }
         if verification.unanswered == 1 {
             verification.began = Some(now);
         }
+
         let Verification { unanswered, ping, .. } = *verification;
         let min = suspicion.min;
         let step = self.verification_step(min);
         self.rearm_suspicion(position, now + step, now + step * (PINGS + 1 - unanswered));
+
         if let Some(expired) = ping {
             self.prober.remove_ping(expired, &mut self.timers);
         }
         let ping =
             self.send_ping(self.peer_at(position), Some(incarnation), now + step, Purpose::Verify);
-        let stream =
-            (unanswered == 1).then(|| self.verify_over_stream(position, ping, step * PINGS));
-        if let Some(Suspicion { verification, .. }) =
-            self.members.at_mut(position).suspicion.as_deref_mut()
-        {
-            verification.ping = Some(ping);
-            verification.stream = stream.unwrap_or(verification.stream);
+        // Only the first ping is also sent over a stream, with the time of all pings.
+        let stream = if unanswered == 1 {
+            Some(self.verify_over_stream(position, ping, step * PINGS))
+        } else {
+            None
+        };
+        if let Some(suspicion) = &mut self.members.at_mut(position).suspicion {
+            suspicion.verification.ping = Some(ping);
+            if let Some(stream) = stream {
+                suspicion.verification.stream = stream;
+            }
         }
+
+        // The silence counts only after another member has answered (see `isolation`).
         if unanswered == PINGS && !self.is_verified(position, now) {
             self.check_contact(now);
         }

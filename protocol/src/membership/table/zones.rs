@@ -45,6 +45,7 @@ impl Zones {
                 self.0.len() - 1
             }
         };
+
         let zone = &mut self.0[at];
         if zone.records == 0 {
             zone.name = name.into();
@@ -64,9 +65,10 @@ impl Zones {
     /// Counts a member that has become live, or is no longer live.
     pub(crate) fn set_live(&mut self, zone: ZoneId, is_live: bool) {
         if let Some(zone) = self.get_mut(zone) {
-            match is_live {
-                true => zone.live += 1,
-                false => zone.live -= 1,
+            if is_live {
+                zone.live += 1;
+            } else {
+                zone.live -= 1;
             }
         }
     }
