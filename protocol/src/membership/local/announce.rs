@@ -23,10 +23,12 @@ impl Membership {
     /// with the outer layers.
     pub fn update_meta(&mut self, meta: Bytes, now: Instant) -> Result<OperationId, MetaError> {
         let room = self.io.room_beside(self.local.id.as_str().len() + ALIVE_FIXED_BYTES);
-        let (len, limit) = (meta.len(), self.config.max_meta_bytes.min(room));
+        let len = meta.len();
+        let limit = self.config.max_meta_bytes.min(room);
         if len > limit {
             return Err(MetaError { len, limit });
         }
+
         let done = self.next_operation();
         let mut node = Node::clone(&self.own_record().node);
         node.meta = meta;
@@ -36,6 +38,7 @@ impl Membership {
             self.io.push_event(Event::BroadcastDone(done));
             return Ok(done);
         }
+
         let waiting = self.can_gossip().then_some(done);
         self.announce_self(node, waiting, now);
         if waiting.is_none() {
@@ -55,6 +58,7 @@ impl Membership {
                 self.members.insert(record, &mut self.rng)
             }
         };
+
         self.members.set_incarnation(position, self.local.incarnation);
         let record = self.members.at(position);
         let was = record.state();
@@ -64,6 +68,7 @@ impl Membership {
             self.members.at_mut(position).death = None;
             self.members.set_state(position, NodeState::Alive, now);
         }
+
         self.queue_own_alive(done, now);
         let member = self.members.at(position).to_member();
         if was.is_gone() {
@@ -73,7 +78,7 @@ impl Membership {
         }
     }
 
-    /// Announces that this node's extensions have changed. For applications, that is no update.
+    /// Announces that this node's extensions have changed. For applications, that is not an update.
     pub(crate) fn announce_extensions(&mut self, now: Instant) {
         self.store_own_extensions();
         if !self.local.has_left() {
@@ -89,9 +94,10 @@ impl Membership {
 
     /// Queues this node's announcement for all members. The operation `done` ends when the announcement has been sent.
     pub(super) fn queue_own_alive(&mut self, done: Option<OperationId>, now: Instant) {
-        match self.uses_delta_sync() {
-            true => self.local.track_update(now),
-            false => self.local.stop_tracking_update(),
+        if self.uses_delta_sync() {
+            self.local.track_update(now);
+        } else {
+            self.local.stop_tracking_update();
         }
         let record = self.own_record();
         let node = Arc::clone(&record.node);

@@ -50,7 +50,12 @@ impl LocalNode {
         if !update.received_by.contains(from) {
             update.received_by.push(from.clone());
         }
-        let confirmed = self.own_update.take_if(|update| update.received_by.len() >= wanted)?;
-        Some(now.saturating_duration_since(confirmed.since))
+        if update.received_by.len() < wanted {
+            return None;
+        }
+
+        let since = update.since;
+        self.own_update = None;
+        Some(now.saturating_duration_since(since))
     }
 }

@@ -30,7 +30,9 @@ impl LocalNode {
 
     /// Records that the update of an operation has been sent.
     pub(crate) fn note_sent(&mut self, operation: OperationId) {
-        self.leave_operation.take_if(|leave| *leave == operation);
+        if self.leave_operation == Some(operation) {
+            self.leave_operation = None;
+        }
     }
 
     /// Returns whether this node has left, and gossip has sent the leave message.
@@ -60,6 +62,7 @@ impl Membership {
     pub fn leave(&mut self, now: Instant) -> OperationId {
         self.local.is_returning = false;
         self.end_deferred_joins();
+
         if let Some(running) = self.local.leave_operation {
             return running;
         }
@@ -68,11 +71,16 @@ impl Membership {
             self.io.push_event(Event::BroadcastDone(done));
             return done;
         }
+
+        // The leave message is not awaited if gossip cannot send it. A node that has lost its name
+        // sends no packets at all.
         let waiting = (self.can_gossip() && !self.local.has_lost_name()).then_some(done);
         self.local.begin_leave(done);
         self.stop_acting(now);
+
         // This node's name and incarnation are valid, so the message cannot be rejected.
-        let (own, incarnation) = (self.local.id.clone(), self.local.incarnation);
+        let own = self.local.id.clone();
+        let incarnation = self.local.incarnation;
         let leave_message = Dead { incarnation, node: own.as_str(), from: own.as_str() };
         if let Some(position) = self.members.position(own.as_str()) {
             self.accept_dead(position, &leave_message, waiting, now);
@@ -109,17 +117,22 @@ impl Membership {
         if let Err(reason) = in_reach {
             return self.count_drop(reason);
         }
+
         self.local.incarnation = incarnation;
         self.store_own_incarnation();
         let own = self.local.id.clone();
         let leave_message = Dead { incarnation, node: own.as_str(), from: own.as_str() };
+
         // [`Event::BroadcastDone`] waits for the first repetition as well, but not for further ones. Otherwise forged
         // suspicions could delay the event for ever.
         let replaced = self.gossip.remove_update(&own);
         let is_first = !std::mem::replace(&mut self.local.leave_message_repeated, true);
-        let done = replaced.filter(|_| is_first);
-        let ended = replaced.filter(|_| !is_first);
-        self.io.report_sent(ended);
+        let done = if is_first {
+            replaced
+        } else {
+            self.io.report_sent(replaced);
+            None
+        };
         self.queue_update(own.clone(), &Message::Dead(leave_message), done, now);
     }
 }

@@ -19,6 +19,7 @@ impl Membership {
         if self.local.restored_at.is_some_and(|at| now < at + self.config.probe_interval) {
             return;
         }
+
         self.local.restored_at = Some(now);
         if let Some(seed) = self.app.fresh_seed() {
             self.rng = seeded_rng(seed);
@@ -27,10 +28,12 @@ impl Membership {
         self.local.run = RunId::new(run);
         self.user.begin_run(run);
         self.io.begin_run(self.local.run, self.rng.random());
+        // Members may have received later incarnations than the snapshot has.
         if !self.local.has_left() {
             self.local.incarnation =
                 (self.local.incarnation + MISSED_ANNOUNCEMENTS).min(MAX_INCARNATION);
         }
+
         self.io.push_event(Event::Restored);
         self.announce_extensions(now);
         self.move_own_map(now);

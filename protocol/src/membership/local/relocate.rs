@@ -59,18 +59,21 @@ impl Membership {
     /// It has no effect if the address is the current one, or is unspecified, multicast or has port 0.
     pub fn set_advertise_addr(&mut self, addr: SocketAddr, now: Instant) {
         self.diagnostics.note_address_found();
-        let (addr, own) = (canonical(addr), &self.own_record().node);
+        let addr = canonical(addr);
+        let own = &self.own_record().node;
         let is_usable =
             addr.port() != 0 && !addr.ip().is_unspecified() && !addr.ip().is_multicast();
         if addr == own.addr || !is_usable {
             return;
         }
+
         let node = self.moved_to(addr, own.addr);
         self.local.relocation.moved_at = Some(now);
         if self.local.has_left() {
             // The address applies to a later join.
             return self.set_own_node(node);
         }
+
         // Members do not know the new source address yet.
         self.start_greeting();
         self.announce_self(node, None, now);
@@ -157,8 +160,11 @@ impl Membership {
             let is_own = self.is_self(record.node.id.as_str());
             is_own && record.state.is_live() && self.local.was_at(record.node.addr)
         });
-        let own_record = state.iter().find(|record| record.node.id == *member);
-        if let Some(record) = own_record.filter(|_| has_missed_it) {
+        if !has_missed_it {
+            return;
+        }
+
+        if let Some(record) = state.iter().find(|record| record.node.id == *member) {
             let to = Peer::named(record.node.addr, member.clone());
             let dialect = self.dialect_for(&to);
             self.send_later(Outgoing::OwnAlive { to, dialect });
@@ -185,8 +191,8 @@ impl Membership {
     pub(crate) fn write_own_alive(&mut self, writer: &mut PacketWriter<'_>, to: &Peer) -> bool {
         let moved_for = to.name.as_ref().filter(|member| self.needs_leave_message(member));
         if let Some(member) = moved_for {
-            let (own, incarnation) =
-                (self.local.id.clone(), self.local.incarnation.saturating_sub(1));
+            let own = self.local.id.clone();
+            let incarnation = self.local.incarnation.saturating_sub(1);
             // The member accepts no updates from an unknown address without a greeting.
             let greeting =
                 Dead { incarnation: GREETING, node: member.as_str(), from: own.as_str() };

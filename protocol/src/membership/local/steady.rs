@@ -107,6 +107,7 @@ impl Steadiness {
             incident.counts_by_default |= counts_by_default;
             return;
         }
+
         if self.incidents.len() == MAX_COUNTED {
             self.incidents.pop_front();
         }
@@ -156,11 +157,13 @@ impl Membership {
         if now < since + self.config.probe_interval {
             return;
         }
+
         let is_same_partition = |reunion: &Reunion| since < reunion.first_return;
         if !self.local.steadiness.reunion.as_ref().is_some_and(is_same_partition) {
             self.assign_side(now);
             self.local.steadiness.reunion = None;
         }
+
         let first =
             Reunion { missing_since: since, first_return: now, last_return: now, members: 0 };
         let reunion = self.local.steadiness.reunion.get_or_insert(first);
@@ -211,7 +214,9 @@ impl Membership {
     pub(crate) fn check_steady(&mut self, now: Instant) {
         self.assign_side(now);
         let steadiness = &mut self.local.steadiness;
-        steadiness.reunion.take_if(|reunion| reunion.last_return + ONE_INCIDENT <= now);
+        if steadiness.reunion.as_ref().is_some_and(|it| it.last_return + ONE_INCIDENT <= now) {
+            steadiness.reunion = None;
+        }
         if steadiness.update_mark(now) {
             self.announce_extensions(now);
         }

@@ -52,8 +52,16 @@ pub(super) struct Twin {
     /// Whether a member has shown that it lists this node.
     is_listed: bool,
     has_won: bool,
-    /// The number of pings to the winner since this node last tried to join, or `None` if the last one has failed.
-    answers: Option<u32>,
+    after_loss: WinnerPings,
+}
+
+/// The results of the pings that the loser sends to the winner.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum WinnerPings {
+    /// The number of answers since this node last tried to join.
+    Answered(u32),
+    /// The last ping has failed.
+    Failed,
 }
 
 impl LocalNode {
@@ -64,8 +72,8 @@ impl LocalNode {
 
     /// Returns whether this node has lost its name, and tries to join because the winner seems to be gone.
     pub(crate) fn misses_winner(&self) -> bool {
-        !self.stays_out()
-            && self.twin.as_ref().is_some_and(|twin| twin.has_won && twin.answers.is_none())
+        let is_missing = |twin: &Twin| twin.has_won && twin.after_loss == WinnerPings::Failed;
+        !self.stays_out() && self.twin.as_ref().is_some_and(is_missing)
     }
 
     /// Returns whether this node has received the record of a twin at this address before. The twin repeats it.
@@ -76,8 +84,8 @@ impl LocalNode {
 
 /// Returns whether two records with one name come from two processes that can decide between themselves.
 fn are_twins(one: &Node, other: &Node) -> bool {
-    one.addr != other.addr
-        && one.run_id() != other.run_id()
+    let are_two_processes = one.addr != other.addr && one.run_id() != other.run_id();
+    are_two_processes
         && one.supports(Capability::YieldsName)
         && other.supports(Capability::YieldsName)
 }
@@ -113,14 +121,21 @@ impl Membership {
         let Some(node) = node.filter(|node| are_twins(&self.own_record().node, node)) else {
             return;
         };
+
         match &mut self.local.twin {
             // The first record may be that of an earlier run.
             Some(twin) if twin.node.addr == node.addr => twin.node = Arc::new(node),
+            // A node contests its name with one twin at a time.
             Some(_) => {}
             None => {
                 let node = Arc::new(node);
-                let twin =
-                    Twin { node, since: now, is_listed: false, has_won: false, answers: Some(0) };
+                let twin = Twin {
+                    node,
+                    since: now,
+                    is_listed: false,
+                    has_won: false,
+                    after_loss: WinnerPings::Answered(0),
+                };
                 self.local.twin = Some(twin);
             }
         }
@@ -131,7 +146,9 @@ impl Membership {
         let interval = self.config.probe_interval;
         let stays_out = self.local.stays_out();
         let Some(twin) = &mut self.local.twin else { return };
+
         if twin.has_won {
+            // The loser sends no packets, so it checks over a stream whether the winner still runs.
             if twin.since + interval * CHECK_INTERVALS <= now && !stays_out {
                 twin.since = now;
                 let to = Peer::of(&twin.node);
@@ -140,9 +157,11 @@ impl Membership {
                 self.start_exchange(to, kind, ExchangePurpose::WinnerPing);
             }
         } else if twin.since + interval * CONTEST_INTERVALS <= now || self.local.has_left {
+            // The contest has ended without a loss.
             self.local.twin = None;
         } else {
             let to = Peer::of(&twin.node);
+            // A member's answer to a request for its view shows that it lists this node.
             let asked = if twin.is_listed { 0 } else { ASKED_MEMBERS };
             for position in self.select(now).any_alive(asked, |_| true) {
                 self.send_later(Outgoing::View { to: self.peer_at(position), ask: true });
@@ -160,10 +179,16 @@ impl Membership {
     /// Handles the end of a ping to the process with this node's name. Tries to join if that process seems to be gone.
     pub(crate) fn winner_pinged(&mut self, has_answered: bool, now: Instant) {
         let Some(twin) = self.local.twin.as_mut().filter(|twin| twin.has_won) else { return };
-        let answers = twin.answers.map_or(1, |answers| (answers + 1) % ANSWERS_PER_JOIN);
-        twin.answers = has_answered.then_some(answers);
+        let answers = match twin.after_loss {
+            WinnerPings::Answered(answers) => (answers + 1) % ANSWERS_PER_JOIN,
+            WinnerPings::Failed => 1,
+        };
+        twin.after_loss =
+            if has_answered { WinnerPings::Answered(answers) } else { WinnerPings::Failed };
+
         let is_due = !has_answered || answers == 0;
         let is_joining = self.io.is_exchanging(ExchangePurpose::Join) || self.joins.deferred() > 0;
+        // One join runs at a time, and none after the application has left.
         if is_due && !is_joining && !self.local.stays_out() {
             if let Some(position) = self.select(now).any_alive(1, |_| true).pop() {
                 self.join(self.peer_at(position));
@@ -189,10 +214,13 @@ impl Membership {
         }
     }
 
+    /// Acks the ping of a twin, but only if members list this node. The ack can cost the twin its
+    /// name.
     pub(crate) fn answer_twin(&mut self, from: &Peer, sequence: u32, received: &mut Received) {
         let is_listed = self.local.twin.as_ref().is_some_and(|twin| twin.is_listed);
         if is_listed && !self.local.has_left() && self.take_answer(received) {
-            let (to, dialect) = (from.clone(), received.dialect);
+            let to = from.clone();
+            let dialect = received.dialect;
             let payload = Default::default();
             self.send_later(Outgoing::Ack { to, dialect, sequence, payload, piggyback: false });
         }
@@ -200,17 +228,21 @@ impl Membership {
 
     /// Handles an ack of the twin, which shows that members list it.
     pub(crate) fn twin_answered(&mut self, now: Instant) {
-        let Some(twin) = self.local.twin.as_ref().filter(|_| !self.local.has_left()) else {
+        if self.local.has_left() {
             return;
-        };
+        }
+        let Some(twin) = &self.local.twin else { return };
+
         let has_waited = twin.since + self.config.probe_interval * UNLISTED_INTERVALS <= now;
         let is_unlisted = has_waited && !twin.is_listed;
+        // The twin keeps the name if no member lists this node, or if the twin's run id is lower.
         if is_unlisted || twin.node.run_id() < Some(self.local.run) {
             let owner = Arc::clone(&twin.node);
             self.local.twin =
                 Some(Twin { since: now, has_won: true, node: Arc::clone(&owner), ..*twin });
             self.local.has_left = true;
             self.local.is_returning = true;
+
             self.prober.abandon_probes(&mut self.timers);
             self.stop_acting(now);
             let update = self.gossip.remove_update(&self.local.id);
