@@ -59,7 +59,8 @@ impl Membership {
         if self.crash.inquiries.contains_key(&node.id) || self.is_self(node.id.as_str()) {
             return;
         }
-        let (name, incarnation) = (node.id.clone(), record.incarnation());
+        let name = node.id.clone();
+        let incarnation = record.incarnation();
         let stage = Stage::First(0);
         let inquiry = Inquiry { node, incarnation, stage, asked: Vec::new(), refused: Vec::new() };
         self.crash.inquiries.insert(name.clone(), inquiry);
@@ -70,8 +71,11 @@ impl Membership {
     /// Continues an inquiry when its timer fires.
     pub(crate) fn inquiry_due(&mut self, name: &NodeId, now: Instant) {
         let Some(inquiry) = self.crash.inquiries.get(name) else { return };
-        let (incarnation, stage) = (inquiry.incarnation, inquiry.stage);
+        let incarnation = inquiry.incarnation;
+        let stage = inquiry.stage;
         let member = Peer::named(inquiry.node.addr, name.clone());
+
+        // A member that has refuted or is already gone needs no inquiry.
         let is_current = self
             .members
             .get(name.as_str())
@@ -79,9 +83,11 @@ impl Membership {
         if !is_current {
             return self.end_inquiry(name.as_str());
         }
+
         match stage {
             Stage::First(_) => self.dial(member, incarnation, None),
             Stage::Window(end) => self.count_witnesses(name, end, now),
+            // The result of the running attempt continues the inquiry.
             Stage::Last(_) => {}
         }
     }
@@ -105,6 +111,7 @@ impl Membership {
                 self.request_life_sign(member.clone(), None, now);
                 self.timers.arm(end.min(now + ASK_AGAIN), Timer::Inquiry(name.clone()));
             }
+            // The port may stay open for a moment after the stream has closed.
             (Stage::First(repeated), _) if repeated < REPEATED_DIALS => {
                 inquiry.stage = Stage::First(repeated + 1);
                 let next = now + DIAL_SPACING * (repeated + 1);
@@ -116,6 +123,7 @@ impl Membership {
                 inquiry.stage = Stage::Window(end);
                 self.timers.arm(now + ASK_AGAIN, Timer::Inquiry(name.clone()));
             }
+            // The port is open, or has never refused a connection.
             _ => self.end_inquiry(name.as_str()),
         }
     }
@@ -132,6 +140,7 @@ impl Membership {
             }
             return self.end_inquiry(name.as_str());
         }
+
         let is_over = now >= end;
         if inquiry.refused.len() < wanted {
             self.ask_witnesses(name);
@@ -140,7 +149,8 @@ impl Membership {
             self.timers.arm(next, Timer::Inquiry(name.clone()));
         } else if is_over {
             inquiry.stage = Stage::Last(end);
-            let (incarnation, addr) = (inquiry.incarnation, inquiry.node.addr);
+            let incarnation = inquiry.incarnation;
+            let addr = inquiry.node.addr;
             self.dial(Peer::named(addr, name.clone()), incarnation, None);
         } else {
             self.timers.arm(end, Timer::Inquiry(name.clone()));
@@ -154,11 +164,8 @@ impl Membership {
     /// members dead.
     fn wanted_witnesses(&self, name: &NodeId) -> usize {
         let others = self.members.iter().filter(|record| {
-            let id = &record.node.id;
-            record.state().is_live()
-                && *id != *self.local.id()
-                && id != name
-                && shows_crashes(&record.node)
+            let is_third = record.id != *self.local.id() && record.id != *name;
+            is_third && record.state().is_live() && shows_crashes(&record.node)
         });
         let mut others = others.peekable();
         let least = usize::from(others.peek().is_some());
@@ -176,8 +183,10 @@ impl Membership {
         let reported = inquiry.refused.clone();
         for position in self.select(self.clock).witnesses(name, &reported, ASKED) {
             let witness = self.peer_at(position);
-            if let Some(inquiry) = self.crash.inquiries.get_mut(name) {
-                inquiry.asked.extend(witness.name.clone().filter(|id| !inquiry.asked.contains(id)));
+            if let (Some(inquiry), Some(id)) = (self.crash.inquiries.get_mut(name), &witness.name) {
+                if !inquiry.has_asked(id) {
+                    inquiry.asked.push(id.clone());
+                }
             }
             self.send_crash_check(witness, CrashStep::Request, name.clone(), incarnation);
         }
@@ -194,12 +203,15 @@ impl Membership {
 
     fn declare_crashed(&mut self, name: &NodeId, now: Instant) {
         let Some(inquiry) = self.crash.inquiries.remove(name) else { return };
+        // The member may have refuted during the last connection attempt.
         let is_current = self.members.get(name.as_str()).is_some_and(|record| {
             record.state().is_live() && record.incarnation() == inquiry.incarnation
         });
         if !is_current {
-            return self.stats.crash_inquiries_ended += 1;
+            self.stats.crash_inquiries_ended += 1;
+            return;
         }
+
         self.stats.crashes_declared += 1;
         let own = self.local.id().clone();
         let dead =

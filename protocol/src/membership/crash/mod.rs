@@ -151,7 +151,10 @@ impl Membership {
         if end == StreamEnd::Goodbye || !self.detects_crashes() {
             return;
         }
+
+        // The member has seen the end of the stream too, and may start an inquiry about this node.
         self.send_life_sign(&node, LIFE_SIGNS, now);
+        // Firewalls reset the streams of live members, so only a closed stream is a hint.
         if end == StreamEnd::Closed {
             self.inquire(node, now);
         }
@@ -160,7 +163,8 @@ impl Membership {
     /// Reports to a member that this node is alive, and repeats the report `times - 1` times.
     fn send_life_sign(&mut self, to: &Node, times: u32, now: Instant) {
         let peer = Peer::of(to);
-        let (own, incarnation) = (self.local.id().clone(), self.local.incarnation());
+        let own = self.local.id().clone();
+        let incarnation = self.local.incarnation();
         self.send_crash_check(peer, CrashStep::Alive, own, incarnation);
         if times > 1 {
             let timer = Timer::LifeSign(to.id.clone(), times - 1);
@@ -169,10 +173,11 @@ impl Membership {
     }
 
     pub(crate) fn repeat_life_sign(&mut self, to: &NodeId, times: u32, now: Instant) {
+        if self.local.has_left() {
+            return;
+        }
         let live = self.members.get(to.as_str()).filter(|record| record.state().is_live());
-        if let Some(node) =
-            live.map(|record| record.node.clone()).filter(|_| !self.local.has_left())
-        {
+        if let Some(node) = live.map(|record| record.node.clone()) {
             self.send_life_sign(&node, times, now);
         }
     }
@@ -192,7 +197,8 @@ impl Membership {
 
     pub(crate) fn repeat_ping(&mut self, sequence: u32, now: Instant) {
         let Some(to) = self.prober.repeat_ping(sequence) else { return };
-        let (dialect, suspected_at) = (Some(Dialect::Native), None);
+        let dialect = Some(Dialect::Native);
+        let suspected_at = None;
         let ping = Outgoing::Ping { to, dialect, sequence, suspected_at, piggyback: false };
         self.send_later(ping);
         self.timers.arm(now + LIFE_SIGN_SPACING, Timer::RepeatPing(sequence));

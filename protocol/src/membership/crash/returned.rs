@@ -23,13 +23,18 @@ impl Membership {
 
     /// Pings a crashed member until it is reaped or alive.
     pub(crate) fn check_return(&mut self, name: &NodeId, now: Instant) {
-        let dead = self.members.known(name.as_str()).filter(|known| {
-            known.state == NodeState::Dead && !known.is_reaped && !known.is_abandoned
-        });
-        let Some(record) = dead.filter(|_| !self.local.has_left()) else { return };
+        if self.local.has_left() {
+            return;
+        }
+        let Some(record) = self.members.known(name.as_str()) else { return };
+        let is_listed_as_dead = record.state == NodeState::Dead && !record.is_reaped;
+        if !is_listed_as_dead || record.is_abandoned {
+            return;
+        }
         if now.saturating_duration_since(record.since) > self.config.gossip_to_the_dead_time {
             return;
         }
+
         let member = Peer::named(record.node.addr, name.clone());
         let incarnation = record.incarnation;
         let purpose = Purpose::Reconnect { member: name.clone() };

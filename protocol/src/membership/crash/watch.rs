@@ -60,11 +60,14 @@ impl CrashDetection {
 
     /// Returns whether the ring must be computed now, or postpones it during a burst.
     ///
-    /// The number of members decides, since one push/pull can add hundreds. Churn replaces members, and is no burst.
+    /// The number of members decides, since one push/pull can add hundreds. Churn replaces members,
+    /// and is not a burst.
     fn take_due_ring(&mut self, live_members: usize, is_stable: bool, now: Instant) -> bool {
         let Some(changes) = self.changes.take_if(|it| it.ring_due_at <= now) else { return false };
         let before = std::mem::replace(&mut self.live_members, live_members);
+
         if !is_stable {
+            // The mesh has no partners yet.
             self.changes = Some(Changes { ring_due_at: now + RING_DELAY, ..changes });
         } else if before.abs_diff(live_members) >= BURST_MEMBERS
             && now < changes.first_at + MAX_BURST
@@ -102,9 +105,10 @@ impl CrashDetection {
     fn set_watched(&mut self, next: Vec<NodeId>, io: &mut Io, now: Instant) {
         let watches = std::mem::take(&mut self.watches);
         for (name, watch) in watches {
-            match (next.contains(&name), watch.stream) {
-                (true, _) => drop(self.watches.insert(name, watch)),
-                (false, stream) => io.push_events(stream.map(Event::StopWatching)),
+            if next.contains(&name) {
+                self.watches.insert(name, watch);
+            } else if let Some(stream) = watch.stream {
+                io.push_event(Event::StopWatching(stream));
             }
         }
         for name in next {
@@ -138,11 +142,13 @@ impl Membership {
         if !self.detects_crashes() {
             return self.crash.stop_watching(&mut self.io);
         }
+
         let is_stable = self.select(now).is_stable();
         if self.crash.take_due_ring(self.members.live(), is_stable, now) {
             let watched = self.select(now).watched();
             self.crash.set_watched(watched, &mut self.io, now);
         }
+
         let due = |watch: &Watch| watch.stream.is_none() && watch.since <= now;
         let names = self.crash.watches.iter().filter(|(_, watch)| due(watch));
         let names: Vec<NodeId> = names.map(|(name, _)| name.clone()).collect();
@@ -163,7 +169,8 @@ impl Membership {
         let timeout = self.config.stream_timeout;
         let id = self.request_stream(to, StreamRequestKind::Watch, timeout);
         if let Some(watch) = self.crash.watches.get_mut(name) {
-            (watch.stream, watch.since) = (Some(id), now);
+            watch.stream = Some(id);
+            watch.since = now;
         }
     }
 

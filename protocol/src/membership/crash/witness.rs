@@ -26,12 +26,14 @@ impl Membership {
         if !self.detects_crashes() {
             return;
         }
+
         let reports_itself = sender.as_str() == check.node;
         match check.step {
             CrashStep::Request => self.check_for(from, &sender, check, received),
             CrashStep::Refused => self.take_refused_report(&sender, check.node, check.incarnation),
             CrashStep::Alive if reports_itself => self.end_inquiry(check.node),
             CrashStep::Alive => {
+                // Only a witness that was asked can vouch for another member.
                 let inquiry = self.crash.inquiries.get(check.node);
                 if inquiry.is_some_and(|inquiry| inquiry.has_asked(&sender)) {
                     self.end_inquiry(check.node);
@@ -53,9 +55,11 @@ impl Membership {
         }
         let asker = Peer::named(from.addr, asker.clone());
         if self.is_self(check.node) {
-            let (own, incarnation) = (self.local.id().clone(), check.incarnation);
+            let own = self.local.id().clone();
+            let incarnation = check.incarnation;
             return self.send_crash_check(asker, CrashStep::Alive, own, incarnation);
         }
+
         let Some(record) = self.members.get(check.node) else { return };
         // Another incarnation means that the asker has missed an update.
         if !record.state().is_live() || record.incarnation() != check.incarnation {
@@ -64,6 +68,7 @@ impl Membership {
         if self.crash.dials.len() >= MAX_DIALS {
             return self.count_drop(DropReason::TooManyRelays);
         }
+
         let member = Peer::of(&record.node);
         self.dial(member, check.incarnation, Some(asker));
     }
