@@ -34,9 +34,10 @@ impl Selector<'_> {
         // A member that is wrongly listed as dead must receive its death, in whatever zone it is.
         let is_near = |record: &Record| is_in(zone, record) || record.state() == NodeState::Dead;
         let wanted = |record: &Record| record.id != *id && is_near(record) && wanted(record);
-        match self.has_mesh() {
-            true => self.gossip_partners(count, wanted),
-            false => self.members.next_in_ring(count, wanted),
+        if self.has_mesh() {
+            self.gossip_partners(count, wanted)
+        } else {
+            self.members.next_in_ring(count, wanted)
         }
     }
 
@@ -52,12 +53,11 @@ impl Selector<'_> {
     /// The first `successors_at_once` successors get the round at once, and the last one gets its late copy.
     pub(crate) fn broadcast(&mut self, successors_at_once: usize) -> Receivers {
         let Self { id, zone, config, .. } = *self;
+        // In a mixed cluster, only members that read the native format forward broadcasts.
         let reads =
             |record: &Record| config.wire_format == WireFormat::Native || record.reads_native();
-        let successors = match self.is_stable() {
-            true => self.successors(),
-            false => self.next_partners(SUCCESSORS),
-        };
+        let successors =
+            if self.is_stable() { self.successors() } else { self.next_partners(SUCCESSORS) };
         let mut successors = self.positions(&successors);
         successors.retain(|at| reads(self.members.at(*at)));
         let mut late = Vec::from_iter(successors.last().copied());
@@ -71,9 +71,10 @@ impl Selector<'_> {
         };
         // Until a join burst has settled, the partners form no ring. Then each open connection gets the broadcast.
         let fanout = if self.is_stable() { config.gossip_nodes } else { usize::MAX };
-        chosen.extend(match self.has_mesh() {
-            true => self.gossip_partners(fanout, is_other),
-            false => self.members.random(config.gossip_nodes, self.rng, is_other),
+        chosen.extend(if self.has_mesh() {
+            self.gossip_partners(fanout, is_other)
+        } else {
+            self.members.random(config.gossip_nodes, self.rng, is_other)
         });
 
         // The links between zones get both copies, since a cut often separates a whole zone.
@@ -95,17 +96,19 @@ impl Selector<'_> {
         let view = self.members.view();
         if let Some(known) = &self.topology.successors {
             let is_recent = self.now < known.found_at + self.config.gossip_interval;
-            if known.view == view || is_recent && known.names.iter().all(|name| self.is_live(name))
-            {
+            let may_reuse = is_recent && known.names.iter().all(|name| self.is_live(name));
+            if known.view == view || may_reuse {
                 return known.names.clone();
             }
         }
+
         let others = self.live_beside(self.id, self.zone).map(|record| &record.id);
         let on_ring = distance_from(self.id, RING_KEY);
         let by_name = |id| ((NodeId::as_str(id) < self.id.as_str(), NodeId::as_str(id)), id);
-        let names = match self.has_mesh() {
-            true => nearest(others.map(|id| (on_ring(id), id)), SUCCESSORS),
-            false => nearest(others.map(by_name), SUCCESSORS),
+        let names = if self.has_mesh() {
+            nearest(others.map(|id| (on_ring(id), id)), SUCCESSORS)
+        } else {
+            nearest(others.map(by_name), SUCCESSORS)
         };
         self.topology.successors =
             Some(Successors { view, found_at: self.now, names: names.clone() });

@@ -128,10 +128,10 @@ impl Mesh {
         if !self.is_needed || self.partners.contains(name) {
             return;
         }
-        match self.contacts.iter().position(|(known, _)| known == name) {
-            Some(at) => drop(self.contacts.remove(at)),
-            None if self.contacts.len() >= MAX_CONTACTS => drop(self.contacts.pop_front()),
-            None => {}
+        if let Some(at) = self.contacts.iter().position(|(known, _)| known == name) {
+            self.contacts.remove(at);
+        } else if self.contacts.len() >= MAX_CONTACTS {
+            self.contacts.pop_front();
         }
         self.contacts.push_back((name.clone(), now));
     }
@@ -154,11 +154,13 @@ impl Selector<'_> {
         // In a join burst, members are reached by delta syncs, and each further connection delays the joins.
         let is_random_due = self.topology.mesh.computed.is_some()
             && self.topology.mesh.random_at.is_none_or(|at| at <= self.now);
+
         let from_mesh = k.min(near.len());
         let start = self.topology.mesh.gossip_turn % near.len().max(1);
         let mut chosen: Vec<usize> =
             near.iter().cycle().skip(start).take(from_mesh).copied().collect();
         self.topology.mesh.gossip_turn = start + from_mesh;
+
         if is_random_due || chosen.is_empty() {
             self.topology.mesh.random_at = Some(self.now + RANDOM_EVERY);
             let others = self.members.random(1, self.rng, |record| wanted(record));
@@ -180,9 +182,11 @@ impl Selector<'_> {
             return None;
         }
         self.compute_partners();
+        // Probes of partners alone would find neither a missed death nor a native member.
         if self.may_have_missed_deaths() || self.has_unknown_formats() {
             return None;
         }
+
         self.topology.mesh.probes = self.topology.mesh.probes.wrapping_add(1);
         if self.topology.mesh.probes % RANDOM_PROBES == 0 {
             return None;
@@ -270,6 +274,7 @@ impl Selector<'_> {
         if self.topology.mesh.computed.is_some_and(|(computed, _)| computed == view) {
             return;
         }
+
         let (_, changed_at) = match self.topology.mesh.seen {
             Some(seen) if seen.0 == view => seen,
             _ => *self.topology.mesh.seen.insert((view, self.now)),
@@ -280,6 +285,7 @@ impl Selector<'_> {
         let pause = if self.is_overloaded { MAX_UNSTABLE } else { STABLE_AFTER };
         let is_stable = (changed_at + pause).min(first + MAX_UNSTABLE) <= self.now;
         let live = self.topology.mesh.partners.iter().filter(|name| self.is_live(name)).count();
+
         if is_stable {
             self.topology.mesh.computed = Some((view, self.now));
             self.topology.mesh.partners = self.neighbours(self.id, usize::MAX);
@@ -288,8 +294,10 @@ impl Selector<'_> {
             let places = 0..self.topology.mesh.partners.len().max(1);
             self.topology.mesh.gossip_turn = self.rng.random_range(places);
         } else if live < RINGS.len() {
+            // Until the members are stable, partners are replaced only if too few are live.
             self.topology.mesh.partners = self.neighbours(self.id, 1);
         }
+
         let partners = &self.topology.mesh.partners;
         self.topology.mesh.contacts.retain(|(name, _)| !partners.contains(name));
         self.topology.mesh.probed_at.retain(|name, _| partners.contains(name));

@@ -55,7 +55,8 @@ impl Membership {
 
     /// Returns the reason if this node names a zone, but treats all members alike.
     pub(crate) fn zone_finding(&self) -> Option<Finding> {
-        let (own, live) = (self.own_record().zone(), self.members.live());
+        let own = self.own_record().zone();
+        let live = self.members.live();
         if self.config.zone.is_empty() || self.active_zone().is_some() {
             return None;
         }

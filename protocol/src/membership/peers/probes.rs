@@ -41,16 +41,24 @@ impl Selector<'_> {
     ) -> Option<usize> {
         self.detect_mass_failure();
         let reach = width.max(self.config.suspicion_mult as usize);
+        // During a mass failure, all members help to probe the lost zone (see `ring`).
         let is_by_zone = !self.topology.has_mass_failure(self.now);
         let ring = self.probe_ring(reach + self.members.suspects(), is_by_zone);
+
         let mut successor = None;
         let mut alive = 0;
         for position in ring.iter().filter_map(|name| self.members.position(name.as_str())) {
+            if alive == reach {
+                break;
+            }
             match self.members.at(position).suspicion() {
-                _ if alive == reach => break,
                 None => {
-                    successor.get_or_insert(position);
-                    targets.extend((alive < width).then_some(position));
+                    if successor.is_none() {
+                        successor = Some(position);
+                    }
+                    if alive < width {
+                        targets.push(position);
+                    }
                     alive += 1;
                 }
                 Some(suspicion) if confirmations > 0 && suspicion.needs_own_probe() => {
@@ -109,10 +117,13 @@ impl Selector<'_> {
                 self.members.restart_round_robin(self.rng);
                 continue;
             };
+
             let record = self.members.at(at);
             if !record.state().is_live() || record.id == *self.id {
                 continue;
             }
+
+            // Most members of other zones are skipped, so that most probes stay in the own zone.
             let chance = match record.zone() {
                 _ if record.is_near(own_zone) => 1.0,
                 zone if self.is_small(zone) => crossing.to_small_zone,
@@ -132,6 +143,7 @@ impl Selector<'_> {
         let Some(own) = self.zone.filter(|own| !has_alarm && !self.is_small(*own)) else {
             return Crossing { to_small_zone: 1.0, to_large_zone: 1.0 };
         };
+
         let zones = self.members.zones();
         let small_zones = zones.with_live().filter(|zone| self.is_small(*zone));
         let small: usize = small_zones.map(|zone| zones.live(zone)).sum();

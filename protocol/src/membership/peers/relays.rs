@@ -21,9 +21,10 @@ impl Selector<'_> {
         count: usize,
         spares_handshakes: bool,
     ) -> Vec<usize> {
-        match self.has_mesh() {
-            true => self.relays_to(target, count, spares_handshakes),
-            false => self.relays_by_zone(target, count),
+        if self.has_mesh() {
+            self.relays_to(target, count, spares_handshakes)
+        } else {
+            self.relays_by_zone(target, count)
         }
     }
 
@@ -44,16 +45,20 @@ impl Selector<'_> {
         near.retain(|at| is_relay(self.members.at(*at)));
         near.shuffle(self.rng);
         theirs.shuffle(self.rng);
+
         let (mut chosen, near): (Vec<usize>, Vec<usize>) =
             near.into_iter().partition(|at| theirs.contains(at));
         let connected = chosen.len();
         if chosen.is_empty() {
-            chosen.extend(theirs.first());
+            if let Some(first) = theirs.first() {
+                chosen.push(*first);
+            }
         }
         chosen.extend(near);
         if spares_handshakes {
             chosen.truncate(connected.max(MIN_RELAYS));
         }
+
         if let Some(third) = self.relay_in_third_zone(member) {
             chosen.retain(|at| *at != third);
             // The first relay keeps its place if there is room for both.
@@ -84,6 +89,7 @@ impl Selector<'_> {
             return self.members.random(k, self.rng, is_relay);
         };
         let theirs = self.members.get(target.as_str()).map_or(ZoneId::NONE, Record::zone);
+
         // For each kind of relay, the maximum number of them, and the zones from which they come.
         let beside_target = if theirs == own { k } else { 1 };
         let kinds: [(usize, &dyn Fn(ZoneId) -> bool); 4] = [
@@ -92,6 +98,7 @@ impl Selector<'_> {
             (k, &|zone| zone == own),
             (k, &|_| true),
         ];
+
         let mut chosen: Vec<usize> = Vec::with_capacity(k);
         let mut names: Vec<NodeId> = Vec::with_capacity(k);
         for (most, fits) in kinds {

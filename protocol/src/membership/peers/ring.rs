@@ -29,6 +29,7 @@ impl Selector<'_> {
         if let Some(ring) = self.topology.ring.as_ref().filter(fits) {
             return Arc::clone(&ring.names);
         }
+
         let place = |zone, name: &NodeId| {
             let zone = if is_by_zone { self.members.zones().place(zone) } else { 0 };
             u128::from(zone) << 64 | u128::from(digest::hash(RING_KEY, name.as_str(), 0))
@@ -37,6 +38,7 @@ impl Selector<'_> {
         let others = self.live_beside(self.id, None);
         let distances =
             others.map(|record| (place(record.zone(), &record.id).wrapping_sub(start), &record.id));
+
         let count = count.next_power_of_two();
         let names: Arc<[NodeId]> = nearest(distances, count).into();
         self.topology.ring =

@@ -24,10 +24,15 @@ impl Selector<'_> {
         let has_mesh = self.has_mesh();
         let has_near_members = has_mesh || self.zone.is_some();
         let stays_near = has_near_members && self.rng.random::<f64>() >= UNRESTRICTED_EXCHANGES;
-        let zone = self.zone.filter(|_| stays_near);
+        let zone = if stays_near { self.zone } else { None };
         let is_wanted = |record: &Record| record.state() == NodeState::Alive && is_in(zone, record);
-        let partner = (stays_near && has_mesh).then(|| self.partner_that(is_wanted)).flatten();
-        partner.or_else(|| self.any_alive(1, is_wanted).pop())
+
+        if stays_near && has_mesh {
+            if let Some(partner) = self.partner_that(is_wanted) {
+                return Some(partner);
+            }
+        }
+        self.any_alive(1, is_wanted).pop()
     }
 
     /// Returns the members to which this node keeps idle streams.
@@ -40,16 +45,22 @@ impl Selector<'_> {
             nearest(others.map(|record| (distance(&record.id), &record.id)), count)
         };
         let mut watched = next(RING_KEY, zone, WATCHED);
-        // The third member on the first ring is no partner, so it would cost a further connection.
+
+        // The third member on the first ring is not a partner, so it would cost a connection.
         if self.has_mesh() {
             watched.truncate(SUCCESSORS);
             let mut on_second = next(SECOND_RING_KEY, zone, WATCHED).into_iter();
-            watched.extend(on_second.find(|name| !watched.contains(name)));
+            if let Some(name) = on_second.find(|name| !watched.contains(name)) {
+                watched.push(name);
+            }
         }
+
         // One stream leaves the zone, since all processes of a zone may exit together.
         if let Some(own) = zone {
             let is_far = |name: &NodeId| ![own, ZoneId::NONE].contains(&self.zone_of(name));
-            watched.extend(next(RING_KEY, None, MAX_FAR_WATCHERS).into_iter().find(is_far));
+            if let Some(name) = next(RING_KEY, None, MAX_FAR_WATCHERS).into_iter().find(is_far) {
+                watched.push(name);
+            }
         }
         watched
     }

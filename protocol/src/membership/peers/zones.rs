@@ -23,11 +23,15 @@ impl Selector<'_> {
     /// Chooses the receivers that get an update or a broadcast from its author.
     pub(crate) fn in_each_zone(&mut self) -> Vec<usize> {
         let Some(own) = self.zone else { return Vec::new() };
-        let zones = self.other_zones(own, MAX_ZONES_AT_ONCE).into_iter();
-        zones
-            .flat_map(|zone| [zone; COPIES_AT_ONCE])
-            .filter_map(|zone| self.member_in(zone))
-            .collect()
+        let mut receivers = Vec::new();
+        for zone in self.other_zones(own, MAX_ZONES_AT_ONCE) {
+            for _ in 0..COPIES_AT_ONCE {
+                if let Some(position) = self.member_in(zone) {
+                    receivers.push(position);
+                }
+            }
+        }
+        receivers
     }
 
     /// Chooses receivers of forwarded updates, beside that number of packets to the own zone.
@@ -38,20 +42,33 @@ impl Selector<'_> {
         // The members of this zone send an update so often to each other.
         let transmissions = self.members.zones().live(own) as f64 * f64::from(limit);
         let chance = packets as f64 * COPIES / others.len() as f64 / transmissions;
-        others.into_iter().filter_map(|zone| self.member_by_chance(zone, chance)).collect()
+
+        let mut receivers = Vec::new();
+        for zone in others {
+            if let Some(position) = self.member_by_chance(zone, chance) {
+                receivers.push(position);
+            }
+        }
+        receivers
     }
 
     /// Chooses receivers of user broadcasts.
     ///
     /// All forwarding members together send each zone about [`COPIES`], if each of them calls this that many `times`.
     pub(crate) fn broadcast_across_zones(&mut self, is_author: bool, times: u32) -> Vec<usize> {
-        let Some(own) = self.zone.filter(|_| !is_author) else { return self.in_each_zone() };
+        if is_author {
+            return self.in_each_zone();
+        }
+        let Some(own) = self.zone else { return Vec::new() };
+
         let mut receivers = Vec::new();
         let (zones, weight) = self.forwarding_zones(own);
         for zone in zones {
             let senders = self.members.live() - self.members.zones().live(zone);
             let chance = weight * COPIES / senders as f64 / f64::from(times.max(1));
-            receivers.extend(self.member_by_chance(zone, chance));
+            if let Some(position) = self.member_by_chance(zone, chance) {
+                receivers.push(position);
+            }
         }
         receivers
     }
@@ -139,11 +156,11 @@ impl Selector<'_> {
         let mut chosen = self.successors_in_other_zones(1);
         let far_share = 1.0 - self.members.zones().live(own) as f64 / self.members.live() as f64;
         if self.rng.random::<f64>() < 2.0 * far_share {
-            chosen.extend(
-                self.one_member(|record| {
-                    record.state() == NodeState::Alive && !record.is_near(own)
-                }),
-            );
+            let is_far =
+                |record: &Record| record.state() == NodeState::Alive && !record.is_near(own);
+            if let Some(position) = self.one_member(is_far) {
+                chosen.push(position);
+            }
         }
         chosen
     }
