@@ -162,17 +162,19 @@ impl Membership {
         self.gossip.eager.timer = None;
         let (updates, user) = self.fresh_below();
         let has_user_broadcasts = !self.has_user_rounds() && self.user.has_fresh(user);
-        if !self.gossip.updates.has_fresh(updates, |update| !update.waits_for_tick)
-            && !has_user_broadcasts
-        {
+        let has_updates = self.gossip.updates.has_fresh(updates, |update| !update.waits_for_tick);
+        if !has_updates && !has_user_broadcasts {
             return;
         }
+
+        // Without tokens, the round waits until the bucket has some again.
         self.gossip.eager.bucket.fill(&self.config, now);
         if self.gossip.eager.bucket.tokens <= 0 {
             let at = now + self.gossip.eager.bucket.wait(&self.config);
             self.gossip.eager.timer = Some(self.timers.arm(at, Timer::EagerRound));
             return;
         }
+
         let packet = self.config.max_packet_bytes + HEADER_BYTES;
         let affordable = self.gossip.eager.bucket.tokens as usize / packet;
         let fan_out = affordable.clamp(1, self.config.gossip_nodes);
@@ -185,6 +187,7 @@ impl Membership {
             let to = self.peer_at(position);
             self.send_later(Outgoing::Gossip { to, eager: true });
         }
+
         self.gossip.eager.last_round = Some(now);
         if reaches_alive {
             // Transmissions to suspects do not count. After a round to suspects only, another round would send the same

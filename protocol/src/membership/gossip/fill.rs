@@ -36,7 +36,8 @@ impl Membership {
         is_alive: bool,
         carrier: Carrier,
     ) {
-        let (dialect, overhead) = (writer.dialect(), writer.part_overhead());
+        let dialect = writer.dialect();
+        let overhead = writer.part_overhead();
         let n = self.members.len();
         let limit = scale::update_limit(self.config.retransmit_mult, n);
         let (user_limit, forward_limit) = self.user_broadcast_limits(limit, n);
@@ -45,24 +46,31 @@ impl Membership {
         let others = scale::others(n);
         let has_gossip = self.config.gossips();
         let crosses_zones = self.active_zone().is_some() && self.is_in_other_zone(to);
+
         // Returns the limit if this transmission counts towards it.
         let counted = |limit: u32| {
             let is_in_order = carrier != Carrier::Piggyback || !has_gossip || limit != others;
             (is_alive && !crosses_zones && is_in_order).then_some(limit)
         };
-        let counted_user = |encoded: &Encoded| match encoded.is_only_in(Dialect::Native) {
-            true => counted(forward_limit),
-            false => counted(user_limit),
+        // A broadcast in the native format only is forwarded by its receivers.
+        let counted_user = |encoded: &Encoded| {
+            if encoded.is_only_in(Dialect::Native) {
+                counted(forward_limit)
+            } else {
+                counted(user_limit)
+            }
         };
         let is_eager = carrier == Carrier::Eager;
         let all = (u32::MAX, u32::MAX);
         let (updates_below, user_below) = if is_eager { self.fresh_below() } else { all };
+
         let free = writer.remaining();
         let has_rounds = self.has_user_rounds();
         // The bytes that updates leave for user broadcasts.
-        let reserve = match has_rounds {
-            true => 0,
-            false => self.user.earn((dialect, overhead), free, share_percent, max_packet_bytes),
+        let reserve = if has_rounds {
+            0
+        } else {
+            self.user.earn((dialect, overhead), free, share_percent, max_packet_bytes)
         };
         // The first transmission of a broadcast belongs to its round. Eager packets do not repeat broadcasts.
         let is_repeated = |queued: &Queued| !has_rounds || !is_eager && queued.has_had_round();
@@ -79,6 +87,7 @@ impl Membership {
             // Rounds send the broadcasts to other zones. The first transmissions there need no repetition.
             return;
         }
+
         self.user.fill(writer, reserve, (user_below, is_repeated), counted_user, &mut self.stats);
         // The application limits the transmissions of its own broadcasts, as in Go. Go has no eager rounds, so these
         // carry none.

@@ -157,6 +157,7 @@ impl Membership {
         done: Option<OperationId>,
         now: Instant,
     ) {
+        // The wait gives a refutation time to overtake the update (see `eager`).
         let waits_for_tick = match message {
             Message::Suspect(_) => true,
             Message::Dead(Dead { from, .. }) => self.is_self(from) && about != *self.local.id(),
@@ -166,6 +167,7 @@ impl Membership {
         if self.local.has_left() && about != *self.local.id() {
             return;
         }
+
         self.gossip.has_own_update |= about == *self.local.id() && !self.config.zone.is_empty();
         let encoded = self.io.encode(message);
         self.queue_encoded(about, encoded, update);

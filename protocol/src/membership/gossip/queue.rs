@@ -206,6 +206,7 @@ impl<K: Clone + Eq + Hash, T> BroadcastQueue<K, T> {
                 }
             }
         }
+
         self.next_id += 1;
         self.bytes += encoded.len();
         self.fresh = (self.fresh.0 + 1, self.fresh.1 + encoded.len());
@@ -231,7 +232,8 @@ impl<K: Clone + Eq + Hash, T> BroadcastQueue<K, T> {
     }
 
     fn note_name(&mut self, at: u32) {
-        let (items, hasher) = (&self.items, &self.hasher);
+        let items = &self.items;
+        let hasher = &self.hasher;
         // Only named items are in this table, so the other case does not occur.
         let hash = |&at: &u32| match &items[at as usize].relation {
             Relation::Named(name) => hasher.hash_one(name),
@@ -294,11 +296,13 @@ impl<K: Clone + Eq + Hash, T> BroadcastQueue<K, T> {
     pub fn remove_if(
         &mut self,
         unwanted: impl Fn(&Relation<K>, &Encoded) -> bool,
-        dropped: impl FnMut(T),
+        mut dropped: impl FnMut(T),
     ) -> usize {
         let removed = self.remove_all(|item| unwanted(&item.relation, &item.encoded));
         let count = removed.len();
-        removed.into_iter().for_each(dropped);
+        for tag in removed {
+            dropped(tag);
+        }
         count
     }
 
@@ -321,7 +325,8 @@ impl<K: Clone + Eq + Hash, T> BroadcastQueue<K, T> {
         self.items.shrink_to_fit();
         self.order.shrink_to_fit();
         self.again.shrink_to_fit();
-        let (items, hasher) = (&self.items, &self.hasher);
+        let items = &self.items;
+        let hasher = &self.hasher;
         self.names.shrink_to_fit(|&at| match &items[at as usize].relation {
             Relation::Named(name) => hasher.hash_one(name),
             _ => 0,
@@ -349,12 +354,14 @@ impl<K: Clone + Eq + Hash, T> BroadcastQueue<K, T> {
         mut take: impl FnMut(Part<'_>, &T) -> bool,
         mut finished: impl FnMut(T),
     ) -> usize {
-        let (mut used, mut next) = (0, 0);
+        let mut used = 0;
+        let mut next = 0;
         while let Some(free) = budget.checked_sub(used + overhead).filter(|free| *free > 0) {
             let Some(&Place { slot: at, .. }) = self.order.get(next) else {
                 break;
             };
             let item = &self.items[at as usize];
+            // The order is by transmissions, so all further items have too many as well.
             if item.transmits >= below {
                 break;
             }
@@ -364,23 +371,32 @@ impl<K: Clone + Eq + Hash, T> BroadcastQueue<K, T> {
                 next = self.before(rank(item.transmits, free, u64::MAX)).max(next + 1);
                 continue;
             }
+
             next += 1;
-            let Some(part) = item.encoded.get(dialect).filter(|_| wanted(&item.tag)) else {
+            let Some(part) = item.encoded.get(dialect) else { continue };
+            if !wanted(&item.tag) {
                 continue;
-            };
+            }
             if !take(part, &item.tag) {
                 break;
             }
             used += item.encoded.len_in(dialect) + overhead;
+
+            // The item stays out of the order until the packet is complete, so that it is taken
+            // once.
             if let Some(limit) = limit(&item.encoded) {
                 next -= 1;
                 self.order.remove(next);
                 self.transmitted(at, limit, &mut finished);
             }
         }
+
         let mut again = std::mem::take(&mut self.again);
-        again.drain(..).for_each(|at| self.put_in_order(at));
+        for at in again.drain(..) {
+            self.put_in_order(at);
+        }
         self.again = again;
+
         if self.items.capacity() > 4 * self.items.len() + KEPT_PLACES {
             // Frees the memory of a join burst. The queue may never become empty, so this cannot wait until then.
             self.items.shrink_to_fit();
@@ -406,6 +422,7 @@ impl<K: Clone + Eq + Hash, T> BroadcastQueue<K, T> {
             .filter(|&at| wanted(&items[at as usize].encoded))
             .collect();
         chosen.sort_unstable_by_key(|&at| items[at as usize].id);
+
         let mut used = 0;
         for at in chosen {
             used += self.items[at as usize].encoded.len();
@@ -416,9 +433,10 @@ impl<K: Clone + Eq + Hash, T> BroadcastQueue<K, T> {
             let item = &mut self.items[at as usize];
             take(&item.encoded, &mut item.tag);
             self.count_transmissions(at, times);
-            match self.items[at as usize].transmits >= limit {
-                true => drop(self.finish(at)),
-                false => self.put_in_order(at),
+            if self.items[at as usize].transmits >= limit {
+                self.finish(at);
+            } else {
+                self.put_in_order(at);
             }
         }
     }
@@ -456,7 +474,9 @@ impl<K: Clone + Eq + Hash, T> BroadcastQueue<K, T> {
         if let Relation::Named(name) = &item.relation {
             let found = self.names.find_entry(self.hasher.hash_one(name), |&other| other == at);
             // The entry exists, since the name was added together with the item.
-            let _ = found.map(|entry| entry.remove());
+            if let Ok(entry) = found {
+                entry.remove();
+            }
         }
         item.tag
     }

@@ -43,11 +43,15 @@ impl Membership {
         self.user.drop_repeated(self.config.gossip_interval, now);
         // A broadcast may have waited for another member to join.
         self.arm_user_round(now);
-        if self.gossip.updates.is_empty() && self.user.len() == 0 && !self.app.has_user_broadcasts()
-        {
+
+        let has_queued = !self.gossip.updates.is_empty() || self.user.len() > 0;
+        if !has_queued && !self.app.has_user_broadcasts() {
+            // The next update or broadcast starts the tick again.
             self.release_memory();
             return;
         }
+
+        // A member that was wrongly declared dead must receive its death, so that it can refute.
         let window = self.config.gossip_to_the_dead_time;
         let count = self.config.gossip_nodes;
         let chosen = self.select(now).gossip(count, |record| match record.state() {
@@ -55,6 +59,7 @@ impl Membership {
             NodeState::Dead => now.saturating_duration_since(record.since) <= window,
             NodeState::Left => false,
         });
+
         // A node that leaves does not wait until dead members have received its leave message.
         let has_no_live_member = self.local.has_left() && !self.can_gossip();
         if chosen.is_empty() || has_no_live_member {
@@ -65,6 +70,7 @@ impl Membership {
                 return;
             }
         }
+
         self.gossip_across_zones(chosen.len(), false, now);
         for position in chosen {
             let to = self.peer_at(position);

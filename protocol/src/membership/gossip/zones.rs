@@ -18,11 +18,15 @@ impl Membership {
             .gossip
             .updates
             .has_fresh(u32::MAX, |update| update.is_urgent && !(eager && update.waits_for_tick));
-        let chosen = match std::mem::take(&mut self.gossip.has_own_update) {
-            true => self.select(now).in_each_zone(),
-            false if is_urgent => self.select(now).urgent_across_zones(),
-            false => self.select(now).gossip_across_zones(packets),
+        let has_own_update = std::mem::take(&mut self.gossip.has_own_update);
+        let chosen = if has_own_update {
+            self.select(now).in_each_zone()
+        } else if is_urgent {
+            self.select(now).urgent_across_zones()
+        } else {
+            self.select(now).gossip_across_zones(packets)
         };
+
         for position in chosen {
             let to = self.peer_at(position);
             self.send_later(Outgoing::Gossip { to, eager });
