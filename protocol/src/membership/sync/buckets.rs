@@ -64,11 +64,16 @@ impl Membership {
         let of_listed = |bucket: u16| listed.contains_key(&bucket);
         let own = self.bucket_members(listing.partitioning, of_listed, usize::MAX);
         let own = own.unwrap_or_default();
+
         let mut difference = Difference::default();
         for (bucket, theirs) in listed {
             let ours = own.get(&bucket).map_or(&[][..], Vec::as_slice);
-            let (mut i, mut places) = (0, vec![false; theirs.len()]);
+            let mut i = 0;
+            let mut places = vec![false; theirs.len()];
             let before = difference.records.len();
+
+            // Both lists are sorted by mark, so one pass pairs them. `places` flags the peer's
+            // members that this node requests.
             for (place, their) in theirs.iter().enumerate() {
                 while ours.get(i).is_some_and(|(our, _)| our.mark < their.mark) {
                     difference.records.push(self.snapshot(ours[i].1));
@@ -90,6 +95,7 @@ impl Membership {
                 i += 1;
             }
             difference.records.extend(ours[i..].iter().map(|(_, at)| self.snapshot(*at)));
+
             let wanted = places.iter().filter(|wanted| **wanted).count();
             if wanted > 0 {
                 difference.wanted_count += wanted;
@@ -197,6 +203,7 @@ impl Membership {
             if body.len() <= most || count == 0 {
                 return;
             }
+            // The count shrinks in proportion, and by at least one so that the loop ends.
             count = (count * most / body.len()).min(count - 1);
         }
     }
@@ -214,7 +221,8 @@ impl Membership {
     fn digest_of(&self, partitioning: Partitioning, members: &[(Mark, usize)]) -> u16 {
         members.iter().fold(0, |digest, (_, position)| {
             let record = self.members.at(*position);
-            let (id, incarnation) = (record.id.as_str(), record.incarnation());
+            let id = record.id.as_str();
+            let incarnation = record.incarnation();
             digest.wrapping_add(hash((partitioning.salt, STATE_KEY), id, incarnation) as u16)
         })
     }
@@ -238,7 +246,8 @@ impl Membership {
         of: impl Fn(u16) -> bool,
         most: usize,
     ) -> Option<Buckets> {
-        let (mut buckets, mut count) = (Buckets::new(), 0);
+        let mut buckets = Buckets::new();
+        let mut count = 0;
         for (position, record) in self.members.iter().enumerate() {
             if !record.state().is_live() {
                 continue;
@@ -253,6 +262,7 @@ impl Membership {
                 buckets.entry(bucket).or_default().push((mark, position));
             }
         }
+
         for members in buckets.values_mut() {
             let name = |position: usize| self.members.at(position).id.as_str();
             members.sort_by(|a, b| (a.0, name(a.1)).cmp(&(b.0, name(b.1))));

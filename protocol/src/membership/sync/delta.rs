@@ -70,10 +70,8 @@ pub(crate) struct Running {
 impl Running {
     /// Returns whether a packet from this member belongs to this sync, and has the next step.
     fn expects(&self, salt: u64, with: &NodeId, listed: bool) -> bool {
-        self.by_packet
-            && self.listed == listed
-            && self.partitioning.salt == salt
-            && self.peer.name.as_ref() == Some(with)
+        let is_this_sync = self.partitioning.salt == salt && self.peer.name.as_ref() == Some(with);
+        self.by_packet && is_this_sync && self.listed == listed
     }
 }
 
@@ -99,27 +97,33 @@ impl Membership {
         let digests = self.bucket_digests(partitioning);
         sync::write_digests(partitioning, &digests, &mut body);
         self.stats.syncs += 1;
-        let (stream, listed, found_much) = (None, false, false);
-        let running =
-            Running { peer, views, partitioning, digests, by_packet, stream, listed, found_much };
+        let running = Running {
+            peer,
+            views,
+            partitioning,
+            digests,
+            by_packet,
+            stream: None,
+            listed: false,
+            found_much: false,
+        };
         self.ask_step(running, body, now);
     }
 
     /// Sends a step by packet if possible, and over a stream otherwise.
     fn ask_step(&mut self, mut running: Running, body: Vec<u8>, now: Instant) {
         running.by_packet &= body.len() <= self.largest_sync_body_bytes();
-        let (to, body) = (running.peer.clone(), Bytes::from(body));
-        let wait = match running.by_packet {
-            true => {
-                self.send_later(Outgoing::Sync { to, body });
-                gossip_time(&self.config, self.members.len())
-            }
-            false => {
-                let kind = StreamRequestKind::Sync { body };
-                running.stream = Some(self.start_exchange(to, kind, Purpose::Sync));
-                // The stream has its own timeout. This one only matters if the caller never reports the result.
-                self.config.stream_timeout * 2
-            }
+        let to = running.peer.clone();
+        let body = Bytes::from(body);
+        let wait = if running.by_packet {
+            self.send_later(Outgoing::Sync { to, body });
+            gossip_time(&self.config, self.members.len())
+        } else {
+            let kind = StreamRequestKind::Sync { body };
+            running.stream = Some(self.start_exchange(to, kind, Purpose::Sync));
+            // The stream has its own timeout. This one only matters if the caller never reports the
+            // result.
+            self.config.stream_timeout * 2
         };
         self.sync.delta.running = Some(running);
         self.sync.delta.arm(now + wait, &mut self.timers);
@@ -128,9 +132,12 @@ impl Membership {
     /// Repeats a sync over a stream if its packets got no answer.
     pub(crate) fn unanswered(&mut self, running: Running, now: Instant) {
         self.stats.syncs_failed += 1;
-        match running.by_packet && self.uses_delta_sync() && self.is_live(&running.peer) {
-            true => self.begin_sync(running.peer, running.views, false, now),
-            false => self.sync_ended(running, false, now),
+        // A sync over a stream is not repeated.
+        let may_repeat = running.by_packet && self.uses_delta_sync() && self.is_live(&running.peer);
+        if may_repeat {
+            self.begin_sync(running.peer, running.views, false, now);
+        } else {
+            self.sync_ended(running, false, now);
         }
     }
 
@@ -156,7 +163,10 @@ impl Membership {
                 return self.sync_ended(running, false, now);
             }
         };
-        let (partitioning, listed) = (running.partitioning, running.listed);
+
+        // Each step is accepted once, and only with the buckets of this sync.
+        let partitioning = running.partitioning;
+        let listed = running.listed;
         match step {
             Ok(SyncStep::Listing(listing)) if !listed && listing.partitioning == partitioning => {
                 self.compare(running, &listing, now);
@@ -184,11 +194,13 @@ impl Membership {
         if found == 0 {
             return self.sync_ended(running, true, now);
         }
+
         self.stats.sync_records_sent += records.len() as u64;
         let mut body = Vec::new();
         sync::write_records(listing.partitioning, &wanted, &records, &mut body);
         running.listed = true;
         running.found_much = found * MUCH >= self.members.live();
+
         let fits = body.len() <= self.largest_sync_body_bytes();
         if running.by_packet && fits && wanted_count == 0 {
             // No answer is needed. If the packet is lost, the digests still differ and start another sync.
@@ -196,6 +208,7 @@ impl Membership {
             self.send_later(Outgoing::Sync { to, body: body.into() });
             return self.sync_ended(running, true, now);
         }
+
         running.by_packet &= wanted_count <= MAX_WANTED_BY_PACKET;
         self.ask_step(running, body, now);
     }
@@ -216,6 +229,7 @@ impl Membership {
             self.write_fitting(records.partitioning, &newer_records, most, &mut body);
             self.send_later(Outgoing::Sync { to: peer.clone(), body: body.into() });
         }
+
         if !running.by_packet {
             self.sync.delta.check_after_merge = Some(peer.clone());
         }
@@ -234,13 +248,16 @@ impl Membership {
         received: &mut Received,
         now: Instant,
     ) {
-        let Some(name) = sender.filter(|_| self.uses_delta_sync()) else {
-            return self.count_drop(DropReason::UnexpectedSync);
+        let name = match sender {
+            Some(name) if self.uses_delta_sync() => name,
+            _ => return self.count_drop(DropReason::UnexpectedSync),
         };
         let step = match sync::read(body, &self.config.sync_limits()) {
             Ok(step) => step,
             Err(error) => return self.count_drop(error.reason()),
         };
+
+        // The step may be the answer that this node's own sync waits for.
         let expected = |salt: u64, listed: bool| {
             move |running: &mut Running| running.expects(salt, &name, listed)
         };
@@ -254,6 +271,7 @@ impl Membership {
             }
             SyncStep::Digests(_) => None,
         };
+
         match (step, running) {
             (SyncStep::Listing(listing), Some(running)) => self.compare(running, &listing, now),
             (SyncStep::TooLarge { .. }, Some(Running { peer, views, .. })) => {
@@ -262,6 +280,7 @@ impl Membership {
             (SyncStep::Records(records), Some(running)) => {
                 self.take_answer_records(running, records, RemoteState::default(), now);
             }
+            // These steps are only answers. All others can also be requests of the peer's sync.
             (SyncStep::Listing(_) | SyncStep::TooLarge { .. }, _) => {
                 self.count_drop(DropReason::UnexpectedSync);
             }
@@ -278,7 +297,8 @@ impl Membership {
         if !self.sync.delta.served.allows(most, now) {
             return self.count_drop(DropReason::TooManySyncs);
         }
-        let (most, verified) = (self.largest_sync_body_bytes(), from.name.is_some());
+        let most = self.largest_sync_body_bytes();
+        let verified = from.name.is_some();
         let peer = Peer { addr: from.addr, name: received.sender.clone() };
         let state = RemoteState::default();
         if let Some(body) = self.serve_step(&peer, verified, step, state, most, now) {
@@ -303,18 +323,20 @@ impl Membership {
         if !self.uses_delta_sync() {
             return refused("delta sync is off at this node");
         }
+
+        // Non-members have a limit of their own, so that they cannot use up that of the members.
         let n = self.members.len();
         let (members, non_members) = MAX_SERVED_PER_SECOND;
-        let allowed = match self.is_at_a_members(peer) {
-            true => self.sync.delta.served.allows(steps_per_second(members, n), now),
-            false => {
-                self.sync.delta.served_non_members.allows(steps_per_second(non_members, n), now)
-            }
+        let allowed = if self.is_at_a_members(peer) {
+            self.sync.delta.served.allows(steps_per_second(members, n), now)
+        } else {
+            self.sync.delta.served_non_members.allows(steps_per_second(non_members, n), now)
         };
         if !allowed {
             self.count_drop(DropReason::TooManySyncs);
             return refused("too many delta syncs at this node; retry later");
         }
+
         let step = match body.step {
             Ok(step @ (SyncStep::Digests(_) | SyncStep::Records(_))) => step,
             Ok(_) => {
@@ -327,12 +349,14 @@ impl Membership {
                 return Err(ExchangeError::BadAnswer { peer: peer.clone(), message });
             }
         };
+        // A reused address must not merge two clusters.
         if let SyncStep::Records(records) = &step {
             if self.is_for_another(&records.records) {
                 self.count_drop(DropReason::WrongNode);
                 return refused("the member that was here is gone");
             }
         }
+
         let verified = peer.name.is_some();
         let state = RemoteState { held: body.held, ..RemoteState::default() };
         let answer = self.serve_step(peer, verified, step, state, usize::MAX, now);
@@ -374,7 +398,9 @@ impl Membership {
             SyncStep::Records(records) => {
                 let mut answer = self.wanted_records(records.partitioning, &records.wanted);
                 answer.extend(self.newer_records(&records.records));
-                let asked = most == usize::MAX || !records.wanted.is_empty() || !answer.is_empty();
+                // A stream has no size limit, and always gets an answer.
+                let is_stream = most == usize::MAX;
+                let asked = is_stream || !records.wanted.is_empty() || !answer.is_empty();
                 self.stats.sync_records_sent += answer.len() as u64;
                 self.write_fitting(records.partitioning, &answer, most, &mut body);
                 self.merge_synced(peer.clone(), verified, records, state, now);

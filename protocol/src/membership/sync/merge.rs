@@ -66,6 +66,7 @@ impl Membership {
         for reason in &state.refused {
             self.count_drop(*reason);
         }
+
         if matches!(origin, Origin::Joined(_)) {
             // The peer may send from another address than the advertised one.
             self.accept_source(peer.addr);
@@ -73,12 +74,14 @@ impl Membership {
                 self.adopt_seed_state(&state, now);
             }
         }
+
         let total = state.nodes.len();
         let from = (state.from.clone().or_else(|| peer.name.clone()))
             .or_else(|| name_at(&peer, &state.nodes).cloned());
         self.repeat_move(from.as_ref(), &state.nodes);
-        let (records, user_state, _held) = (state.nodes.into(), state.user_state, state.held);
+
         let incarnation = self.local.incarnation();
+        // A quiet merge relies on delta sync to repair the tables that lack a record.
         let is_quiet = matches!(origin, Origin::Joined(_))
             && self.members.live() == 1
             && self.config.wire_format == WireFormat::Native
@@ -89,11 +92,11 @@ impl Membership {
             peer,
             from,
             verified,
-            records,
-            user_state,
+            records: state.nodes.into(),
+            user_state: state.user_state,
             total,
             is_quiet,
-            _held,
+            _held: state.held,
         });
         self.merge_slice(now);
     }
@@ -104,6 +107,7 @@ impl Membership {
         let Some(mut merge) = self.sync.merges.pop_front() else {
             return;
         };
+
         for _ in 0..SLICE_RECORDS {
             let Some(record) = merge.records.pop_front() else {
                 break;
@@ -113,6 +117,8 @@ impl Membership {
                 self.count_drop(DropReason::IdentityMismatch);
                 continue;
             }
+
+            // A state that this node has requested may have the incarnation of its earlier run.
             if matches!(merge.origin, Origin::Joined(_) | Origin::Met) {
                 self.local.catch_up(&record);
             }
@@ -126,6 +132,7 @@ impl Membership {
             }
             self.local.end_catch_up();
         }
+
         if merge.records.is_empty() {
             self.merged(merge);
         } else {
@@ -134,9 +141,10 @@ impl Membership {
         }
         self.release_packets(now);
         self.watch_view(now);
-        match self.sync.merges.is_empty() {
-            true => self.ask_for_view(),
-            false => self.sync.merge_due = Some(now),
+        if self.sync.merges.is_empty() {
+            self.ask_for_view();
+        } else {
+            self.sync.merge_due = Some(now);
         }
     }
 
@@ -161,12 +169,14 @@ impl Membership {
         if joined {
             self.start_greeting();
         }
-        if (joined || merge.origin == Origin::Met) && self.local.incarnation() != merge.incarnation
-        {
+        let was_requested = joined || merge.origin == Origin::Met;
+        if was_requested && self.local.incarnation() != merge.incarnation {
             // The peer had another record of this node. Other members may not know its address.
-            let (to, dialect) = (merge.peer.clone(), self.dialect_for(&merge.peer));
+            let to = merge.peer.clone();
+            let dialect = self.dialect_for(&merge.peer);
             self.send_later(Outgoing::OwnAlive { to, dialect });
         }
+
         self.offer_maps(merge.from.as_ref());
         let answered = merge.from.clone();
         // A node whose own address is among its seeds joins itself, too.
@@ -175,11 +185,14 @@ impl Membership {
             self.sync.last_seed = answered.clone().map(|seed| (seed, self.clock));
             self.begin_loading_maps(answered.clone());
         }
+
         if !merge.user_state.is_empty() && !is_own {
             let join = joined || merge.origin == Origin::Joining;
-            let (from, state) = (merge.from, merge.user_state);
+            let from = merge.from;
+            let state = merge.user_state;
             self.io.push_event(Event::UserState { from, state, join });
         }
+
         if let Origin::Joined(id) = merge.origin {
             // The seed's name, if the caller did not know it.
             let peer = Peer { name: answered, ..merge.peer };
@@ -193,7 +206,8 @@ impl Membership {
     /// A death counts only as a suspicion, so that the member can refute. So does a leave message if the member is
     /// alive at another address here. The peer may have received it from an earlier run. Go accepts it.
     pub(crate) fn merge_record(&mut self, record: &RemoteRecord, now: Instant) {
-        let (node, incarnation) = (record.node.id.as_str(), record.incarnation);
+        let node = record.node.id.as_str();
+        let incarnation = record.incarnation;
         match record.state {
             NodeState::Alive => {
                 let extensions = record.node.extensions.as_bytes();
@@ -206,6 +220,7 @@ impl Membership {
                     now,
                 );
             }
+            // `dead` only starts a verification here, in which the member can still refute.
             NodeState::Dead
                 if self.verifies_deaths()
                     && !self.is_self(node)
@@ -226,11 +241,9 @@ impl Membership {
     ///
     /// Members that list the earlier run as dead send no gossip to the new process, and may still spread the death.
     fn warn_later_run(&mut self, earlier: &RemoteRecord) {
-        let position = self.members.position(earlier.node.id.as_str());
-        let is_suspected = |at: &usize| self.members.at(*at).incarnation() == earlier.incarnation;
-        if let Some(position) =
-            position.filter(is_suspected).filter(|_| self.lives_elsewhere(&earlier.node))
-        {
+        let Some(position) = self.members.position(earlier.node.id.as_str()) else { return };
+        let is_suspected = self.members.at(position).incarnation() == earlier.incarnation;
+        if is_suspected && self.lives_elsewhere(&earlier.node) {
             self.send_suspicion_to_member(position);
         }
     }

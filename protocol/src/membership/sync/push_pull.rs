@@ -54,10 +54,13 @@ impl Membership {
         if self.local.has_left() {
             return;
         }
+
         let Some(position) = self.select(now).push_pull() else {
             return;
         };
         self.start_periodic_exchange(position);
+
+        // In Go's format nothing else repairs a view, so a burst of changes gets a second partner.
         let has_no_digests = self.dialect_for(&self.peer_at(position)) == Dialect::Hashicorp;
         if has_no_digests && self.sync.delta.take_burst() {
             if let Some(second) = self.select(now).push_pull().filter(|it| *it != position) {
@@ -70,9 +73,10 @@ impl Membership {
         let is_push_pull = self.next_exchange_is_push_pull(position);
         let node = &self.members.at(position).node;
         let peer = Peer::of(node);
-        let (kind, purpose) = match is_push_pull {
-            true => (StreamRequestKind::PushPull { join: false }, Purpose::Periodic),
-            false => (StreamRequestKind::UserState, Purpose::UserState),
+        let (kind, purpose) = if is_push_pull {
+            (StreamRequestKind::PushPull { join: false }, Purpose::Periodic)
+        } else {
+            (StreamRequestKind::UserState, Purpose::UserState)
         };
         self.start_exchange(peer, kind, purpose);
     }
@@ -94,15 +98,13 @@ impl Membership {
         state: &RemoteState,
     ) -> Result<Vec<SnapshotRecord>, ExchangeError> {
         if !self.has_push_pull_place() {
-            let (peer, retry_after) = (peer.clone(), self.config.stream_timeout);
+            let peer = peer.clone();
+            let retry_after = self.config.stream_timeout;
             return Err(ExchangeError::Busy { peer, attempts: 1, retry_after });
         }
         if let Err(error) = self.check_question(peer, state) {
             self.exchange_failed(peer.clone(), None, error.clone());
-            return Err(match state.join {
-                true => error.for_the_joining_node(),
-                false => error,
-            });
+            return Err(if state.join { error.for_the_joining_node() } else { error });
         }
         self.sync.serving += 1;
         Ok(self.local_state())
@@ -119,6 +121,7 @@ impl Membership {
             self.check_merge(peer, state, true)?;
             return self.check_newcomer(peer, state);
         }
+
         // In the native format, the request names its receiver.
         if state.to.is_none() && self.is_for_another(&state.nodes) {
             self.count_drop(DropReason::WrongNode);
@@ -149,17 +152,22 @@ impl Membership {
     ) -> Result<(), ExchangeError> {
         let is_join = matches!(origin, Origin::Joined(_));
         self.check_merge(peer, state, is_join)?;
+        if !is_join {
+            return Ok(());
+        }
+
+        // The seed must not list this node's name as live at an address that this node never had.
         let own = &self.own_record().node;
         let elsewhere = (state.nodes.iter())
             .find(|record| record.node.id == own.id && record.state.is_live())
-            .filter(|record| is_join && record.node.addr != own.addr)
-            .filter(|record| !self.local.was_at(record.node.addr));
+            .filter(|record| record.node.addr != own.addr && !self.local.was_at(record.node.addr));
         match elsewhere {
             None => Ok(()),
             // Members of older releases answer anyway, and then drop the announcement of this node.
             Some(record) => {
                 let message = format!("the name is in use at {}", record.node.addr);
-                let (peer, reason) = (peer.clone(), Rejection::NameNotFree);
+                let peer = peer.clone();
+                let reason = Rejection::NameNotFree;
                 Err(ExchangeError::Rejected { peer, reason, message })
             }
         }
@@ -200,10 +208,12 @@ impl Membership {
                 return Err(ExchangeError::BadAnswer { peer: peer.clone(), message });
             }
         }
+
         if let Err(message) = self.check_compatible(&state.nodes) {
             self.count_drop(DropReason::Incompatible);
             return Err(ExchangeError::Incompatible { peer: peer.clone(), message });
         }
+
         if joining {
             if let Err(refusal) = self.app.admit_merge(peer, &state.nodes) {
                 self.count_drop(DropReason::NotAdmitted);
@@ -227,10 +237,11 @@ impl Membership {
             .filter(|record| record.state() == NodeState::Alive)
             .map(|record| &*record.node);
         let live = remote.chain(local).filter(|node| announced(node));
+
         let (protocol, application) = common_ranges(live.clone().map(|node| node.versions));
         for node in live {
-            let ((_, _, protocol_now), (_, _, application_now)) =
-                (node.versions.protocol(), node.versions.application());
+            let (_, _, protocol_now) = node.versions.protocol();
+            let (_, _, application_now) = node.versions.application();
             let checks = [
                 ("protocol", protocol_now, protocol),
                 ("application", application_now, application),

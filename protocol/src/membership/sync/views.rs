@@ -24,11 +24,13 @@ impl Membership {
             }
             received.sender = Some(record.node.id.clone());
         }
+
         received.view = Some(view.digest);
-        let Some(name) = received.sender.clone().filter(|_| view.ask && self.uses_delta_sync())
-        else {
+        if !view.ask || !self.uses_delta_sync() {
             return;
-        };
+        }
+        // Only members get the digest.
+        let Some(name) = received.sender.clone() else { return };
         if self.take_answer(received) {
             let to = Peer::named(from.addr, name);
             self.send_later(Outgoing::View { to, ask: false });
