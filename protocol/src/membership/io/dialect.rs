@@ -67,10 +67,10 @@ impl Membership {
             return format.for_unknown_peers();
         }
         let record = peer.name.as_ref().and_then(|name| self.members.get(name.as_str()));
-        match record.is_some_and(|record| record.reads_native() && record.node.addr == peer.addr) {
-            true => Dialect::Native,
-            false => format.for_unknown_peers(),
-        }
+        // Another address under the same name may be another process.
+        let reads_native =
+            record.is_some_and(|record| record.reads_native() && record.node.addr == peer.addr);
+        if reads_native { Dialect::Native } else { format.for_unknown_peers() }
     }
 
     /// Stores whether a member reads the native format, as its ping or ack has shown.

@@ -27,12 +27,16 @@ impl Io {
     }
 
     pub(crate) fn push_events(&mut self, events: impl IntoIterator<Item = Event>) {
-        events.into_iter().for_each(|event| self.push_event(event));
+        for event in events {
+            self.push_event(event);
+        }
     }
 
     /// Ends the operation that waits for an update, if there is one.
     pub(crate) fn report_sent(&mut self, operation: Option<OperationId>) {
-        self.push_events(operation.map(Event::BroadcastDone));
+        if let Some(operation) = operation {
+            self.push_event(Event::BroadcastDone(operation));
+        }
     }
 
     pub(super) fn has_room_for_message(&self) -> bool {

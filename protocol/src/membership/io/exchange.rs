@@ -167,8 +167,9 @@ impl Io {
 
     /// Removes the exchange of a join. Returns its peer if there was one.
     pub(crate) fn remove_join(&mut self, id: OperationId) -> Option<Peer> {
-        let is_join = |exchange: &Exchange| exchange.purpose == Purpose::Join;
-        self.exchanges.get(&id).filter(|exchange| is_join(exchange))?;
+        if self.exchanges.get(&id)?.purpose != Purpose::Join {
+            return None;
+        }
         self.requests.retain(|request| request.id != id);
         self.exchanges.remove(&id).map(|exchange| exchange.peer)
     }
@@ -210,6 +211,7 @@ impl Membership {
             // Crash detection requests these streams itself.
             StreamRequestKind::Watch | StreamRequestKind::Dial => self.config.stream_timeout,
         };
+
         self.io.exchanges.insert(id, Exchange { peer: to.clone(), purpose, retry });
         let dialect = match kind {
             // These requests go only to members that show digests, and those read the native format.
@@ -231,30 +233,25 @@ impl Membership {
         if self.take_crash_response(id, &response, now) {
             return;
         }
+        // The exchange of a cancelled join is already removed.
         let Some(Exchange { peer, purpose, retry }) = self.io.exchanges.remove(&id) else {
             return;
         };
-        let join = (purpose == Purpose::Join).then_some(id);
+
         let error = match &response {
             StreamResponse::Failed(error) => Some(error),
             _ => None,
         };
         self.note_outcome(&peer, error, now);
-        match response {
-            response
-                if matches!(
-                    purpose,
-                    Purpose::ProbePing | Purpose::VerifyPing | Purpose::WinnerPing
-                ) =>
-            {
+
+        match purpose {
+            Purpose::ProbePing | Purpose::VerifyPing | Purpose::WinnerPing => {
                 self.stream_ping_ended(id, peer, purpose, &response, now);
             }
             // If the delivery has failed, the member asks again.
-            _ if purpose == Purpose::Delivery => {}
-            response if purpose == Purpose::MemberState => {
-                self.pull_answered(id, peer, response, now)
-            }
-            response if purpose == Purpose::Sync => {
+            Purpose::Delivery => {}
+            Purpose::MemberState => self.pull_answered(id, peer, response, now),
+            Purpose::Sync => {
                 let answer = match response {
                     StreamResponse::Sync(body) => Ok(body),
                     StreamResponse::Failed(error) => Err(error),
@@ -262,11 +259,27 @@ impl Membership {
                 };
                 self.sync_answered(id, answer, now);
             }
-            StreamResponse::UserState if purpose == Purpose::UserState => {}
-            StreamResponse::Failed(error) if purpose == Purpose::UserState => {
-                self.user_state_failed(error);
+            Purpose::UserState => match response {
+                StreamResponse::UserState => {}
+                StreamResponse::Failed(error) => self.user_state_failed(error),
+                _ => self.user_state_failed(of_another_kind(peer)),
+            },
+            Purpose::Join | Purpose::Meet | Purpose::Periodic | Purpose::Reconnect => {
+                self.push_pull_ended(id, Exchange { peer, purpose, retry }, response, now);
             }
-            _ if purpose == Purpose::UserState => self.user_state_failed(of_another_kind(peer)),
+        }
+    }
+
+    /// Merges the state that a push/pull has brought, or handles its failure.
+    fn push_pull_ended(
+        &mut self,
+        id: OperationId,
+        Exchange { peer, purpose, retry }: Exchange,
+        response: StreamResponse,
+        now: Instant,
+    ) {
+        let join = (purpose == Purpose::Join).then_some(id);
+        match response {
             StreamResponse::PushPull(state) => {
                 if purpose == Purpose::Reconnect {
                     self.stats.reconnects_succeeded += 1;
@@ -284,6 +297,7 @@ impl Membership {
             StreamResponse::Busy(busy) if purpose == Purpose::Join => {
                 self.defer_join(id, peer, retry, busy, now);
             }
+            // Only a join is retried.
             StreamResponse::Busy(Busy { retry_after, .. }) => {
                 let error = ExchangeError::Busy { peer: peer.clone(), attempts: 1, retry_after };
                 self.exchange_failed(peer, join, error);

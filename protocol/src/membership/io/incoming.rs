@@ -43,10 +43,13 @@ impl Membership {
         now: Instant,
     ) -> Result<bool, PacketError> {
         self.clock = now;
+        // The name belongs to another process, so this node must not answer for it.
         if self.local.has_lost_name() {
             self.count_drop(DropReason::WrongNode);
             return Ok(true);
         }
+
+        // The messages borrow the reader while their handlers borrow `self`.
         let mut reader = std::mem::take(&mut self.io.reader);
         let read = reader.read(self.config.wire_format, packet);
         let read = read.map(|content| self.handle_messages(from, packet, content, now));
@@ -56,6 +59,7 @@ impl Membership {
         let kind = read.as_ref().ok().copied().flatten();
         self.stats.count_packet_received(kind.unwrap_or(PacketKind::Unreadable), packet.len());
         self.io.reader = reader;
+
         self.release_packets(now);
         self.check_ring(now);
         self.limit_sessions(now);
@@ -90,13 +94,16 @@ impl Membership {
     ) -> Option<PacketKind> {
         let stamp = packet.take_stamp();
         let mut packet = self.check_stamp(from, stamp, packet, now)?;
+        // A second stamp is the echo of one that this node has sent.
         if let Some(echo) = stamp.and_then(|_| packet.take_stamp()) {
             self.check_echo(echo, now);
         }
+
         self.diagnostics.note_packet(now);
         let dialect = packet.dialect();
         self.stats.packets_received_hashicorp += u64::from(dialect == Dialect::Hashicorp);
         let mut received = self.received_packet(dialect, bytes.len());
+
         let mut kind = None;
         let mut is_view_answer = true;
         packet.with_extensions().for_each(|message| match message {
@@ -110,6 +117,7 @@ impl Membership {
             }
             Err(error) => self.count_drop(error.reason()),
         });
+
         self.answer_old_leave_message(&mut received, now);
         if let Some(sender) = &received.sender {
             self.members.note_received(sender.as_str(), now);
@@ -118,6 +126,7 @@ impl Membership {
                 self.topology.note_contact(sender, now);
             }
         }
+        // The updates may count later, if their sender becomes known (see `join::sources`).
         if received.has_refused {
             self.hold_packet(from, bytes, now);
         }
@@ -134,7 +143,11 @@ impl Membership {
             (None, _) => {}
         }
         self.watch_view(now);
-        kind.or(stamp.map(|_| PacketKind::Ack)).or(Some(PacketKind::Unreadable))
+
+        // A packet with a stamp alone answers one for another session.
+        let without_messages =
+            if stamp.is_some() { PacketKind::Ack } else { PacketKind::Unreadable };
+        Some(kind.unwrap_or(without_messages))
     }
 
     fn handle_message(
@@ -149,6 +162,9 @@ impl Membership {
             received.has_refused = true;
             return;
         }
+
+        // A peer that reports this node as suspect or dead may be from its cluster before a
+        // restart.
         let reported = match message {
             Message::Suspect(suspect) | Message::WitnessedSuspect(suspect) => suspect.node,
             Message::Dead(dead) | Message::ProvenDead(dead) => dead.node,
@@ -158,6 +174,7 @@ impl Membership {
         if self.is_self(reported) {
             self.meet_suspecting_node(from, now);
         }
+
         match message {
             Message::Ping(ping) => self.handle_ping(from, ping, received, now),
             Message::IndirectPing(ping) => self.handle_indirect_ping(from, ping, received, now),
@@ -216,7 +233,10 @@ impl Membership {
         let is_sender = |(sender, _): &(Peer, u32)| {
             sender.name.as_ref().is_some_and(|id| id.as_str() == alive.node)
         };
-        received.old_leave.take_if(|old_leave| is_sender(old_leave));
+        if received.old_leave.as_ref().is_some_and(is_sender) {
+            received.old_leave = None;
+        }
+
         self.alive(alive, extensions, now);
         self.forward_seed_record(alive, now);
     }

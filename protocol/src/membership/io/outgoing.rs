@@ -249,9 +249,11 @@ impl Membership {
         buf: &mut Vec<u8>,
         room: &mut dyn FnMut(&Peer) -> Room,
     ) -> Option<Transmit> {
+        // A node that has lost its name is silent (see `local::twin`).
         if self.local.has_lost_name() {
             self.io.outbox.clear();
         }
+
         loop {
             let outgoing = self.io.outbox.pop_front()?;
             let to = outgoing.to().clone();
@@ -274,10 +276,14 @@ impl Membership {
         let dialect = out.dialect().unwrap_or_else(|| self.dialect_for(out.to()));
         let checksum = self.checksum_for(out.to(), dialect);
         let mut writer = PacketWriter::new(buf, dialect, checksum, room);
-        if self.stamp_for(&out).is_some_and(|stamp| !writer.push_stamp(stamp)) {
-            return None;
+        if let Some(stamp) = self.stamp_for(&out) {
+            if !writer.push_stamp(stamp) {
+                return None;
+            }
         }
-        let (recipient, carrier) = (self.recipient(out.to()), out.carrier());
+
+        let recipient = self.recipient(out.to());
+        let carrier = out.carrier();
         if !self.write_content(&mut writer, &out) {
             return None;
         }
@@ -285,8 +291,10 @@ impl Membership {
             Carrier::Piggyback => 0,
             Carrier::Tick | Carrier::Eager => self.greet(&mut writer, out.to()),
         };
+
         let piggyback = out.carries_updates();
         let is_alive = recipient == Recipient::Alive;
+        // Only alive members get the digest, and Go's format has no message for it.
         if is_alive && piggyback && dialect == Dialect::Native && self.uses_delta_sync() {
             self.write_digest(&mut writer, carrier);
         }
@@ -294,20 +302,20 @@ impl Membership {
         {
             self.write_maps_digest(&mut writer, out.to());
         }
+
+        // A gossip packet is worth sending only if it gets more than its greeting and digest.
         let beside = if carrier == Carrier::Piggyback { 0 } else { writer.parts() };
         if piggyback && recipient != Recipient::NonMember {
             self.fill(&mut writer, out.to(), is_alive, carrier);
         }
-        if writer.parts() == beside
-            && !matches!(out, Outgoing::Session { .. } | Outgoing::Echo { .. })
-        {
+        let needs_only_stamps = matches!(out, Outgoing::Session { .. } | Outgoing::Echo { .. });
+        if writer.parts() == beside && !needs_only_stamps {
             return None;
         }
+
         self.stats.packets_sent_hashicorp += u64::from(dialect == Dialect::Hashicorp);
-        let len = match self.config.compression {
-            true => writer.finish_compressed(),
-            false => writer.finish(),
-        };
+        let len =
+            if self.config.compression { writer.finish_compressed() } else { writer.finish() };
         if carrier == Carrier::Eager {
             // Greetings are sent only for a few seconds after a join. If they counted, they would slow down a join
             // burst.
@@ -342,17 +350,21 @@ impl Membership {
                 let ping = Ping { sequence: *sequence, node, source, native };
                 let wrote = self.write(writer, &Message::Ping(ping));
                 // If there is no room for the suspicion, the ping is sent without it.
-                if let Some(incarnation) = suspected_at.filter(|_| wrote) {
-                    let from = own.id.as_str();
-                    self.write(writer, &Message::Suspect(Suspect { incarnation, node, from }));
+                if wrote {
+                    if let Some(incarnation) = *suspected_at {
+                        let from = own.id.as_str();
+                        self.write(writer, &Message::Suspect(Suspect { incarnation, node, from }));
+                    }
                 }
                 // The neighbours on the ring would get nearly all repetitions.
                 self.repeat_zone(writer, *piggyback && !self.prober.is_successor(node));
                 wrote
             }
             Outgoing::IndirectPing { sequence, target, nack, .. } => {
-                let (node, target) = (target.id.as_str(), target.addr);
-                let (sequence, nack) = (*sequence, *nack);
+                let node = target.id.as_str();
+                let target = target.addr;
+                let sequence = *sequence;
+                let nack = *nack;
                 let ping = IndirectPing { sequence, node, target, nack, source };
                 self.write(writer, &Message::IndirectPing(ping))
             }
@@ -368,7 +380,8 @@ impl Membership {
             Outgoing::User { payload, .. } => self.write(writer, &Message::User(payload)),
             Outgoing::MemberState { body, .. } => self.write(writer, &Message::MemberState(body)),
             Outgoing::CrashCheck { step, member, incarnation, .. } => {
-                let (step, incarnation) = (*step, *incarnation);
+                let step = *step;
+                let incarnation = *incarnation;
                 let check = CrashCheck { step, incarnation, node: member.as_str() };
                 self.write(writer, &Message::CrashCheck(check))
             }
@@ -410,7 +423,8 @@ impl Membership {
         let wrote = self.write(writer, &ack(payload)) || self.write(writer, &ack(&[]));
         // A member that still pings after the leave message was sent has missed it.
         if wrote && piggyback && self.local.has_sent_leave_message() {
-            let (own, incarnation) = (self.local.id().clone(), self.local.incarnation());
+            let own = self.local.id().clone();
+            let incarnation = self.local.incarnation();
             let leave = Dead { incarnation, node: own.as_str(), from: own.as_str() };
             self.write(writer, &Message::Dead(leave));
         }
@@ -420,6 +434,8 @@ impl Membership {
 
     /// Adds this node's announcement to a ping or ack, if members may lack this node's zone.
     fn repeat_zone(&mut self, writer: &mut PacketWriter<'_>, piggyback: bool) {
+        // Only the native format has the zone. `must_repeat_zone` comes last, since it records the
+        // repetition.
         if !piggyback || writer.dialect() != Dialect::Native || !self.must_repeat_zone() {
             return;
         }
@@ -435,9 +451,10 @@ impl Membership {
 
     pub(crate) fn write(&mut self, writer: &mut PacketWriter<'_>, message: &Message<'_>) -> bool {
         let wrote = writer.push(message);
-        match wrote {
-            true => self.stats.count_sent(message.kind()),
-            false => self.count_drop(DropReason::TooLargeToSend),
+        if wrote {
+            self.stats.count_sent(message.kind());
+        } else {
+            self.count_drop(DropReason::TooLargeToSend);
         }
         wrote
     }

@@ -88,10 +88,8 @@ impl Membership {
 
     /// Returns the largest size for this packet.
     pub(super) fn packet_limit(&mut self, out: &Outgoing, room: &Room) -> usize {
-        match room.max_packet_bytes > self.io.safe_packet_bytes && !self.needs_more(out) {
-            true => self.io.safe_packet_bytes,
-            false => room.max_packet_bytes,
-        }
+        let is_limited = room.max_packet_bytes > self.io.safe_packet_bytes && !self.needs_more(out);
+        if is_limited { self.io.safe_packet_bytes } else { room.max_packet_bytes }
     }
 
     /// Returns whether the packet may carry a message that does not fit the safe size.

@@ -112,12 +112,15 @@ impl Membership {
         question: StreamQuestion,
         now: Instant,
     ) -> StreamAnswer {
+        // The name belongs to another process, so this node must not answer for it.
         if self.local.has_lost_name() {
             return StreamAnswer::Close;
         }
+        // A node can be its own seed, and such a stream does not show that the network works.
         if !question.sender().is_some_and(|name| self.is_self(name)) {
             self.note_exchange(now);
         }
+
         let respond = |body| StreamAnswer::Send(MessageFrames::response(0, body));
         let answer = match question {
             StreamQuestion::Ping { sequence, node, source } => {
@@ -148,6 +151,7 @@ impl Membership {
                 self.serve_member_state(peer, &body, now).map(respond)
             }
         };
+
         answer.unwrap_or_else(|error| {
             StreamAnswer::Send(MessageFrames::error(dialect, &error.text_for_peer()))
         })

@@ -84,6 +84,7 @@ impl Membership {
         guard.clear_session_at(node.addr);
         // Go nodes forward announcements without the session.
         let Some(session) = node.extensions.session() else { return };
+
         let former = self.members.known(node.id.as_str()).map(|known| known.node);
         let gone = self.members.at_addr(node.addr).filter(|record| record.state().is_gone());
         let replaced = former.into_iter().chain(gone.map(|record| &record.node));
@@ -103,7 +104,10 @@ impl Membership {
             Outgoing::Echo { highest, .. } => highest.sender,
             _ => guard.session_at(out.to().addr).or_else(|| self.announced_session(out.to()))?,
         };
+
         let sessions = self.io.sessions.as_mut()?;
+        // The receiver drops this packet and answers with its session. `greet_session` then sends
+        // the message again.
         if let (SessionId::UNKNOWN, Outgoing::User { to, payload }) = (receiver, out) {
             sessions.undelivered.push_back((to.clone(), payload.clone(), self.clock));
             sessions.drop_old_messages(self.clock);
@@ -141,11 +145,11 @@ impl Membership {
                 // Two nodes may have closed each other's sessions. An echo gets no echo, so they cannot loop.
                 if let Some(echo) = packet.take_stamp() {
                     self.check_echo(echo, now);
-                } else if let Some(highest) =
-                    highest.filter(|_| sessions.echoes.available_at(Duration::ZERO, now) <= now)
-                {
-                    sessions.echoes.spend(ECHO_SPACING, now);
-                    self.send_later(Outgoing::Echo { to: from.clone(), highest });
+                } else if let Some(highest) = highest {
+                    if sessions.echoes.available_at(Duration::ZERO, now) <= now {
+                        sessions.echoes.spend(ECHO_SPACING, now);
+                        self.send_later(Outgoing::Echo { to: from.clone(), highest });
+                    }
                 }
                 self.count_drop(DropReason::Replayed);
                 return None;
@@ -172,6 +176,7 @@ impl Membership {
 
     /// Answers a packet for another session. A stamp alone gets no answer, so two nodes cannot loop.
     fn answer_with_session(&mut self, from: &Peer, receiver: SessionId, packet: Packet<'_>) {
+        // Only the first message decides the answer.
         let mut answer = None;
         packet.for_each(|message| {
             answer.get_or_insert_with(|| match message {
@@ -183,7 +188,9 @@ impl Membership {
                 _ => Outgoing::Session { to: from.clone(), receiver, ack: None },
             });
         });
-        answer.into_iter().for_each(|answer| self.send_later(answer));
+        if let Some(answer) = answer {
+            self.send_later(answer);
+        }
     }
 
     /// Repeats the packets that matter most to a new session: user messages, and a ping if a member has restarted.
@@ -197,6 +204,8 @@ impl Membership {
         for (to, payload, _) in due {
             self.send_later(Outgoing::User { to, payload });
         }
+
+        // A session that differs from the record's shows a restart.
         let newest = self.members.at_addr(addr).max_by_key(|record| record.since);
         let restarted = newest.filter(|record| record.node.extensions.session() != Some(session));
         if let Some(record) =
