@@ -81,18 +81,20 @@ impl Membership {
     }
 
     fn judge_newcomer(&mut self, record: &RemoteRecord) -> Result<(), Rejected> {
-        let (node, now) = (&record.node, self.clock);
+        let node = &record.node;
+        let now = self.clock;
         let name = node.id.as_str();
+        // A node whose own address is among its seeds joins itself.
+        let own = self.own_record().node.addr;
         if self.is_self(name) {
-            let own = self.own_record().node.addr;
             if node.addr == own {
                 return Ok(());
             }
             self.dispute(node.clone(), now);
             return Err(in_use(node, own));
         }
+
         self.check_suitable(node)?;
-        let own = self.own_record().node.addr;
         if node.addr == own {
             self.note_same_address(&node.id, own);
             let message = format!(
@@ -103,6 +105,7 @@ impl Membership {
             return Err((Rejection::AddressInUse, message));
         }
         self.judge_address(node, now)?;
+
         let Some(position) = self.members.position(name) else {
             if self.members.len() >= self.config.max_members {
                 let message = format!("the member table is full ({} members)", self.members.len());
@@ -110,6 +113,7 @@ impl Membership {
             }
             return self.admit(node);
         };
+
         let known = self.members.at(position);
         let extensions = node.extensions.as_bytes();
         if known.node.addr != node.addr
@@ -124,7 +128,8 @@ impl Membership {
     }
 
     fn check_suitable(&self, node: &Node) -> Result<(), Rejected> {
-        let (len, limit) = (node.meta.len(), self.config.max_meta_bytes);
+        let len = node.meta.len();
+        let limit = self.config.max_meta_bytes;
         if len > limit {
             let message = format!("its meta has {len} bytes; the limit is {limit}");
             return Err((Rejection::Unsuitable, message));
@@ -153,7 +158,10 @@ impl Membership {
     /// Checks whether the name of a known member may move to the address of `node`.
     fn judge_claim(&mut self, position: usize, node: &Node, now: Instant) -> Result<(), Rejected> {
         let record = self.members.at(position);
-        let (state, tenancy, addr) = (record.state(), record.tenancy, record.node.addr);
+        let state = record.state();
+        let tenancy = record.tenancy;
+        let addr = record.node.addr;
+
         let is_free = match state {
             NodeState::Left => true,
             NodeState::Dead => tenancy == Tenancy::Vacant || self.is_reclaimable(record, now),
@@ -162,6 +170,7 @@ impl Membership {
         if is_free {
             return Ok(());
         }
+
         if self.owner_has_answered(position, Some(node), now) {
             return Err(in_use(node, addr));
         }
@@ -181,15 +190,15 @@ impl Membership {
         if !self.app.needs_connections() || live().any(|record| record.id == node.id) {
             return Ok(());
         }
+
         let owner = live().filter_map(|record| self.members.position(record.id.as_str())).min();
         let Some(position) = owner else { return Ok(()) };
         let owner = self.members.at(position).id.clone();
         let clash = format!("{} advertises {addr}, which is the address of {owner}", node.id);
-        Err(match self.owner_has_answered(position, None, now) {
-            true => {
-                (Rejection::AddressInUse, format!("{clash}; set an advertise address of its own"))
-            }
-            false => (Rejection::NameNotFree, format!("{clash}, and that process may still run")),
+        Err(if self.owner_has_answered(position, None, now) {
+            (Rejection::AddressInUse, format!("{clash}; set an advertise address of its own"))
+        } else {
+            (Rejection::NameNotFree, format!("{clash}, and that process may still run"))
         })
     }
 
@@ -272,6 +281,7 @@ impl Membership {
     fn set_tenancy(&mut self, owner: &Peer, tenancy: Tenancy) -> Option<usize> {
         let position = self.members.position(owner.name.as_ref()?.as_str())?;
         let record = self.members.at_mut(position);
+        // The member has moved since the ping, so the result is about its former address.
         if record.node.addr != owner.addr {
             return None;
         }
@@ -286,10 +296,13 @@ impl Membership {
         self.set_tenancy(member, Tenancy::Vacant);
         let Some(name) = &member.name else { return };
         let Some(record) = self.members.get(name.as_str()) else { return };
+        // The answer proves nothing about a member that has moved, and a node that has left
+        // declares no deaths.
         if record.node.addr != member.addr || !record.state().is_live() || self.local.has_left() {
             return;
         }
-        let (incarnation, own) = (record.incarnation(), self.local.id().clone());
+        let incarnation = record.incarnation();
+        let own = self.local.id().clone();
         self.proven_dead(&Dead { incarnation, node: name.as_str(), from: own.as_str() }, None, now);
     }
 
@@ -301,12 +314,14 @@ impl Membership {
         let Some(other) = others.max_by_key(|record| record.since).map(|it| it.id.clone()) else {
             return;
         };
+
         let members = [node.id.clone(), other];
         for name in &members {
             if let Some(record) = self.members.get_mut(name) {
                 record.shares_address = true;
             }
         }
+
         // A member with this node's own address is reported as that.
         if !self.is_self(&members[1]) {
             self.io

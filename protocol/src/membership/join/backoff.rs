@@ -100,9 +100,10 @@ impl Membership {
     /// peer gives. The answer counts as [`joins_deferred`](crate::Stats::joins_deferred) for a join, and as
     /// [`DropReason::TooManyPushPulls`] otherwise.
     pub fn tell_busy(&mut self, asker: Option<&NodeId>, join: bool, now: Instant) -> Busy {
-        match join {
-            true => self.stats.joins_deferred += 1,
-            false => self.count_drop(DropReason::TooManyPushPulls),
+        if join {
+            self.stats.joins_deferred += 1;
+        } else {
+            self.count_drop(DropReason::TooManyPushPulls);
         }
         let longest = self.config.stream_timeout.min(MAX_RETRY_AFTER);
         let wait = self
@@ -138,12 +139,16 @@ impl Membership {
             return self.exchange_failed(peer, Some(id), ExchangeError::Cancelled);
         }
         let retry = retry.unwrap_or_else(|| self.first_retry(&peer, now));
-        let next = match peer == retry.seed {
-            true => self.one_of(busy.others).unwrap_or_else(|| retry.seed.clone()),
-            false => retry.seed.clone(),
+        // Only the seed may name other members. After one of them, the node asks the seed again.
+        let next = if peer == retry.seed {
+            self.one_of(busy.others).unwrap_or_else(|| retry.seed.clone())
+        } else {
+            retry.seed.clone()
         };
+
         let retry_after = busy.retry_after.min(MAX_RETRY_AFTER);
-        let (seed, attempts) = (retry.seed.clone(), retry.attempts);
+        let seed = retry.seed.clone();
+        let attempts = retry.attempts;
         // The random part only lengthens the delay, so that the node never returns too early.
         let wait = retry_after.max(MIN_RETRY_AFTER);
         let wait = wait + random_part(wait.mul_f64(JITTER), &mut self.rng);
@@ -174,6 +179,7 @@ impl Membership {
         let gone = error == ExchangeError::Cancelled || self.local.stays_out();
         let is_early =
             matches!(&error, ExchangeError::Rejected { reason: Rejection::NameNotFree, .. });
+
         match (join, retry) {
             (Some(id), retry) if is_early && !gone => {
                 let retry = retry.unwrap_or_else(|| self.first_retry(&peer, now));
@@ -195,9 +201,11 @@ impl Membership {
         // An answer at the old address ends the check after one round trip, so the first attempts follow soon.
         let backoff = now.saturating_duration_since(retry.began).min(checked);
         let wait = self.jittered(backoff.clamp(MIN_RETRY_AFTER, MAX_NAME_BACKOFF));
+
         let until_death = probe_interval.saturating_mul(DEATH_KNOWN_INTERVALS);
         let until =
             retry.began.checked_add(until_death).map_or(retry.until, |at| at.max(retry.until));
+        // `retry_join` counts each attempt, but these must not use up `MAX_ATTEMPTS`.
         let retry = Retry { until, attempts: retry.attempts - 1, ..retry };
         self.ask_later(id, retry.seed.clone(), retry, wait, error, now);
     }
@@ -249,11 +257,13 @@ impl Membership {
     ///
     /// A later answer is not merged. The call has no effect if the join has ended or its state is being merged.
     pub fn cancel_join(&mut self, id: OperationId) {
-        let waiting = self.joins.deferred.remove(&id).map(|join| {
+        let peer = if let Some(join) = self.joins.deferred.remove(&id) {
             self.timers.cancel(join.timer);
-            join.retry.seed
-        });
-        if let Some(peer) = waiting.or_else(|| self.io.remove_join(id)) {
+            Some(join.retry.seed)
+        } else {
+            self.io.remove_join(id)
+        };
+        if let Some(peer) = peer {
             self.exchange_failed(peer, Some(id), ExchangeError::Cancelled);
         }
     }

@@ -79,7 +79,9 @@ mod tests {
                 Config::lan().versions(),
             )
         });
-        nodes.iter().for_each(|node| joins.note_admission(node, 2));
+        for node in &nodes {
+            joins.note_admission(node, 2);
+        }
         assert_eq!(
             [0, 1, 1, 2].map(|at| joins.take_admission(&nodes[at])),
             [false, true, false, true]

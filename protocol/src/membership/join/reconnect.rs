@@ -36,7 +36,8 @@ impl Membership {
         if off || self.local.has_left() || self.joins.reconnect_timer.is_some() {
             return;
         }
-        let (timer, interval) = (&mut self.joins.reconnect_timer, config.reconnect_interval);
+        let timer = &mut self.joins.reconnect_timer;
+        let interval = config.reconnect_interval;
         self.timers.restart(timer, Timer::ReconnectTick, interval, &mut self.rng, now);
     }
 
@@ -52,6 +53,7 @@ impl Membership {
             return;
         }
         let mut failed = self.failed_members(now);
+        // The timer stops. The next death starts it again.
         if failed.is_empty() {
             return;
         }
@@ -59,6 +61,7 @@ impl Membership {
         self.joins.reconnect_timer = Some(self.timers.arm(next, Timer::ReconnectTick));
 
         let share = failed.len() as f64 / self.members.live().max(1) as f64;
+        // The share is rounded up or down at random, so that the average is exact.
         let count = (share - self.rng.random::<f64>()).ceil() as usize;
         for _ in 0..count.min(MAX_PINGS) {
             let (peer, incarnation) = failed.swap_remove(self.rng.random_range(0..failed.len()));

@@ -59,15 +59,15 @@ impl Membership {
         }
         let Ok(name) = NodeId::new(source.node) else { return };
         let pinging = Peer::named(from.addr, name);
+
         let is_alone = self.members.live() <= 1;
-        let Some(peer) = (if is_alone {
-            Some(pinging)
-        } else {
-            self.joins.rediscovery.unknown_for_long(pinging, &self.members, now)
-        }) else {
-            return;
-        };
-        self.ask_unknown(peer, now);
+        if is_alone {
+            return self.ask_unknown(pinging, now);
+        }
+        // Gossip may still announce the sender, so a node with members waits.
+        if let Some(peer) = self.joins.rediscovery.unknown_for_long(pinging, &self.members, now) {
+            self.ask_unknown(peer, now);
+        }
     }
 
     /// Requests the state of an unknown peer that reports this node as suspect or dead.
@@ -81,13 +81,12 @@ impl Membership {
     }
 
     fn ask_unknown(&mut self, peer: Peer, now: Instant) {
-        let is_early = self
-            .joins
-            .rediscovery
-            .last
-            .is_some_and(|last| now.saturating_duration_since(last) < SPACING);
-        if is_early || self.io.is_exchanging(Purpose::Meet) || self.io.is_exchanging(Purpose::Join)
-        {
+        let last = self.joins.rediscovery.last;
+        let is_early = last.is_some_and(|last| now.saturating_duration_since(last) < SPACING);
+        // A running join brings a state too.
+        let is_running =
+            self.io.is_exchanging(Purpose::Meet) || self.io.is_exchanging(Purpose::Join);
+        if is_early || is_running {
             return;
         }
         self.joins.rediscovery.last = Some(now);

@@ -71,28 +71,32 @@ impl Membership {
         if self.local.has_left() {
             return;
         }
+
         seeds.retain(|seed| {
             let mut there = self.members.at_addr(canonical(seed.addr));
             !self.is_live(seed) && !there.any(|record| record.state().is_live())
         });
         seeds.shuffle(&mut self.rng);
         for seed in seeds.into_iter().take(MAX_CONTACTS) {
+            // A seed with a name cannot be confused with another process at its address.
+            if seed.name.is_some() {
+                self.join_seed(seed);
+                continue;
+            }
+
             let addr = canonical(seed.addr);
             let former = self.members.gone().filter(|known| known.node.addr == addr);
-            match former
-                .max_by_key(|known| (known.since, known.node.id.as_str()))
-                .filter(|_| seed.name.is_none())
-            {
+            match former.max_by_key(|known| (known.since, known.node.id.as_str())) {
                 Some(former) if former.is_abandoned => {}
                 Some(former) => {
-                    let name =
-                        Some(former.node.id.clone()).filter(|_| !self.app.identifies_cluster());
-                    self.send_ping(
-                        Peer { addr, name },
-                        None,
-                        now + self.config.probe_timeout,
-                        Purpose::Seed,
-                    );
+                    // The name keeps a reused address from merging two clusters.
+                    let name = if self.app.identifies_cluster() {
+                        None
+                    } else {
+                        Some(former.node.id.clone())
+                    };
+                    let expiry = now + self.config.probe_timeout;
+                    self.send_ping(Peer { addr, name }, None, expiry, Purpose::Seed);
                 }
                 None => self.join_seed(seed),
             }

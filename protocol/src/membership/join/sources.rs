@@ -82,7 +82,8 @@ impl Sources {
     /// Stores a packet. Returns the number of older packets that were dropped for it.
     fn hold(&mut self, from: &Peer, packet: &[u8], now: Instant) -> usize {
         self.waiting_bytes += packet.len();
-        let (from, packet) = (from.clone(), Bytes::copy_from_slice(packet));
+        let from = from.clone();
+        let packet = Bytes::copy_from_slice(packet);
         self.waiting.push_back(Waiting { from, packet, since: now });
         self.drop_while(|bytes, _| bytes > MAX_WAITING_BYTES)
     }
@@ -143,9 +144,11 @@ impl Membership {
             .sources
             .drop_while(|_, oldest| now.saturating_duration_since(oldest.since) > WAITS_FOR);
         self.count_drops(DropReason::NotAMember, dropped);
+
         // The updates of a packet may make further senders known.
         while !self.joins.sources.waiting.is_empty() {
             let known = self.members.len() + self.joins.sources.addrs.len();
+            // The packets are checked again only if the number of known senders has changed.
             if std::mem::replace(&mut self.joins.sources.looked_at, known) == known {
                 return;
             }
@@ -157,6 +160,7 @@ impl Membership {
                 self.take_updates(&from, &packet, now);
             }
         }
+        // Frees the memory of the empty queue.
         self.joins.sources.waiting = VecDeque::new();
     }
 

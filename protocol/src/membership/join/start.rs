@@ -51,15 +51,22 @@ impl Membership {
             seed.nodes.iter().map(|record| (&record.node.id, record)).collect();
         for position in 0..self.members.len() {
             let ours = self.members.at(position);
-            let theirs = known.get(&ours.id).filter(|_| !self.is_self(&ours.id));
-            if theirs.is_some_and(|theirs| has_restarted(ours, theirs)) {
+            if self.is_self(&ours.id) {
+                continue;
+            }
+            if known.get(&ours.id).is_some_and(|theirs| has_restarted(ours, theirs)) {
                 self.end_former_run(position, now);
             }
         }
+
+        // The stored deaths are outdated. They leave no tombstones, which would reject the seed's
+        // records.
         let own = self.local.id().clone();
         let is_gone = |record: &Record| record.state().is_gone() && record.node.id != own;
         let reaped = self.members.discard(is_gone);
         self.io.push_events(reaped.into_iter().map(Event::Reaped));
+
+        // Members that the seed does not list may have failed long ago, or the seed may be new.
         let unconfirmed: Vec<NodeId> = (self.members.iter())
             .filter(|ours| !known.contains_key(&ours.node.id))
             .map(|ours| ours.node.id.clone())
@@ -73,7 +80,9 @@ impl Membership {
     /// Marks a member as dead, because the seed lists another run of it. The seed's record then replaces it.
     fn end_former_run(&mut self, position: usize, now: Instant) {
         let declared_by = self.local.id().clone();
-        let (probe, suspicion, evidence) = (None, None, None);
+        let probe = None;
+        let suspicion = None;
+        let evidence = None;
         let death = Death { declared_by, at: now, left: false, probe, suspicion, evidence };
         self.mark_gone(position, death, now);
     }
