@@ -36,10 +36,12 @@ impl Membership {
             return;
         }
         self.deliver(from, Some(id), payload);
+
         // A member that has left does not forward broadcasts.
         if hops >= MAX_HOPS || self.config.max_user_broadcasts == 0 || self.local.has_left() {
             return;
         }
+
         let priority = match broadcast.priority {
             0 => Priority::High,
             1 => Priority::Normal,

@@ -115,6 +115,8 @@ impl Origin {
         if sequence > MAX_SEQUENCE {
             return false;
         }
+
+        // Of the windows with room, the one with the most received numbers takes this one.
         let same_run = self.windows.iter().enumerate().filter(|(_, window)| window.epoch == epoch);
         let mut best = None;
         for (at, window) in same_run {
@@ -125,6 +127,7 @@ impl Origin {
                 best = best.max(Some((window.arrived, at)));
             }
         }
+
         let mut window = match best {
             Some((_, at)) => self.windows.remove(at),
             None => self.open(epoch, sequence),
@@ -137,6 +140,8 @@ impl Origin {
     /// Returns a new window for that number. If the origin has [`MAX_WINDOWS`] windows, one of them is removed.
     fn open(&mut self, epoch: u32, sequence: u64) -> Window {
         if self.windows.len() == MAX_WINDOWS {
+            // The largest window stays. A window with one number, which may be forged, goes first,
+            // and otherwise the least recently used one.
             let largest = (0..MAX_WINDOWS).max_by_key(|at| self.windows[*at].arrived);
             let others = || (0..MAX_WINDOWS).filter(|at| Some(*at) != largest);
             let single = others().find(|at| self.windows[*at].arrived == 1);
@@ -193,6 +198,7 @@ impl Window {
         if sequence < self.floor {
             self.extend_down(sequence / 64 * 64);
         }
+
         let mut word = ((sequence - self.floor) / 64) as usize;
         let words = (WIDTH / 64) as usize;
         if word >= words {
@@ -202,6 +208,8 @@ impl Window {
             self.bits.resize(word + 1, 0);
         }
         self.bits[word] |= 1 << (sequence % 64);
+
+        // Words without a missing number are closed, and need no memory.
         let full = self.bits.iter().take_while(|word| **word == u64::MAX).count();
         if full > 0 {
             self.advance(full);
