@@ -3,7 +3,7 @@
 //! The node pulls its own map from the members, from the version before that change. A member that answers with nothing
 //! gets a notice, and is asked again.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::shares_state;
 use crate::membership::io::exchange::Purpose;
@@ -38,15 +38,16 @@ impl Membership {
         let timeout = self.config.stream_timeout;
         let own = self.member_states.store.get(self.local.id());
         let recent = own.filter(|copy| copy.changed_at.is_some_and(|at| now < at + timeout));
-        self.member_states.confirming = recent.map(|copy| copy.state.version()).map(|version| {
-            let members = self.select(now).any_alive(MAX_ASKED, shares_state).into_iter();
-            let ask = |at| Asked { member: self.members.at(at).id.clone(), pull: None, at: None };
-            Box::new(Confirming {
-                version,
-                waiting: members.map(ask).collect(),
-                ends_at: now + timeout,
-            })
-        });
+        let Some(version) = recent.map(|copy| copy.state.version()) else {
+            self.member_states.confirming = None;
+            return;
+        };
+
+        let members = self.select(now).any_alive(MAX_ASKED, shares_state);
+        let ask = |at| Asked { member: self.members.at(at).id.clone(), pull: None, at: None };
+        let waiting = members.into_iter().map(ask).collect();
+        self.member_states.confirming =
+            Some(Box::new(Confirming { version, waiting, ends_at: now + timeout }));
     }
 
     /// Returns whether the [confirmation](Self::begin_state_confirmation) has ended. If not, asks the members.
@@ -54,8 +55,11 @@ impl Membership {
     /// Call it repeatedly until it returns `true`, which takes at most `stream_timeout`. A member that does not answer
     /// within a probe interval is skipped.
     pub fn check_state_confirmed(&mut self, now: Instant) -> bool {
-        let confirming = self.member_states.confirming.take().filter(|_| self.replicates_maps());
-        let Some(mut confirming) = confirming else { return true };
+        let Some(mut confirming) = self.member_states.confirming.take() else { return true };
+        if !self.replicates_maps() {
+            return true;
+        }
+
         let gossip_time = self.maps_gossip_time();
         let max_wait = self.config.probe_interval.max(gossip_time);
         confirming.waiting.retain_mut(|asked| {
@@ -70,12 +74,18 @@ impl Membership {
             }
             true
         });
+
         if confirming.waiting.is_empty() {
+            // Members that were not asked get one more gossip time.
             let has_others = self.members.live() - 1 > MAX_ASKED;
-            confirming.ends_at = confirming.ends_at.min(now + gossip_time * has_others.into());
+            let wait = if has_others { gossip_time } else { Duration::ZERO };
+            confirming.ends_at = confirming.ends_at.min(now + wait);
         }
-        self.member_states.confirming = Some(confirming).filter(|it| now < it.ends_at);
-        self.member_states.confirming.is_none()
+        if now >= confirming.ends_at {
+            return true;
+        }
+        self.member_states.confirming = Some(confirming);
+        false
     }
 
     fn ask_for_confirmation(&mut self, member: &NodeId, version: u64) -> Option<OperationId> {
@@ -95,9 +105,12 @@ impl Membership {
             return;
         };
         let Some(index) = waiting.iter().position(|asked| asked.pull == Some(id)) else { return };
+        // A member that answers with the change has it. A member whose pull has failed is skipped.
         if deltas.is_none_or(|deltas| !deltas.is_empty()) {
-            return drop(waiting.swap_remove(index));
+            waiting.swap_remove(index);
+            return;
         }
+
         waiting[index].pull = None;
         let member = waiting[index].member.clone();
         let version = *version;

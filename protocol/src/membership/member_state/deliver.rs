@@ -28,8 +28,10 @@ impl Membership {
             return;
         };
         let Some(position) = self.members.position(to) else { return };
+
         let own = self.local.id().clone();
         let state = self.member_state(&own);
+        // The request must be about this node's map in this run, at an earlier version.
         let is_behind = self.is_self(head.member)
             && head.run == self.local.run()
             && head.version < state.version();
@@ -37,6 +39,7 @@ impl Membership {
             return;
         }
         self.member_states.deliveries.spend(gossip_time(&self.config, self.members.len()), now);
+
         let write = |limit, out: &mut Vec<u8>| {
             Delta::write((&own, head.run), state.changes_since(head.version), limit, out)
         };
@@ -44,6 +47,7 @@ impl Membership {
         if write(self.max_push_bytes(), &mut deltas) {
             return self.send_push(to, Compare::No, &deltas);
         }
+
         // If the stream fails too, the notice lets the member report the missing map.
         self.send_push(to, Compare::No, &Head { version: state.version(), ..head }.notice());
         if !self.io.is_exchanging(Purpose::Delivery) {

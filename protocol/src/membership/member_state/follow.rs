@@ -32,9 +32,8 @@ impl Membership {
     /// Restores the map of a member that has returned in the same run. Call it after the event about the member.
     pub(crate) fn restore_map(&mut self, position: usize) {
         let record = self.members.at(position);
-        let restored =
-            record.node.run_id().and_then(|run| self.member_states.store.restore(&record.id, run));
-        if let Some(state) = restored {
+        let Some(run) = record.node.run_id() else { return };
+        if let Some(state) = self.member_states.store.restore(&record.id, run) {
             self.io.push_event(Event::MemberState { member: record.id.clone(), state });
         }
     }

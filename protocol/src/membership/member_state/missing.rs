@@ -77,6 +77,7 @@ impl Membership {
         if self.member_states.pulls.wants.is_empty() {
             return;
         }
+
         let wait = self.maps_gossip_time() * SHOWN_AFTER;
         let mut notices = Vec::new();
         for ((member, run), want) in self.missing_maps() {
@@ -88,7 +89,11 @@ impl Membership {
                 notices.extend(notice);
             }
         }
-        if let Some(member) = (!notices.is_empty()).then(|| self.any_sharing_member()).flatten() {
+
+        if notices.is_empty() {
+            return;
+        }
+        if let Some(member) = self.any_sharing_member() {
             self.send_push(&member, Compare::No, &notices);
         }
     }
@@ -99,10 +104,12 @@ impl Membership {
             self.missing_maps().partition(|(_, want)| want.size == Size::Rejected);
         late.retain(|((member, _), want)| {
             // A joiner's map may wait behind others. The map of a suspect may be lost with its owner.
-            let since = self.member_states.loading.progress_at.filter(|_| want.awaited > 0);
+            let since =
+                if want.awaited > 0 { self.member_states.loading.progress_at } else { None };
             since.unwrap_or(want.lacked_since) + MAX_WAIT <= now
                 && self.members.get(member).is_some_and(|it| it.state() == NodeState::Alive)
         });
+
         let full = rejected.first().map(|((node, _), _)| Finding::MemberStateFull {
             node: NodeId::clone(node),
             count: rejected.len(),

@@ -127,8 +127,10 @@ impl Membership {
         let own = self.local.id().clone();
         let old = self.member_state(&own);
         let Some(new) = old.with_batch(batch)? else { return Ok(()) };
+
         let size = self.member_states.store.bytes() - old.size() + new.size();
         let limit = self.config.max_member_state_bytes;
+        // A change that does not enlarge the map is allowed even above the limit.
         if new.size() > old.size() && size > limit {
             return Err(StateError::TotalTooLarge { size, limit });
         }
@@ -176,16 +178,14 @@ impl Membership {
     ) {
         let mut members = BTreeSet::new();
         for delta in member_state::read_deltas(bytes, MAX_ENTRIES) {
-            match delta {
-                Ok(delta)
-                    if members.len() < self.config.max_members
-                        && members.insert(delta.head.member) =>
-                {
-                    note(delta.head, self.apply_delta(&delta, now));
-                }
-                Ok(_) => return self.count_drop(DropReason::Malformed),
+            let delta = match delta {
+                Ok(delta) => delta,
                 Err(error) => return self.count_drop(error.reason()),
+            };
+            if members.len() >= self.config.max_members || !members.insert(delta.head.member) {
+                return self.count_drop(DropReason::Malformed);
             }
+            note(delta.head, self.apply_delta(&delta, now));
         }
     }
 
@@ -198,13 +198,17 @@ impl Membership {
         if version <= self.member_states.store.last_version(member, run) {
             return Effect::Known;
         }
+
         let Some(member) = self.running_member(member, run) else { return Effect::Missing };
         let old = self.member_state(&member);
+        // This node lacks the changes before the delta.
         if delta.span.since > old.version() {
             return Effect::Missing;
         }
+
         let new = old.with_changes(delta.span, &delta.entries);
         let growth = new.size().saturating_sub(old.size());
+        // Readers accept twice their own limit, since nodes differ while an operator raises it.
         let limit = self.config.max_member_state_bytes.saturating_mul(2);
         if new.size() > MemberState::MAX_BYTES || !self.member_states.store.make_room(growth, limit)
         {
@@ -216,6 +220,7 @@ impl Membership {
             }
             return Effect::Rejected;
         }
+
         self.advance_map(member, run, new, now);
         Effect::Applied
     }

@@ -98,15 +98,17 @@ impl Membership {
         if pulls.backoff_until.is_some() && pulls.hints.iter().next().is_some() {
             self.arm_pull(now);
         }
+
         let pulls = &mut self.member_states.pulls;
         pulls.end_backoff();
         let Some(want) = pulls.wants.get_mut(&map) else { return };
         if want.awaited > 0 {
             self.member_states.loading.progress_at = Some(now);
         }
-        match want.version > version {
-            true => want.note_progress(version, urgent_at, now),
-            false => drop(pulls.wants.remove(&map)),
+        if want.version > version {
+            want.note_progress(version, urgent_at, now);
+        } else {
+            pulls.wants.remove(&map);
         }
     }
 
@@ -152,12 +154,15 @@ impl Membership {
             pulls
                 .wants
                 .retain(|(member, _), it| member != source || now < it.noted_at + gossip_time);
-            loading.seed.take_if(|seed| seed == source);
+            if loading.seed.as_ref() == Some(source) {
+                loading.seed = None;
+            }
             if !pulls.is_full() {
                 pulls.end_backoff();
             }
             return false;
         }
+
         if loading.has_expired(now) {
             loading.seed = None;
         }
@@ -165,6 +170,7 @@ impl Membership {
         let is_urgent = compare == Compare::Now || loading.awaits(source);
         let due = if is_urgent { now } else { now + gossip_time };
         pulls.hints.add(source, Comparison::Digest(digest), due, now);
+
         // The cluster has maps, but the seed's digest may have been lost.
         let is_unplanned = |seed: &NodeId| pulls.comparisons().all(|(member, _)| member != seed);
         if let Some(seed) = loading.seed.clone().filter(is_unplanned) {
@@ -195,10 +201,13 @@ impl Membership {
         let id = self.next_operation();
         let gossip_time = self.maps_gossip_time();
         let allows_large = reason == Reason::Large || self.member_states.pulls.has_room_for_large();
+
         let mut wants = std::mem::take(&mut self.member_states.pulls.wants);
         let mut listed: Vec<_> = wants.iter_mut().collect();
         listed.retain(|((member, run), want)| {
-            (want.size == Size::Unknown) != (reason == Reason::Large)
+            let is_large = want.size != Size::Unknown;
+            // Large changes and the others have separate pulls.
+            is_large == (reason == Reason::Large)
                 && self.due_time(want, now) <= now
                 && self.running_member(member, *run).is_some()
         });
@@ -213,6 +222,7 @@ impl Membership {
                 has_other_sources |= !want.sources.is_empty();
             }
         }
+
         // If several members have changes, this one may have further ones too.
         let wants_all = reason == Reason::Digest
             || reason == Reason::Notice && allows_large && has_other_sources;
@@ -223,6 +233,7 @@ impl Membership {
             let kind = StreamRequestKind::MemberState { body: body.into() };
             self.request_exchange(id, self.peer_at(position), kind, Purpose::MemberState, None);
         }
+
         self.stats.member_state_pulls += 1;
         let pulls = &mut self.member_states.pulls;
         pulls.wants = wants;
@@ -230,7 +241,9 @@ impl Membership {
             pulls.budget.spend(gossip_time / 3, now);
         }
         let comparison = if reason == Reason::Digest { pulls.hints.take(&source) } else { None };
-        pulls.compared_at = comparison.map(|_| now).or(pulls.compared_at);
+        if comparison.is_some() {
+            pulls.compared_at = Some(now);
+        }
         pulls.running.push(Running { id, source, began: now, reason, allows_large, comparison });
         self.compare_without_packets(now);
     }
@@ -247,7 +260,10 @@ impl Membership {
         let has_room =
             self.member_states.pulls.running.iter().filter(|it| it.comparison.is_some()).count()
                 < MAX_RANDOM_COMPARISONS;
-        if let Some(other) = has_room.then(|| self.any_sharing_member()).flatten() {
+        if !has_room {
+            return;
+        }
+        if let Some(other) = self.any_sharing_member() {
             self.member_states.pulls.hints.add(&other, Comparison::Rest, due, now);
             self.arm_pull(due);
         }
@@ -266,17 +282,18 @@ impl Membership {
         now: Instant,
     ) -> Vec<u8> {
         let store = &self.member_states.store;
-        match pull.wants_all {
+        if pull.wants_all {
             // The version of a retired copy is listed only to keep the map out of the answer.
-            true => pull.encode(store.heads(now).filter(|head| {
+            pull.encode(store.heads(now).filter(|head| {
                 let is_live = store.get(head.member).is_some_and(|copy| copy.run == head.run);
                 is_live || self.is_unwanted(*head)
-            })),
-            false => pull.encode(wanted.map(|(member, run)| Head {
+            }))
+        } else {
+            pull.encode(wanted.map(|(member, run)| Head {
                 member,
                 run: *run,
                 version: self.member_state(member).version(),
-            })),
+            }))
         }
     }
 
@@ -289,19 +306,26 @@ impl Membership {
         now: Instant,
     ) {
         let answer = match &response {
-            StreamResponse::MemberState(body) => member_state::read_answer(body)
-                .inspect_err(|error| self.count_drop(error.reason()))
-                .ok(),
+            StreamResponse::MemberState(body) => match member_state::read_answer(body) {
+                Ok(answer) => Some(answer),
+                Err(error) => {
+                    self.count_drop(error.reason());
+                    None
+                }
+            },
             _ => None,
         };
+
         let running = &mut self.member_states.pulls.running;
         let Some(index) = running.iter().position(|running| running.id == id) else {
+            // The pulls of a confirmation are not in this list.
             return self.confirmation_answered(id, answer.map(|(_, deltas)| deltas));
         };
         let pull = running.remove(index);
         if answer.is_some() {
             self.member_states.pulls.note_answer(&pull, now);
         }
+
         let error = match &response {
             StreamResponse::Failed(error) => Some(error),
             _ => None,
@@ -310,12 +334,10 @@ impl Membership {
         let has_timed_out = matches!(error, Some(ExchangeError::Timeout { .. }));
         let replaces_packets = answer.is_some() && self.misses_packets(now);
         if pull.comparison.is_some() && !has_timed_out && !replaces_packets {
-            let first = self.maps_gossip_time() / 3;
-            let pulls = &mut self.member_states.pulls;
-            pulls.ineffective = pulls.ineffective.saturating_add(1);
-            let doublings = pulls.ineffective.checked_sub(FREE_ATTEMPTS);
-            pulls.backoff_until = doublings.map(|doublings| now + BACKOFF.delay(first, doublings));
+            // The comparison counts as ineffective, until a change in its answer resets the count.
+            self.back_off_comparisons(now);
         }
+
         let effects = self.apply_answer(&pull, peer, answer.map_or(&[], |(_, deltas)| deltas), now);
         let is_unreachable = matches!(
             error,
@@ -326,24 +348,20 @@ impl Membership {
             )
         );
         let next = match answer {
-            Some((true, _)) => self.rest_of_old_answer(&pull, &effects, now),
-            Some((false, _)) => None,
-            // After the first comparison, the digest in a later ping replaces a failed pull. A busy seed is retried.
-            None => pull.comparison.filter(|comparison| {
-                let loading = &self.member_states.loading;
-                let is_busy_seed = !is_unreachable && loading.seed.as_ref() == Some(&pull.source);
-                let is_awaited =
-                    (loading.comparisons == 0 || is_busy_seed) && !loading.has_expired(now);
-                is_awaited && !comparison.is_reached(self.member_states.store.digest())
-            }),
+            Some((has_rest, _)) if has_rest => self.rest_of_old_answer(&pull, &effects, now),
+            Some(_) => None,
+            None => pull.comparison.filter(|it| self.must_retry(&pull, *it, is_unreachable, now)),
         };
         let loading = &mut self.member_states.loading;
         if let Some(next) = next {
             self.member_states.pulls.hints.add(&pull.source, next, now, now);
         } else if pull.comparison.is_some() {
             loading.comparisons = loading.comparisons.saturating_add(1);
-            loading.seed.take_if(|seed| *seed == pull.source);
+            if loading.seed.as_ref() == Some(&pull.source) {
+                loading.seed = None;
+            }
         }
+
         self.stats.member_state_pulls_failed += u64::from(answer.is_none());
         if is_unreachable {
             self.request_delivery(&pull.source);
@@ -355,8 +373,35 @@ impl Membership {
         if let StreamResponse::Failed(error) = response {
             self.io.push_event(Event::ExchangeFailed(error));
         }
+
         self.compare_without_packets(now);
         self.pull_maps(now);
+    }
+
+    /// Counts a comparison without effect. After a few of them, the next one has to wait.
+    fn back_off_comparisons(&mut self, now: Instant) {
+        let first = self.maps_gossip_time() / 3;
+        let pulls = &mut self.member_states.pulls;
+        pulls.ineffective = pulls.ineffective.saturating_add(1);
+        let doublings = pulls.ineffective.checked_sub(FREE_ATTEMPTS);
+        pulls.backoff_until = doublings.map(|doublings| now + BACKOFF.delay(first, doublings));
+    }
+
+    /// Returns whether a failed comparison is repeated.
+    ///
+    /// After the first comparison, the digest in a later ping replaces a failed pull. A busy seed
+    /// is retried.
+    fn must_retry(
+        &self,
+        pull: &Running,
+        comparison: Comparison,
+        is_unreachable: bool,
+        now: Instant,
+    ) -> bool {
+        let loading = &self.member_states.loading;
+        let is_busy_seed = !is_unreachable && loading.seed.as_ref() == Some(&pull.source);
+        let is_awaited = (loading.comparisons == 0 || is_busy_seed) && !loading.has_expired(now);
+        is_awaited && !comparison.is_reached(self.member_states.store.digest())
     }
 
     /// Returns the comparison that continues an answer of a release up to 0.1.2, which has no notices for its rest.
@@ -393,13 +438,17 @@ impl Membership {
         let mut missing = Vec::new();
         self.apply_deltas(deltas, now, |head, effect| {
             effects.push(effect);
-            missing.extend((effect == Effect::Missing).then_some(head));
+            if effect == Effect::Missing {
+                missing.push(head);
+            }
         });
+
         let is_large = pull.reason == Reason::Large;
         if is_large && effects.contains(&Effect::Rejected) {
             let longest_backoff = BACKOFF.delay(self.maps_gossip_time() / 3, BACKOFF.0);
             self.member_states.pulls.retry_rejected_at = Some(now + longest_backoff);
         }
+
         // A member that never sends its large changes must not cause pulls without end.
         let continues = !is_large || missing.len() < effects.len();
         let is_awaited =
@@ -412,7 +461,11 @@ impl Membership {
                 continue;
             }
             is_incomplete |= self.running_member(head.member, head.run).is_none();
-            let Some(want) = self.want(head, now).filter(|_| continues) else { continue };
+            // The want is stored even if no further pull follows.
+            let Some(want) = self.want(head, now) else { continue };
+            if !continues {
+                continue;
+            }
             want.add_source(&pull.source, head.version);
             if want.size == Size::Unknown {
                 want.size = Size::Large;
@@ -421,6 +474,7 @@ impl Membership {
                 want.awaited = want.awaited.max(head.version);
             }
         }
+
         if is_incomplete && self.replicates_maps() && !self.io.is_exchanging(Purpose::Periodic) {
             self.learn_dialect(peer.name.as_deref().unwrap_or_default(), &peer, true);
             self.start_exchange(

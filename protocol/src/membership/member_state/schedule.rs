@@ -57,7 +57,10 @@ impl Pulls {
     fn next_large_start(&self, w: Duration, now: Instant) -> Option<Instant> {
         let start = self.start_beside(|it| it.allows_large, MAX_LARGE, w, now)?;
         let is_beside = self.running.iter().any(|it| it.allows_large);
-        Some(self.single_large_until.filter(|_| is_beside).map_or(start, |until| until.max(start)))
+        match self.single_large_until {
+            Some(until) if is_beside => Some(until.max(start)),
+            _ => Some(start),
+        }
     }
 
     /// Records the duration of a pull that has got its answer.
@@ -113,9 +116,11 @@ impl Membership {
     fn prune_pulls(&mut self, now: Instant) -> bool {
         let mut hints = std::mem::take(&mut self.member_states.pulls.hints);
         let mut wants = std::mem::take(&mut self.member_states.pulls.wants);
+        // A node that replicates no maps pulls none, so all hints and wants are dropped.
         if !self.replicates_maps() {
             return false;
         }
+
         let max_age = self.maps_gossip_time() * RECORD_GOSSIP_TIMES;
         hints.retain(|hint| now < hint.noted_at + max_age || self.can_serve_maps(&hint.source));
         let mut is_waiting = hints.iter().any(|hint| !self.can_serve_maps(&hint.source));
@@ -123,9 +128,9 @@ impl Membership {
             let is_known = self.running_member(member, *run).is_some();
             let is_new = now < want.noted_at + max_age;
             want.sources.retain(|(source, _)| is_new || self.can_serve_maps(source));
-            is_waiting |= is_new
-                && !(is_known
-                    && want.sources.iter().all(|(source, _)| self.can_serve_maps(source)));
+            let has_records =
+                is_known && want.sources.iter().all(|(source, _)| self.can_serve_maps(source));
+            is_waiting |= is_new && !has_records;
             (is_known || is_new)
                 && want.version > self.member_states.store.last_version(member, *run)
         });
@@ -146,25 +151,27 @@ impl Membership {
             let is_same = |it: &Running| it.source == *source && it.allows_large == allows_large;
             self.can_serve_maps(source) && !pulls.running.iter().any(is_same)
         };
+
         let large_at = pulls.next_large_start(w, now);
         let wanted = pulls.wants.iter().filter_map(|((member, run), want)| {
             let is_large = want.size != Size::Unknown;
             let mut sources = want.sources.iter().rev().map(|(source, _)| source);
             let source = sources.find(|source| is_free(source, is_large || has_room))?;
+            // A map is pulled only while its member is live in that run.
             self.running_member(member, *run)?;
             let due = self.due_time(want, now);
-            Some(match is_large {
-                true => {
-                    Plan { at: large_at?.max(due), urgent_at: None, reason: Reason::Large, source }
-                }
-                false => Plan {
+            Some(if is_large {
+                Plan { at: large_at?.max(due), urgent_at: None, reason: Reason::Large, source }
+            } else {
+                Plan {
                     at: pulls.next_start(want.urgent_at, w, now).max(due),
                     urgent_at: Some(want.urgent_at),
                     reason: Reason::Notice,
                     source,
-                },
+                }
             })
         });
+
         let compare_at = pulls.start_beside(|it| it.comparison.is_some(), MAX_RUNNING / 2, w, now);
         let hints = pulls.hints.iter().filter(|hint| is_free(&hint.source, has_room));
         let compared = hints.filter_map(|hint| {
@@ -178,6 +185,7 @@ impl Membership {
                 source: &hint.source,
             })
         });
+
         // Of equal plans, the oldest hint wins. So each member gets its turn.
         wanted.chain(compared).min_by_key(|plan| (plan.at, plan.urgent_at, plan.reason))
     }
@@ -193,7 +201,7 @@ impl Membership {
         let pulls = &self.member_states.pulls;
         let running = pulls.running.iter().find(|running| Some(running.id) == want.pull);
         let stalled_at = running.map(|running| running.began + self.maps_gossip_time());
-        let retry_at = pulls.retry_rejected_at.filter(|_| want.size == Size::Rejected);
+        let retry_at = if want.size == Size::Rejected { pulls.retry_rejected_at } else { None };
         stalled_at.into_iter().chain(retry_at).fold(now, Instant::max)
     }
 }

@@ -73,6 +73,7 @@ impl Membership {
             self.count_drop(DropReason::NotAMember);
             return Err(refused("only members may deliver member state"));
         }
+
         let answer = self.answer_pull(body, now);
         self.member_states.served.add(WORK_PER_PULL + body.len());
         match answer {
@@ -98,10 +99,14 @@ impl Membership {
             return Ok(None);
         }
         if pull.delivers {
-            member_state::read_deltas(rest, MAX_ENTRIES).try_for_each(|delta| delta.map(drop))?;
+            // A delivery with a malformed delta is rejected as a whole.
+            for delta in member_state::read_deltas(rest, MAX_ENTRIES) {
+                delta?;
+            }
             self.apply_deltas(rest, now, |_, _| {});
             return Ok(Some(vec![member_state::answer_flags(false)]));
         }
+
         let mut changed = self.changed_maps(member_state::read_heads(rest), pull.wants_all)?;
         let has_notices = pull.large != LargeChanges::Always;
         if has_notices {
@@ -109,6 +114,7 @@ impl Membership {
         }
         let omits_large = pull.large == LargeChanges::Never
             || has_notices && changed.first().is_some_and(|it| !it.is_large);
+
         let mut out = vec![member_state::answer_flags(false)];
         for Changed { member, copy, since, is_large } in changed {
             if out.len() < ANSWER_BYTES && !(is_large && omits_large) {
@@ -117,6 +123,7 @@ impl Membership {
             } else if has_notices {
                 out.extend(Head { member, run: copy.run, version: copy.state.version() }.notice());
             } else {
+                // This client reads no notices. The flag makes it pull the rest.
                 out[0] = member_state::answer_flags(true);
                 break;
             }
@@ -136,12 +143,20 @@ impl Membership {
         let mut changed = Vec::new();
         for head in heads.take(max_heads) {
             let Head { member, run, version } = head?;
-            let copy = store.get(member).filter(|copy| copy.run == run && listed.insert(member));
-            changed.extend(copy.and_then(|copy| Changed::new(member, copy, version)));
+            let Some(copy) = store.get(member).filter(|copy| copy.run == run) else { continue };
+            // A map that the client lists twice is answered once.
+            if !listed.insert(member) {
+                continue;
+            }
+            if let Some(map) = Changed::new(member, copy, version) {
+                changed.push(map);
+            }
         }
-        let others =
-            store.iter().filter(|(member, _)| wants_all && !listed.contains(member.as_str()));
-        changed.extend(others.filter_map(|(member, copy)| Changed::new(member, copy, 0)));
+
+        if wants_all {
+            let others = store.iter().filter(|(member, _)| !listed.contains(member.as_str()));
+            changed.extend(others.filter_map(|(member, copy)| Changed::new(member, copy, 0)));
+        }
         Ok(changed)
     }
 }

@@ -55,7 +55,9 @@ impl Digest {
 
 fn hash(parts: &[&[u8]]) -> u64 {
     let mut hasher = SipHasher13::new_with_keys(KEY.0, KEY.1);
-    parts.iter().for_each(|part| hasher.write(part));
+    for part in parts {
+        hasher.write(part);
+    }
     hasher.finish()
 }
 

@@ -71,8 +71,11 @@ impl Want {
 
     /// Returns whether the member was a source.
     pub(super) fn remove_source(&mut self, source: &NodeId) -> bool {
-        let index = self.sources.iter().position(|(member, _)| member == source);
-        index.map(|index| self.sources.remove(index)).is_some()
+        let Some(index) = self.sources.iter().position(|(member, _)| member == source) else {
+            return false;
+        };
+        self.sources.remove(index);
+        true
     }
 
     /// Records that the copy has advanced to a version below the wanted one.
