@@ -83,10 +83,7 @@ impl SettingErrors {
     /// # Errors
     /// Fails if there is an error.
     pub fn into_result<E: Error>(self) -> Result<(), E> {
-        match self.0.is_empty() {
-            true => Ok(()),
-            false => Err(E::custom(self.0.join("; "))),
-        }
+        if self.0.is_empty() { Ok(()) } else { Err(E::custom(self.0.join("; "))) }
     }
 }
 

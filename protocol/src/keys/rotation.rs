@@ -216,13 +216,11 @@ fn places(table: &KeyTable, wanted: impl Fn(bool) -> bool) -> BTreeMap<Place, u6
 
 /// Records that these requests are sent. Fails if one of them was sent before, since another rotation has reverted it.
 fn record_requests<T: Ord>(asked: &mut BTreeSet<T>, now: BTreeSet<T>) -> Result<(), Unsettled> {
-    match asked.is_disjoint(&now) {
-        true => {
-            asked.extend(now);
-            Ok(())
-        }
-        false => Err(Unsettled),
+    if !asked.is_disjoint(&now) {
+        return Err(Unsettled);
     }
+    asked.extend(now);
+    Ok(())
 }
 
 fn members_where(table: &KeyTable, wanted: impl Fn(&[HeldKey]) -> bool) -> BTreeSet<NodeId> {

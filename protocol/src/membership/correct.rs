@@ -1,9 +1,10 @@
 //! Records that only their member can correct.
 //!
-//! Only a member raises its own incarnation. So a node with a doubtful record *shows* it to the member, and the member
-//! *answers the claim* with a refutation, its announcement or its leave message.
+//! Only a member raises its own incarnation. So a node with a disputed record *shows* it to the
+//! member, and the member *answers the claim* with a refutation, its announcement or its leave
+//! message.
 //!
-//! | doubt | the member's answer |
+//! | disputed record | the member's answer |
 //! |---|---|
 //! | It is suspect, dead, left or reaped here. | a refutation, or the announcement if it has refuted already |
 //! | Its leave message is older than its record. | the leave message at the record's incarnation |
@@ -48,11 +49,11 @@ pub(crate) enum Claim<'a> {
 
 impl Membership {
     /// Sends a member a record of itself.
-    pub(crate) fn show_record(&mut self, to: Peer, doubt: DisputedRecord, now: Instant) {
+    pub(crate) fn show_record(&mut self, to: Peer, disputed: DisputedRecord, now: Instant) {
         if self.local.has_left() {
             return;
         }
-        match doubt {
+        match disputed {
             DisputedRecord::Suspect(incarnation, from) => {
                 self.send_later(Outgoing::Suspicion { to, incarnation, from });
             }
@@ -77,6 +78,8 @@ impl Membership {
         let has_left = self.local.has_left();
         let lacks_announcement = match claim {
             Claim::Suspect(suspect) if self.is_self(suspect.node) => {
+                // A restarted process may have left below the incarnation of its earlier run (see
+                // `leave`).
                 if has_left && suspect.incarnation > own {
                     self.repeat_leave_message(suspect.incarnation, now);
                 }
@@ -84,10 +87,12 @@ impl Membership {
                 suspect.incarnation < own && answers_directly
             }
             Claim::WithoutExtensions(alive) if self.is_self(alive.node) => {
+                // Only the native format can carry the missing extensions.
                 alive.incarnation == own && received.dialect == Dialect::Native
             }
             _ => false,
         };
+
         if lacks_announcement && !has_left && self.allows_answer_to_packet(received, now) {
             self.send_later(Outgoing::OwnAlive { to: from.clone(), dialect: received.dialect });
         }
@@ -117,8 +122,9 @@ impl Membership {
     pub(crate) fn send_suspicion_to_member(&mut self, position: usize) {
         let record = self.members.at(position);
         let Some(suspicion) = record.suspicion() else { return };
-        let doubt = DisputedRecord::Suspect(record.incarnation(), suspicion.suspecting[0].clone());
-        self.show_record(self.peer_at(position), doubt, self.clock);
+        let disputed =
+            DisputedRecord::Suspect(record.incarnation(), suspicion.suspecting[0].clone());
+        self.show_record(self.peer_at(position), disputed, self.clock);
     }
 
     /// Sends a pinging member the update that it is dead or has left, so that it can refute.
@@ -187,8 +193,8 @@ impl Membership {
         if tombstone.asked_at.is_none_or(|at| now.saturating_duration_since(at) >= spacing) {
             tombstone.asked_at = Some(now);
             let to = Peer::of(&tombstone.node);
-            let doubt = DisputedRecord::Gone(tombstone.incarnation, Purpose::AskToRefute);
-            self.show_record(to, doubt, now);
+            let disputed = DisputedRecord::Gone(tombstone.incarnation, Purpose::AskToRefute);
+            self.show_record(to, disputed, now);
         }
     }
 
@@ -211,8 +217,8 @@ impl Membership {
         let received = Arc::new(Node { extensions: self.read_extensions(extensions), ..node });
         if self.allows_answer(now) {
             for node in [stored, received] {
-                let doubt = DisputedRecord::Announcement(alive.incarnation, node);
-                self.show_record(self.peer_at(position), doubt, now);
+                let disputed = DisputedRecord::Announcement(alive.incarnation, node);
+                self.show_record(self.peer_at(position), disputed, now);
             }
         }
     }
@@ -223,9 +229,9 @@ impl Membership {
         let Some(position) = self.members.position(member).filter(is_live) else { return };
         if self.allows_answer(now) {
             let record = self.members.at(position);
-            let doubt =
+            let disputed =
                 DisputedRecord::Announcement(record.incarnation(), Arc::clone(&record.node));
-            self.show_record(self.peer_at(position), doubt, now);
+            self.show_record(self.peer_at(position), disputed, now);
         }
     }
 
@@ -235,9 +241,9 @@ impl Membership {
         let record = self.members.at_mut(position);
         if may_request_extensions(record) {
             record.extension_requests += 1;
-            let doubt =
+            let disputed =
                 DisputedRecord::Announcement(record.incarnation(), Arc::clone(&record.node));
-            self.show_record(self.peer_at(position), doubt, self.clock);
+            self.show_record(self.peer_at(position), disputed, self.clock);
         }
     }
 }

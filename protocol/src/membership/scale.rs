@@ -69,9 +69,10 @@ pub(crate) fn gossip_time(config: &Config, n: usize) -> Duration {
     if config.gossip_interval.is_zero() || config.gossip_nodes == 0 {
         return Duration::from_secs(1);
     }
-    match config.eager_gossip_spacing.is_zero() {
-        true => config.gossip_interval.saturating_mul(generations(config.gossip_nodes, n) + 2),
-        false => config.gossip_interval.max(config.eager_gossip_spacing).saturating_mul(3) / 2,
+    if config.eager_gossip_spacing.is_zero() {
+        config.gossip_interval.saturating_mul(generations(config.gossip_nodes, n) + 2)
+    } else {
+        config.gossip_interval.max(config.eager_gossip_spacing).saturating_mul(3) / 2
     }
 }
 

@@ -288,12 +288,11 @@ impl Membership {
             forgotten_at: gone_since.and_then(|since| since.checked_add(window)),
             findings: Vec::new(),
         };
-        explanation.findings = match explanation.own {
-            true => {
-                let findings = self.own_findings(None, now).into_iter();
-                findings.chain(self.own_address_fault()).collect()
-            }
-            false => self.findings(&explanation),
+        explanation.findings = if explanation.own {
+            let findings = self.own_findings(None, now).into_iter();
+            findings.chain(self.own_address_fault()).collect()
+        } else {
+            self.findings(&explanation)
         };
         Some(explanation)
     }

@@ -235,9 +235,10 @@ impl fmt::Display for Finding {
                 f,
                 "it answers packets, but streams to it fail ({}): {}. States cannot be exchanged with it",
                 Shown(error),
-                match refused {
-                    true => "no process accepts streams on its port, or its host rejects this node",
-                    false => "the stream side of its port is blocked",
+                if *refused {
+                    "no process accepts streams on its port, or its host rejects this node"
+                } else {
+                    "the stream side of its port is blocked"
                 }
             ),
             Self::LosesLargePackets(size) => write!(

@@ -126,7 +126,9 @@ pub struct Records {
 /// Appends a step with a digest of each bucket.
 pub fn write_digests(partitioning: Partitioning, digests: &[u16], out: &mut Vec<u8>) {
     write_head(DIGESTS, partitioning, out);
-    digests.iter().for_each(|digest| out.extend_from_slice(&digest.to_le_bytes()));
+    for digest in digests {
+        out.extend_from_slice(&digest.to_le_bytes());
+    }
 }
 
 /// Appends a step with the members of differing buckets. The buckets are in ascending order.

@@ -64,12 +64,11 @@ fn index(request: &StreamRequest) -> usize {
 fn answer_dial(one: &mut SingleNode, refused: bool) {
     let request = requests(one).pop().expect("a connection attempt");
     assert_eq!(request.kind, StreamRequestKind::Dial);
-    let response = match refused {
-        true => {
-            let (peer, message) = (request.to, "refused".to_owned());
-            StreamResponse::Failed(ExchangeError::Io { peer, message, refused: true })
-        }
-        false => StreamResponse::Connected,
+    let response = if refused {
+        let (peer, message) = (request.to, "refused".to_owned());
+        StreamResponse::Failed(ExchangeError::Io { peer, message, refused: true })
+    } else {
+        StreamResponse::Connected
     };
     one.machine.handle_stream_response(request.id, response, one.now);
     one.drain();

@@ -187,7 +187,9 @@ fn the_longest_announcement_fits_a_packet() {
 // ---- nodes of the release before the extension field --------------------------------------------
 
 pub(super) fn drop_from(nodes: &mut [RemoteRecord]) {
-    nodes.iter_mut().for_each(|record| record.node.extensions = Extensions::default());
+    for record in nodes {
+        record.node.extensions = Extensions::default();
+    }
 }
 
 /// Returns a packet as nodes of release 0.1.0 send or read it, which have no extension field.

@@ -448,7 +448,9 @@ fn a_process_that_returns_to_a_snapshot_begins_a_new_run() {
     };
     let mut net = running(4, 1);
     let nodes: Vec<_> = net.hosts.iter().map(|host| host.machine.own().node).collect();
-    ["first", "second", "third"].into_iter().for_each(|key| write(&mut net, key));
+    for key in ["first", "second", "third"] {
+        write(&mut net, key);
+    }
     converge(&mut net, secs(5));
     net.restore(3, 1);
     net.call(3, |machine, now| machine.testing_adopt(&nodes, now));

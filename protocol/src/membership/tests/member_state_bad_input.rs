@@ -125,7 +125,9 @@ proptest! {
         cut in 0..6_usize,
     ) {
         let damage = |mut bytes: Vec<u8>| {
-            changes.iter().for_each(|(at, byte)| *at.get_mut(&mut bytes) = *byte);
+            for (at, byte) in &changes {
+                *at.get_mut(&mut bytes) = *byte;
+            }
             bytes.truncate(bytes.len() - cut);
             bytes
         };

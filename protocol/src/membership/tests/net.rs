@@ -217,10 +217,8 @@ impl Net {
         if self.zones > 0 && !self.released.contains(&i) {
             config.zone = format!("z{}", i % self.zones);
         }
-        let app: Box<dyn Application + Send> = match self.needs_connections {
-            true => Box::new(mesh::Connected),
-            false => Box::new(()),
-        };
+        let app: Box<dyn Application + Send> =
+            if self.needs_connections { Box::new(mesh::Connected) } else { Box::new(()) };
         Membership::new(config, name, addr(i), Bytes::new(), seed, self.now, app).unwrap()
     }
 

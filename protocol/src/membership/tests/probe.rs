@@ -658,9 +658,10 @@ fn the_second_ping_always_uses_the_other_format() {
             }
             assert!(step < 199, "{pings:?}");
         }
-        let expected = match native_first {
-            true => [Dialect::Native, Dialect::Hashicorp],
-            false => [Dialect::Hashicorp, Dialect::Native],
+        let expected = if native_first {
+            [Dialect::Native, Dialect::Hashicorp]
+        } else {
+            [Dialect::Hashicorp, Dialect::Native]
         };
         assert_eq!(pings, expected);
     }

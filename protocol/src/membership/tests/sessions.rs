@@ -75,7 +75,9 @@ fn a_stamp_that_is_far_behind_is_answered_with_the_highest_one() {
     let own = one.machine.io.own_session().unwrap();
     let mut sender = ReplayGuard::new(SessionId::new(u64::MAX));
     let stamps: Vec<_> = (0..20).map(|_| sender.stamp(own)).collect();
-    stamps.iter().for_each(|stamp| receive(&mut one, *stamp, &[]));
+    for stamp in &stamps {
+        receive(&mut one, *stamp, &[]);
+    }
     receive(&mut one, stamps[18], &[]);
     assert_eq!(next_packet(&mut one), None);
     receive(&mut one, stamps[0], &[]);

@@ -15,9 +15,10 @@ fn turning(config: impl FnOnce(&mut Config), shows: bool) -> SingleNode {
     let mut one = SingleNode::with_members(own, 3);
     let view = one.machine.members.view().to_u64();
     for i in 1..=3 {
-        match shows {
-            true => one.machine.receive_digest(&id(i), view, one.now),
-            false => one.machine.note_missing_digest(&id(i)),
+        if shows {
+            one.machine.receive_digest(&id(i), view, one.now);
+        } else {
+            one.machine.note_missing_digest(&id(i));
         }
     }
     one

@@ -181,10 +181,10 @@ impl<'a> Reader<'a> {
     /// Reads a key of a struct. An empty key is an error, as in Go's codec.
     pub fn key(&mut self) -> Read<Cow<'a, [u8]>> {
         let key = self.text()?;
-        match key.is_empty() {
-            true => Err(ReadError::Malformed("a field has no name")),
-            false => Ok(key),
+        if key.is_empty() {
+            return Err(ReadError::Malformed("a field has no name"));
         }
+        Ok(key)
     }
 
     /// Skips this key if it comes next in Go's encoding, and returns whether it did. The key must be shorter than 32

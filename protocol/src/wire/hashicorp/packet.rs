@@ -227,9 +227,10 @@ impl Unpacked {
             Some(&kind::COMPOUND) => self.unpack_compound(packet, &place),
             Some(&kind::COMPRESS) => self.unpack_compressed(packet, &place),
             _ => {
-                self.parts.push(match place.inflated {
-                    true => Part::Inflated(place.range),
-                    false => Part::Packet(place.range),
+                self.parts.push(if place.inflated {
+                    Part::Inflated(place.range)
+                } else {
+                    Part::Packet(place.range)
                 });
                 Ok(())
             }
@@ -267,9 +268,10 @@ impl Unpacked {
     fn unpack_compressed(&mut self, packet: &[u8], place: &Place) -> Result<(), PacketError> {
         // Normal peers do not nest compressed messages, so the cost of this copy does not matter.
         let copied = if place.inflated { self.bytes(packet, place).to_vec() } else { Vec::new() };
-        let bytes = match place.inflated {
-            true => copied.as_slice(),
-            false => packet.get(place.range.clone()).unwrap_or_default(),
+        let bytes = if place.inflated {
+            copied.as_slice()
+        } else {
+            packet.get(place.range.clone()).unwrap_or_default()
         };
         let malformed = PacketError::Compression(CompressionError::Malformed);
         let body = body::Compressed::read(&mut Reader::new(bytes.get(1..).unwrap_or_default()))

@@ -324,7 +324,9 @@ mod tests {
 
     fn delta(span: Span, entries: &[Entry<'_>], limit: usize) -> Vec<u8> {
         let mut encoded = Vec::new();
-        entries.iter().for_each(|entry| entry.write(&mut encoded));
+        for entry in entries {
+            entry.write(&mut encoded);
+        }
         let mut out = Vec::new();
         Delta::write(("m", RUN), (span, [&*encoded].into_iter()), limit, &mut out);
         out

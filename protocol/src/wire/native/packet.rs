@@ -110,10 +110,10 @@ fn read_header(packet: &[u8]) -> Result<(u8, &[u8]), PacketError> {
     }
     let (field, parts) = rest.split_first_chunk().ok_or(PacketError::Truncated)?;
     let (stated, computed) = (u32::from_be_bytes(*field), crc32(header, parts));
-    match stated == computed {
-        true => Ok((flags, parts)),
-        false => Err(PacketError::Checksum { stated, computed }),
+    if stated != computed {
+        return Err(PacketError::Checksum { stated, computed });
     }
+    Ok((flags, parts))
 }
 
 /// The messages of a packet, in order.

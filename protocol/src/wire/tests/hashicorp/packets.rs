@@ -199,10 +199,7 @@ fn finish(parts: &[Vec<u8>], checksum: bool, compress: bool) -> Vec<u8> {
     let room = Room { head: 3, ..ROOM };
     let mut writer = PacketWriter::new(&mut buf, FORMAT, checksum, room);
     assert!(parts.iter().all(|part| writer.push_encoded(part)));
-    let len = match compress {
-        true => writer.finish_compressed(),
-        false => writer.finish(),
-    };
+    let len = if compress { writer.finish_compressed() } else { writer.finish() };
     assert_eq!(buf[..3], [0; 3]);
     assert_eq!(buf.len(), 3 + len);
     buf.split_off(3)
@@ -295,10 +292,7 @@ proptest! {
             }
         }
         prop_assert_eq!(writer.parts(), kept.len());
-        let len = match compress {
-            true => writer.finish_compressed(),
-            false => writer.finish(),
-        };
+        let len = if compress { writer.finish_compressed() } else { writer.finish() };
         prop_assert!(len == 0 || head + len + tail <= max_packet_bytes);
         if !kept.is_empty() {
             prop_assert!(buf.capacity() - buf.len() >= tail);

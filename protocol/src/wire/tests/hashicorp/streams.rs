@@ -197,11 +197,10 @@ fn an_object_has_at_most_128_kib() {
     for (len, is_read) in [(limit - fixed, true), (limit - fixed + 1, false)] {
         for pieces in [1000, usize::MAX] {
             let (came, _) = receive(&meta(len).1, &[pieces], limits);
-            match is_read {
-                true => assert!(matches!(came, Ok(Some(StreamItem::PushPull(_))))),
-                false => {
-                    assert_eq!(came, Err(StreamError::FrameTooLarge { len: limit + 1, limit }))
-                }
+            if is_read {
+                assert!(matches!(came, Ok(Some(StreamItem::PushPull(_)))));
+            } else {
+                assert_eq!(came, Err(StreamError::FrameTooLarge { len: limit + 1, limit }));
             }
         }
     }
