@@ -92,9 +92,10 @@ async fn demonstrate() -> Result<(), Failure> {
     while let Some(line) = ada.lines.recv().await {
         ada.seen.push(line);
     }
-    match ada.seen.iter().any(|line| line.contains("Coffee")) {
-        true => Err("ada received a line for bob alone".into()),
-        false => Ok(()),
+    if ada.seen.iter().any(|line| line.contains("Coffee")) {
+        Err("ada received a line for bob alone".into())
+    } else {
+        Ok(())
     }
 }
 
@@ -148,7 +149,9 @@ impl Person {
             }
             ("/who", _) => {
                 let members = self.node.members();
-                members.iter().for_each(|m| println!("  {} is {}", m.id(), m.state));
+                for m in members.iter() {
+                    println!("  {} is {}", m.id(), m.state);
+                }
             }
             ("/to", rest) => {
                 let (name, text) = rest.split_once(' ').ok_or("/to NAME text")?;

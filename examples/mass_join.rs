@@ -9,7 +9,7 @@
 //! ```
 
 use std::error::Error;
-use std::io::{IsTerminal, Write};
+use std::io::IsTerminal;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -196,29 +196,24 @@ fn progress(flags: &Flags) -> ProgressBar {
 
 /// Prints a line. With `--json`, it goes to standard error, because standard output is for the JSON object.
 fn say(flags: &Flags, progress: &ProgressBar, line: &str) {
-    // An error means that the output is closed.
-    progress.suspend(|| match flags.json {
-        true => drop(writeln!(std::io::stderr(), "{line}")),
-        false => drop(writeln!(std::io::stdout(), "{line}")),
-    });
+    progress.suspend(|| if flags.json { eprintln!("{line}") } else { println!("{line}") });
 }
 
 fn report(flags: &Flags, summary: &Summary) {
-    let text = match flags.json {
-        true => serde_json::to_string(summary).unwrap_or_default(),
-        false => {
-            let seconds = |time: Option<f64>| time.map_or("-".into(), |s| format!("{s:.3} s"));
-            format!(
-                "{} nodes joined one seed at once, {} times: median {}, maximum {}; runs that \
-                 failed: {}; healthy nodes declared dead: {}",
-                summary.nodes,
-                flags.runs,
-                seconds(summary.median_s),
-                seconds(summary.max_s),
-                summary.failed_runs,
-                summary.false_deaths
-            )
-        }
+    let text = if flags.json {
+        serde_json::to_string(summary).unwrap_or_default()
+    } else {
+        let seconds = |time: Option<f64>| time.map_or("-".into(), |s| format!("{s:.3} s"));
+        format!(
+            "{} nodes joined one seed at once, {} times: median {}, maximum {}; runs that \
+             failed: {}; healthy nodes declared dead: {}",
+            summary.nodes,
+            flags.runs,
+            seconds(summary.median_s),
+            seconds(summary.max_s),
+            summary.failed_runs,
+            summary.false_deaths
+        )
     };
-    let _ = writeln!(std::io::stdout(), "{text}");
+    println!("{text}");
 }

@@ -174,7 +174,9 @@ async fn run(args: &Args, settings: Settings, log: LogLevel) -> Result<ExitCode,
         tokio::spawn(report_events(node.subscribe(), node.name().to_owned(), output.clone())),
         messages,
     ];
-    reloader.iter().for_each(|reloader| reloader.watch(output.clone()));
+    if let Some(reloader) = &reloader {
+        reloader.watch(output.clone());
+    }
 
     let mut lines = stdin::start();
     let stop = agent.serve(&args.join, &mut lines, &mut signals, &output).await;

@@ -43,10 +43,7 @@ fn tls() -> TlsConfig {
 /// # Errors
 /// Fails if the address is taken.
 pub fn bind(config: &TransportConfig, has_tls: bool) -> Result<AnyTransport, BindError> {
-    match has_tls {
-        true => AnyTransport::bind_with_tls(config, tls()),
-        false => AnyTransport::bind(config),
-    }
+    if has_tls { AnyTransport::bind_with_tls(config, tls()) } else { AnyTransport::bind(config) }
 }
 
 /// The settings of this library's nodes.

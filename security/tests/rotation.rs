@@ -47,7 +47,9 @@ fn traffic(
 ) {
     while !stop.load(Ordering::Relaxed) {
         let _ = out.try_send(sealed(keyring, b"ping"));
-        into.try_iter().for_each(|message| tally.open(keyring, message));
+        for message in into.try_iter() {
+            tally.open(keyring, message);
+        }
     }
 }
 

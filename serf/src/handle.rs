@@ -317,9 +317,12 @@ impl<T: Transport> Serf<T> {
 
     /// Returns the network coordinate of a member, or of this one. `None` if it is not known yet.
     pub fn coordinate(&self, name: &str) -> Option<Coordinate> {
-        self.inner.shared.with(|pool| match name == self.inner.node.name() {
-            true => Some(pool.coordinates.own().clone()),
-            false => pool.coordinates.get(name).cloned(),
+        self.inner.shared.with(|pool| {
+            if name == self.inner.node.name() {
+                Some(pool.coordinates.own().clone())
+            } else {
+                pool.coordinates.get(name).cloned()
+            }
         })
     }
 

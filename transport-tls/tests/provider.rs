@@ -31,10 +31,8 @@ fn key_exchange(client: &TlsConfig, server: &TlsConfig) -> NamedGroup {
 fn an_installed_provider_replaces_that_of_the_features() {
     let ca = TlsConfig::cluster_ca().unwrap();
     let built_in = ca.tls("a").unwrap();
-    let expected = match cfg!(feature = "aws-lc-rs") {
-        true => NamedGroup::X25519MLKEM768,
-        false => NamedGroup::X25519,
-    };
+    let expected =
+        if cfg!(feature = "aws-lc-rs") { NamedGroup::X25519MLKEM768 } else { NamedGroup::X25519 };
     assert_eq!(key_exchange(&built_in, &built_in), expected);
 
     #[allow(deprecated, reason = "it is the provider of most peers")]

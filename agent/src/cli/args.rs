@@ -163,11 +163,12 @@ fn name_error(name: &String) -> Option<String> {
 fn check_join(seed: &str, default_port: u16) -> Result<(), String> {
     let address =
         JoinAddress::parse(seed, default_port).map_err(|error| format!("--join: {error}"))?;
-    match is_word(address.host()) {
-        true => Ok(()),
-        false => Err(format!(
+    if is_word(address.host()) {
+        Ok(())
+    } else {
+        Err(format!(
             "--join {seed:?}: a host has no spaces or control characters; separate several seeds by commas"
-        )),
+        ))
     }
 }
 
@@ -279,9 +280,10 @@ impl Args {
     }
 
     fn check_serf(&self) -> Result<(), String> {
-        let misfit = match self.is_serf {
-            true => self.wire.unfit_for_serf().map(|flag| (flag.to_owned(), "does not fit")),
-            false => self.serf.any_of(&self.given).map(|flag| (flag, "works only with")),
+        let misfit = if self.is_serf {
+            self.wire.unfit_for_serf().map(|flag| (flag.to_owned(), "does not fit"))
+        } else {
+            self.serf.any_of(&self.given).map(|flag| (flag, "works only with"))
         };
         match misfit {
             Some((flag, what)) => Err(format!("{flag} {what} `memberlist-agent serf`")),
@@ -416,10 +418,7 @@ impl Args {
 
 impl From<clap::Error> for Refusal {
     fn from(error: clap::Error) -> Self {
-        match error.use_stderr() {
-            true => Self::Bad(first_paragraph(&error)),
-            false => Self::Asked(error),
-        }
+        if error.use_stderr() { Self::Bad(first_paragraph(&error)) } else { Self::Asked(error) }
     }
 }
 

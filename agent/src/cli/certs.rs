@@ -164,9 +164,10 @@ impl Certs {
 
     /// Returns the paths of a node's certificate and key.
     fn files_of(&self, name: &str, in_dir: bool) -> [PathBuf; 2] {
-        match in_dir {
-            true => [DIR_CERT, DIR_KEY].map(|file| self.out().join(name).join(file)),
-            false => ["pem", "key"].map(|extension| self.file(name, extension)),
+        if in_dir {
+            [DIR_CERT, DIR_KEY].map(|file| self.out().join(name).join(file))
+        } else {
+            ["pem", "key"].map(|extension| self.file(name, extension))
         }
     }
 

@@ -118,9 +118,10 @@ impl Agent {
 
     async fn send(&self, name: String, text: String, reliably: bool) -> Report {
         let bytes = text.len();
-        let sent = match reliably {
-            true => self.node.send_reliable(&name, text).await,
-            false => self.node.send(&name, text).await,
+        let sent = if reliably {
+            self.node.send_reliable(&name, text).await
+        } else {
+            self.node.send(&name, text).await
         };
         match sent {
             Ok(()) => Report::Sent { name, bytes, reliable: reliably },

@@ -46,20 +46,19 @@ async fn report_joined(
         let text = format!("could not join {}: {seed}", seed.seed);
         output.send(Report::error(Some(command), text)).await;
     }
-    let answer = match joined.is_empty() {
-        true => {
-            let text = match command {
-                JOIN_FLAG => {
-                    "no seed could be joined; the agent keeps running, and retries while it is alone"
-                }
-                _ => "no seed could be joined; the agent keeps running and does not retry",
-            };
-            Report::error(Some(command), text)
-        }
-        false => Report::Joined {
+    let answer = if joined.is_empty() {
+        let text = match command {
+            JOIN_FLAG => {
+                "no seed could be joined; the agent keeps running, and retries while it is alone"
+            }
+            _ => "no seed could be joined; the agent keeps running and does not retry",
+        };
+        Report::error(Some(command), text)
+    } else {
+        Report::Joined {
             seeds: joined.into_iter().map(|seed| seed.seed).collect(),
             members: node.member_count(),
-        },
+        }
     };
     output.send(answer).await;
 }

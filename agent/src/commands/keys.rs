@@ -94,11 +94,10 @@ impl KeysCommand {
                 );
             }
         };
-        match force && !forcible {
-            true => {
-                Err("--force works only with keys activate, keys remove and keys rotate".to_owned())
-            }
-            false => Ok(command),
+        if force && !forcible {
+            Err("--force works only with keys activate, keys remove and keys rotate".to_owned())
+        } else {
+            Ok(command)
         }
     }
 
@@ -147,9 +146,10 @@ impl KeysCommand {
             Ok(command) => command,
             Err(text) => return error(text),
         };
-        let done = match force {
-            true => pool.keys(&command).await.map_err(Into::into),
-            false => pool.checked_keys(&command).await,
+        let done = if force {
+            pool.keys(&command).await.map_err(Into::into)
+        } else {
+            pool.checked_keys(&command).await
         };
         pool_report(pool, step, &command, done).await
     }
@@ -284,9 +284,10 @@ fn parse_grace(text: &str) -> Result<Duration, String> {
 
 /// Reads the key of `--file` in the agent, where a named pipe would block all commands.
 fn read_key(path: &str) -> Result<SecretKey, String> {
-    match std::fs::metadata(path).is_ok_and(|file| !file.is_file()) {
-        true => Err("--file: this is not a regular file".to_owned()),
-        false => text_file::read_key(path),
+    if std::fs::metadata(path).is_ok_and(|file| !file.is_file()) {
+        Err("--file: this is not a regular file".to_owned())
+    } else {
+        text_file::read_key(path)
     }
 }
 

@@ -109,10 +109,7 @@ fn parse_arguments(mut arguments: Arguments<'_>) -> Result<Option<Command>, BadC
     let Some(word) = arguments.word() else { return Ok(None) };
     let mut commands = HELP.iter().filter_map(|(usage, _)| usage.split(' ').next());
     let Some(command) = commands.find(|command| *command == word) else {
-        let echo = match word.len() <= MAX_ECHO_BYTES {
-            true => format!(" {word:?}"),
-            false => String::new(),
-        };
+        let echo = if word.len() <= MAX_ECHO_BYTES { format!(" {word:?}") } else { String::new() };
         let text = format!("{UNKNOWN_COMMAND}{echo}; \"help\" lists the commands");
         return Err(BadCommand { command: None, text });
     };

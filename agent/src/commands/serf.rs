@@ -114,12 +114,11 @@ impl SerfCommand {
             }
             Self::ForceLeave { name, prune } => {
                 let is_known = serf.members().iter().any(|member| member.name == name);
-                match is_known {
-                    true => {
-                        serf.force_leave(&name, prune).await;
-                        Report::ForceLeave { name }
-                    }
-                    false => Report::error(Some(command), format!("no member is called {name:?}")),
+                if is_known {
+                    serf.force_leave(&name, prune).await;
+                    Report::ForceLeave { name }
+                } else {
+                    Report::error(Some(command), format!("no member is called {name:?}"))
                 }
             }
         };

@@ -98,9 +98,10 @@ impl Remote {
             writeln!(io::stdout(), "{}", answer.text).is_ok()
         };
         ask(stream, self.json, line, print).await?;
-        match is_first {
-            true => Err("the agent has closed the connection without an answer".to_owned()),
-            false => Ok(status),
+        if is_first {
+            Err("the agent has closed the connection without an answer".to_owned())
+        } else {
+            Ok(status)
         }
     }
 

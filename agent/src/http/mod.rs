@@ -254,12 +254,11 @@ impl Viewer {
 
 /// Rejects requests for foreign host names, and adds the security headers to every answer.
 async fn guard(State(site): State<Arc<Site>>, request: Request, next: Next) -> Response {
-    let mut response = match site.on_loopback && !names_this_machine(request.headers()) {
-        true => {
-            (StatusCode::FORBIDDEN, "use the address at which the agent listens, or localhost\n")
-                .into_response()
-        }
-        false => next.run(request).await,
+    let mut response = if site.on_loopback && !names_this_machine(request.headers()) {
+        (StatusCode::FORBIDDEN, "use the address at which the agent listens, or localhost\n")
+            .into_response()
+    } else {
+        next.run(request).await
     };
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_SECURITY_POLICY, site.policy.clone());

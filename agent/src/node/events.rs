@@ -63,9 +63,12 @@ fn sender_of(message: &UserMessage, node: &Memberlist<AnyTransport>) -> Option<S
     }
     let others = node.members().into_iter().filter(|member| member.id().as_str() != node.name());
     let has_temporary_port = message.reliable && node.transport().kind() == TransportKind::Net;
-    let mut at_address = others.filter(|member| match has_temporary_port {
-        true => member.addr().ip() == message.from.ip(),
-        false => member.addr() == message.from,
+    let mut at_address = others.filter(|member| {
+        if has_temporary_port {
+            member.addr().ip() == message.from.ip()
+        } else {
+            member.addr() == message.from
+        }
     });
     let first = at_address.next()?;
     at_address.next().is_none().then(|| first.id().to_string())

@@ -23,9 +23,10 @@ pub(super) fn controls_terminal(c: char) -> bool {
 pub(super) fn escape_json(json: &str) -> String {
     let mut escaped = String::with_capacity(json.len());
     for c in json.chars() {
-        match controls_terminal(c) {
-            true => escaped.push_str(&format!("\\u{:04x}", u32::from(c))),
-            false => escaped.push(c),
+        if controls_terminal(c) {
+            escaped.push_str(&format!("\\u{:04x}", u32::from(c)))
+        } else {
+            escaped.push(c)
         }
     }
     escaped
@@ -35,10 +36,7 @@ pub(super) fn escape_json(json: &str) -> String {
 pub(crate) fn clean(text: &str) -> String {
     let mut clean = String::with_capacity(text.len());
     for c in text.chars() {
-        match controls_terminal(c) {
-            true => clean.extend(c.escape_default()),
-            false => clean.push(c),
-        }
+        if controls_terminal(c) { clean.extend(c.escape_default()) } else { clean.push(c) }
     }
     clean
 }

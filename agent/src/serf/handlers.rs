@@ -159,10 +159,11 @@ async fn run_one(serf: &Serf<AnyTransport>, call: &Call, script: &str) {
 
 /// Runs a script, and returns the end of its output and error output.
 fn execute(script: &str, environment: Vec<(String, String)>, input: &[u8]) -> io::Result<Vec<u8>> {
-    let (shell, flag, script) = match cfg!(windows) {
-        true => ("cmd", "/C", script.to_owned()),
+    let (shell, flag, script) = if cfg!(windows) {
+        ("cmd", "/C", script.to_owned())
+    } else {
         // With one pipe, the lines of both outputs stay in order.
-        false => ("/bin/sh", "-c", format!("exec 2>&1\n{script}")),
+        ("/bin/sh", "-c", format!("exec 2>&1\n{script}"))
     };
     let mut command = Command::new(shell);
     command.args([flag, &script]).envs(environment).stdin(Stdio::piped());
@@ -176,9 +177,10 @@ fn execute(script: &str, environment: Vec<(String, String)>, input: &[u8]) -> io
         keep_end(stdout, &output);
     });
     let status = child.wait()?;
-    match status.success() {
-        true => Ok(output.into_inner().unwrap_or_else(PoisonError::into_inner)),
-        false => Err(io::Error::other(status.to_string())),
+    if status.success() {
+        Ok(output.into_inner().unwrap_or_else(PoisonError::into_inner))
+    } else {
+        Err(io::Error::other(status.to_string()))
     }
 }
 

@@ -38,9 +38,10 @@ impl Tag {
 
     /// Changes these tags. An empty value removes the tag.
     fn apply(self, tags: &mut Tags) {
-        match self.value.is_empty() {
-            true => drop(tags.remove(&self.key)),
-            false => drop(tags.insert(self.key, self.value)),
+        if self.value.is_empty() {
+            tags.remove(&self.key);
+        } else {
+            tags.insert(self.key, self.value);
         }
     }
 }
@@ -78,7 +79,9 @@ impl TagsFile {
     ) -> Result<Tags, String> {
         let path = self.0.lock().await;
         let mut tags = serf.tags();
-        changes.into_iter().for_each(|tag| tag.apply(&mut tags));
+        for tag in changes {
+            tag.apply(&mut tags);
+        }
         serf.set_tags(tags.clone()).await.map_err(|error| error.to_string())?;
         if let Some(path) = &*path {
             tokio::task::block_in_place(|| write(path, &tags)).map_err(|error| {

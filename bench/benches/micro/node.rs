@@ -16,7 +16,9 @@ pub(crate) fn published_view(criterion: &mut Criterion) {
     for members in [100, 10_000] {
         let all: Vec<_> = machine(WireFormat::Native, members, Instant::now()).members().collect();
         let view = PublishedView::default();
-        all.iter().for_each(|member| view.update(member.clone()));
+        for member in all.iter() {
+            view.update(member.clone());
+        }
         let mut next = all.iter().cycle();
         group.bench_function(BenchmarkId::new("one member changes", members), |bencher| {
             bencher.iter(|| view.update(next.next().expect("a member").clone()));

@@ -41,9 +41,12 @@ fn row<R>(what: &str, results: &[R], value: impl Fn(&R) -> f64) {
     if wants_json() {
         return print_json(what, column_names().zip(results.iter().map(value)));
     }
-    let cell = |value: f64| match value.fract() == 0.0 || value >= 100.0 {
-        true => format!(" {value:>9.0}"),
-        false => format!(" {value:>9.3}"),
+    let cell = |value: f64| {
+        if value.fract() == 0.0 || value >= 100.0 {
+            format!(" {value:>9.0}")
+        } else {
+            format!(" {value:>9.3}")
+        }
     };
     println!("{what:<52}{}", results.iter().map(value).map(cell).collect::<String>());
 }
@@ -95,9 +98,10 @@ async fn memory() {
     let [.., quic] = COLUMNS;
     let kib = measure::memory_per_connection(quic).await / 1024.0;
     let what = "memory of a QUIC connection, each end, KiB";
-    match wants_json() {
-        true => print_json(what, [(quic.name, kib)].into_iter()),
-        false => println!("{what:<82} {kib:>9.1}"),
+    if wants_json() {
+        print_json(what, [(quic.name, kib)].into_iter())
+    } else {
+        println!("{what:<82} {kib:>9.1}")
     }
 }
 

@@ -149,9 +149,10 @@ pub fn number(unit: Unit, value: f64) -> String {
 /// Returns a value with its unit.
 pub fn quantity(unit: Unit, value: f64) -> String {
     let (divisor, suffix) = scale(unit, value);
-    match value.is_finite() {
-        true => format!("{}{suffix}", number(unit, value / divisor)),
-        false => UNFINISHED.into(),
+    if value.is_finite() {
+        format!("{}{suffix}", number(unit, value / divisor))
+    } else {
+        UNFINISHED.into()
     }
 }
 

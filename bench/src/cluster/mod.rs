@@ -67,7 +67,9 @@ impl Plan {
             return Err(format!("no library is left to measure\n{}", missing.join("\n")));
         }
         // Missing libraries are reported before hours of work. If standard error is closed, they cannot be.
-        missing.iter().for_each(|line| drop(writeln!(std::io::stderr(), "{line}")));
+        for line in missing.iter() {
+            drop(writeln!(std::io::stderr(), "{line}"));
+        }
         let others = Traffic::of_others()?;
         let libraries: Vec<_> = programs.keys().copied().collect();
         let (sizes, runs) = (self.sizes(), self.runs);

@@ -64,9 +64,10 @@ impl Resolver {
         // The order is descending, so that the highest weight of an address is kept.
         found.sort_by(|a, b| b.cmp(a));
         found.dedup_by_key(|(addr, _)| *addr);
-        match found.is_empty() {
-            true => Err("the name has no addresses".to_owned()),
-            false => Ok(shuffled(found, &mut rng()?)),
+        if found.is_empty() {
+            Err("the name has no addresses".to_owned())
+        } else {
+            Ok(shuffled(found, &mut rng()?))
         }
     }
 

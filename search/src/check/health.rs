@@ -54,9 +54,10 @@ fn is_faultless(sample: &Sample<'_>, view: &View) -> bool {
     let period = sample.period(sample.now, FAULT_EFFECT_TIME);
     let scenario = &sample.world.scenario;
     // After earlier faults of a node, a single refutation can mark it. Any recent fault can cause that refutation.
-    let victims = match scenario.has_faults(&period) {
-        true => scenario.victims(&sample.period(*period.start(), REFUTATIONS_COUNT_FOR)),
-        false => Slots::NONE,
+    let victims = if scenario.has_faults(&period) {
+        scenario.victims(&sample.period(*period.start(), REFUTATIONS_COUNT_FOR))
+    } else {
+        Slots::NONE
     };
     let is_good = |it: &&View| view.lists(it) && !it.has_twin && !victims.contains(it.process.slot);
     let good_members = sample.views.iter().filter(is_good).count();

@@ -67,9 +67,12 @@ fn check_stopped(sample: &Sample<'_>, observer: &View, stopped: &Process) {
     let limit = |since| {
         let removal = limits.removal(sample.round_trip(since));
         let start = sample.now.saturating_sub(removal);
-        let reach = |peer: &Process| match sample.world.is_seed(process) {
-            true => sample.reach_since(process, peer, start),
-            false => sample.members_since(process, peer, start),
+        let reach = |peer: &Process| {
+            if sample.world.is_seed(process) {
+                sample.reach_since(process, peer, start)
+            } else {
+                sample.members_since(process, peer, start)
+            }
         };
         let had_peer = peers().any(|it| reach(&it.process) >= Reach::Full);
         if had_peer { removal } else { removal + limits.isolation() }

@@ -197,9 +197,10 @@ impl Draw<'_> {
         let protocol = self.settings.protocol();
         let slot = self.slot();
         let one = Slots::one(slot);
-        let (action, longest_cut) = match self.rng.random_bool(0.3) {
-            true => (self.broadcasts(&mut Duration::default()), protocol.gossip_interval * 5),
-            false => (Action::Calls(self.busy_calls(slot)), protocol.stream_timeout / 3),
+        let (action, longest_cut) = if self.rng.random_bool(0.3) {
+            (self.broadcasts(&mut Duration::default()), protocol.gossip_interval * 5)
+        } else {
+            (Action::Calls(self.busy_calls(slot)), protocol.stream_timeout / 3)
         };
         let longest_millis = longest_cut.as_millis() as u64;
         let cut = self.millis(longest_millis / 4..=longest_millis);
@@ -223,12 +224,11 @@ impl Draw<'_> {
         let other = self.other_than(slot);
         let pair: Slots = [slot, other].into_iter().collect();
         let (from, to) = self.pick([(pair, pair), (pair, pair), (one, pair), (pair, one)]);
-        let kind = match self.settings.reads_native() && self.rng.random_bool(0.6) {
-            true => {
-                let timeout = self.settings.protocol().stream_timeout * 3;
-                CallKind::Request { timeout, handler: Handler::Works(Duration::ZERO) }
-            }
-            false => CallKind::Message,
+        let kind = if self.settings.reads_native() && self.rng.random_bool(0.6) {
+            let timeout = self.settings.protocol().stream_timeout * 3;
+            CallKind::Request { timeout, handler: Handler::Works(Duration::ZERO) }
+        } else {
+            CallKind::Message
         };
         let (times, bytes) = self.pick([(10, 16), (100, 16), (100, 2_000), (10, 100_000)]);
         Calls { kind, from, to, times, bytes, dropped_after: None }
@@ -269,9 +269,10 @@ impl Draw<'_> {
     }
 
     fn slot(&mut self) -> usize {
-        match self.rng.random_bool(0.5) {
-            true => self.focus[self.steps.len()],
-            false => self.rng.random_range(0..self.settings.members),
+        if self.rng.random_bool(0.5) {
+            self.focus[self.steps.len()]
+        } else {
+            self.rng.random_range(0..self.settings.members)
         }
     }
 

@@ -177,11 +177,12 @@ impl<C> World<C> {
                 _ => None,
             });
             self.network.set_bandwidth(from, rates.min());
-            match active()
+            if active()
                 .any(|step| matches!(step.action, Action::Pause { slot } if slot == from_slot))
             {
-                true => self.network.freeze(from),
-                false => self.network.thaw(from),
+                self.network.freeze(from)
+            } else {
+                self.network.thaw(from)
             }
         }
     }

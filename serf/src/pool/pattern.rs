@@ -239,9 +239,10 @@ impl Translator<'_> {
     }
 
     fn hexadecimal(&mut self) -> Option<u32> {
-        let digits = match self.skip("{") {
-            true => self.until("}")?,
-            false => [self.next()?, self.next()?].iter().collect(),
+        let digits = if self.skip("{") {
+            self.until("}")?
+        } else {
+            [self.next()?, self.next()?].iter().collect()
         };
         u32::from_str_radix(&digits, 16).ok().filter(|_| !digits.starts_with('+'))
     }

@@ -95,7 +95,9 @@ impl<T: Value> Value for Vec<T> {
     }
     fn write(&self, out: &mut Vec<u8>) {
         write_array_len(self.len(), out);
-        self.iter().for_each(|item| item.write(out));
+        for item in self.iter() {
+            item.write(out);
+        }
     }
 }
 

@@ -80,9 +80,10 @@ impl Planner {
 
     fn start(&mut self, member: usize, host: u8) {
         // The latest member may have missed the leave of the one that returns.
-        let through = match self.rng.random() {
-            true => self.running.last(),
-            false => self.running.choose(&mut self.rng),
+        let through = if self.rng.random() {
+            self.running.last()
+        } else {
+            self.running.choose(&mut self.rng)
         };
         self.steps.push(Step::Start { member, host, through: through.map(|(member, _)| *member) });
         self.running.push((member, host));

@@ -26,9 +26,10 @@ async fn a_left_member_returns_with_other_tags_whichever_side_joins() {
         let mut config = config(2);
         config.tags = tags("role", "new");
         let second = net.start(2, config).await;
-        match is_joined_by_the_pool {
-            true => first.join(addr(2)).await.unwrap(),
-            false => second.join(addr(1)).await.unwrap(),
+        if is_joined_by_the_pool {
+            first.join(addr(2)).await.unwrap()
+        } else {
+            second.join(addr(1)).await.unwrap()
         };
         sleep(GOSSIP_TIME).await;
         assert_eq!(first.members(), second.members());

@@ -105,9 +105,10 @@ pub fn spread(config: &Config, members: usize, names: usize, delay: Duration) ->
 
 /// Returns the longest time for which a member verifies a reported death.
 pub fn verification(config: &Config, n: usize) -> Duration {
-    match config.verify_deaths {
-        true => suspicion_timeout(config.suspicion_mult, n, config.probe_interval) / 2,
-        false => Duration::ZERO,
+    if config.verify_deaths {
+        suspicion_timeout(config.suspicion_mult, n, config.probe_interval) / 2
+    } else {
+        Duration::ZERO
     }
 }
 

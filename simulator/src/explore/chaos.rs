@@ -84,7 +84,9 @@ impl<'a> Chaos<'a> {
         match next_step {
             NextStep::Unblock { links, description } => {
                 world.note(&format!("end of: {description} ({} links)", links.len()));
-                links.into_iter().for_each(|(from, to)| world.network.unblock(from, to));
+                for (from, to) in links {
+                    world.network.unblock(from, to);
+                }
             }
             NextStep::Resume(id) => world.resume(id),
             NextStep::Block { id, length, left } => {
@@ -292,7 +294,9 @@ impl<'a> Chaos<'a> {
         let how = if both_ways { "cut off" } else { "cannot send to the others" };
         let description = format!("{how}: {}", names.join(" "));
         world.note(&description);
-        links.iter().for_each(|&(from, to)| world.network.block(from, to));
+        for &(from, to) in links.iter() {
+            world.network.block(from, to);
+        }
         let length = at_least + self.random_time();
         self.schedule(world, length, NextStep::Unblock { links, description });
     }
@@ -312,7 +316,9 @@ impl<'a> Chaos<'a> {
         let description =
             zone.map_or("outage".to_owned(), |zone| format!("zone-{zone} is cut off"));
         world.note(&description);
-        links.iter().for_each(|&(from, to)| world.network.block(from, to));
+        for &(from, to) in links.iter() {
+            world.network.block(from, to);
+        }
         let length = Duration::from_secs_f64(2.0 * libm::pow(150.0, self.rng.random()));
         self.outage_until = world.now() + length;
         self.schedule(world, length, NextStep::Unblock { links, description });

@@ -111,7 +111,9 @@ fn attempt(scenario: &Scenario, keep_log: bool, stop: &Stop) -> Outcome {
     if !run.is_over() {
         let found = find_merged_clusters(scenario, stop);
         let found = found.or_else(|| find_cut_off(scenario.seed, stop));
-        found.into_iter().for_each(|violation| run.world.watch.report(violation));
+        if let Some(violation) = found {
+            run.world.watch.report(violation);
+        }
     }
     run.outcome(calm, removal)
 }

@@ -254,16 +254,18 @@ impl Network {
             Some((of, between)) if crosses(of) => *between,
             _ => self.default,
         };
-        match self.links.is_empty() {
-            true => usual,
-            false => self.links.get(&(from, to)).copied().unwrap_or(usual),
+        if self.links.is_empty() {
+            usual
+        } else {
+            self.links.get(&(from, to)).copied().unwrap_or(usual)
         }
     }
 
     fn free_at(&self, from: ProcessId, to: ProcessId, now: Time) -> Time {
-        match self.clogged.is_empty() {
-            true => now,
-            false => self.clogged.get(&(from, to)).map_or(now, |&until| until.max(now)),
+        if self.clogged.is_empty() {
+            now
+        } else {
+            self.clogged.get(&(from, to)).map_or(now, |&until| until.max(now))
         }
     }
 

@@ -22,10 +22,8 @@ impl Gate {
     /// Creates a condition for a figure with limits.
     pub fn within(what: &str, measured: f64, least: f64, most: f64) -> Self {
         let holds = (least..=most).contains(&measured);
-        let figure = match measured.is_nan() {
-            true => "no data".to_owned(),
-            false => format!("{measured:.2}"),
-        };
+        let figure =
+            if measured.is_nan() { "no data".to_owned() } else { format!("{measured:.2}") };
         Self { what: format!("{what}: {figure}, expected {least} to {most}"), holds }
     }
 }

@@ -42,9 +42,10 @@ impl Cell {
 
 /// Quotes a field of a CSV file if necessary.
 fn quoted(text: &str) -> String {
-    match text.contains([',', '"', '\n', '\r']) {
-        true => format!("\"{}\"", text.replace('"', "\"\"")),
-        false => text.to_owned(),
+    if text.contains([',', '"', '\n', '\r']) {
+        format!("\"{}\"", text.replace('"', "\"\""))
+    } else {
+        text.to_owned()
     }
 }
 
@@ -147,10 +148,7 @@ impl Table {
     pub fn markdown(&self) -> String {
         let (widths, rows) = self.grid();
         let mut out = format!("### {}\n\n", self.title);
-        let rule = (0..widths.len()).map(|at| match self.is_text(at) {
-            true => ":---",
-            false => "---:",
-        });
+        let rule = (0..widths.len()).map(|at| if self.is_text(at) { ":---" } else { "---:" });
         let _ = writeln!(out, "| {} |", self.line(&widths, &self.columns, " | "));
         let _ = writeln!(out, "| {} |", rule.collect::<Vec<_>>().join(" | "));
         for row in &rows {

@@ -167,9 +167,10 @@ impl<W: Watch> World<W> {
         }
         process.running_since = self.now;
         let departures = std::mem::take(&mut process.outbox);
-        let arrivals = match process.service_time.is_zero() {
-            true => std::mem::take(&mut process.inbox),
-            false => VecDeque::new(),
+        let arrivals = if process.service_time.is_zero() {
+            std::mem::take(&mut process.inbox)
+        } else {
+            VecDeque::new()
         };
         self.trace.note(self.now, &format!("resume n{id}"));
         self.watch.changed(self.now, &self.processes[id as usize]);

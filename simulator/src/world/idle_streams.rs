@@ -82,15 +82,18 @@ impl<W: Watch> World<W> {
     pub(super) fn close_idle(&mut self, id: ProcessId, request: OperationId) {
         let is_closed = |stream: &IdleStream| stream.opener.0 == id && stream.request == request;
         let closed = self.take_idle(is_closed);
-        closed.into_iter().for_each(|stream| self.end_at_acceptor(stream, StreamEnd::Goodbye));
+        for stream in closed {
+            self.end_at_acceptor(stream, StreamEnd::Goodbye);
+        }
     }
 
     /// Closes all streams of a process that has ended.
     pub(super) fn close_streams_of(&mut self, id: ProcessId) {
         for stream in self.take_idle(|stream| stream.opener.0 == id || stream.acceptor.0 == id) {
-            match stream.opener.0 == id {
-                true => self.end_at_acceptor(stream, StreamEnd::Closed),
-                false => self.end_at_opener(stream, StreamEnd::Closed),
+            if stream.opener.0 == id {
+                self.end_at_acceptor(stream, StreamEnd::Closed)
+            } else {
+                self.end_at_opener(stream, StreamEnd::Closed)
             }
         }
     }

@@ -71,9 +71,10 @@ impl<W: Watch> World<W> {
         let now = self.instant();
         let stuck = self.processes[id as usize].is_stuck();
         if let Some(machine) = self.processes[id as usize].machine.as_mut() {
-            match stuck {
-                true => machine.testing_expire_suspicions(now),
-                false => machine.handle_timeout(now),
+            if stuck {
+                machine.testing_expire_suspicions(now)
+            } else {
+                machine.handle_timeout(now)
             }
             self.drain(id);
         }
@@ -115,12 +116,11 @@ impl<W: Watch> World<W> {
                 else {
                     return;
                 };
-                let error = match refused {
-                    true => {
-                        let message = "connection refused".to_owned();
-                        ExchangeError::Io { peer, message, refused }
-                    }
-                    false => ExchangeError::Timeout { peer, timeout },
+                let error = if refused {
+                    let message = "connection refused".to_owned();
+                    ExchangeError::Io { peer, message, refused }
+                } else {
+                    ExchangeError::Timeout { peer, timeout }
                 };
                 machine.handle_stream_response(operation, StreamResponse::Failed(error), now);
             }
@@ -143,9 +143,10 @@ impl<W: Watch> World<W> {
         let Some(machine) = process.machine.as_mut() else { return };
         let Some(request) = exchange::read(machine.config(), bytes) else { return };
         if let StreamItem::Request { topic: user_state::TOPIC, body } = &request.1 {
-            return match process.expected_states.contains_key(&exchange) {
-                true => self.receive_expected_state(id, exchange, to, body),
-                false => self.answer_question(id, exchange, to, &peer, body),
+            return if process.expected_states.contains_key(&exchange) {
+                self.receive_expected_state(id, exchange, to, body)
+            } else {
+                self.answer_question(id, exchange, to, &peer, body)
             };
         }
         let user_state = process.application.state();
@@ -204,9 +205,10 @@ impl<W: Watch> World<W> {
     fn schedule_wake(&mut self, id: ProcessId) {
         let process = &self.processes[id as usize];
         let Some(machine) = process.machine.as_ref() else { return };
-        let wanted = match process.is_stuck() {
-            true => machine.testing_next_suspicion(),
-            false => machine.poll_timeout(),
+        let wanted = if process.is_stuck() {
+            machine.testing_next_suspicion()
+        } else {
+            machine.poll_timeout()
         };
         let Some(wanted) = wanted else { return };
         let at = Time::ZERO + wanted.saturating_duration_since(self.epoch);

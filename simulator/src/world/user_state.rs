@@ -144,8 +144,9 @@ fn read_reply(request: Request, items: Vec<StreamItem>) -> Result<(Next, Bytes),
         Some(_) => body()?,
         None => Bytes::new(),
     };
-    match next.follows.is_none_or(|digest| digest.matches(&state)) {
-        true => Ok((next, state)),
-        false => Err("the state does not match its digest".to_owned()),
+    if next.follows.is_none_or(|digest| digest.matches(&state)) {
+        Ok((next, state))
+    } else {
+        Err("the state does not match its digest".to_owned())
     }
 }

@@ -36,7 +36,9 @@ fn cluster(seed: u64, size: usize, window: Duration, loss: f64) -> World<Deaths>
 /// Crashes these processes. Returns the time until all others have reported all of the deaths.
 fn time_to_all(world: &mut World<Deaths>, crashed: &[ProcessId]) -> Duration {
     let began = world.now();
-    crashed.iter().for_each(|id| world.crash(*id));
+    for id in crashed.iter() {
+        world.crash(*id);
+    }
     let others = world.processes().iter().filter(|process| process.is_up()).count();
     let known = |world: &World<Deaths>| world.watch.0.len() >= others * crashed.len();
     let at =

@@ -155,7 +155,9 @@ fn the_status_page_of_a_pod_is_reachable_at_localhost_too() {
 fn a_pod_that_its_seed_rejects_is_alive_and_not_ready() {
     let dir = TempDir::new("kubernetes-rejected");
     let [right, wrong] = ["right", "wrong"].map(|name| dir.file(name));
-    [&right, &wrong].iter().for_each(|path| publish(path, &[&keygen(&[])]));
+    for path in [&right, &wrong].iter() {
+        publish(path, &[&keygen(&[])]);
+    }
     let first = Pod::start("first", "127.0.0.1", NO_SEED, &right, &[]);
     let socket = dir.file("twin.sock");
     let go_flags = ["--wire=hashicorp", "--label=default/memberlist", "--keyring", &right];
@@ -196,7 +198,9 @@ fn a_pod_with_a_wrong_key_is_not_ready_on_any_transport() {
 fn rejected_pods_that_have_joined_each_other_are_not_ready() {
     let dir = TempDir::new("kubernetes-pair");
     let [right, wrong] = ["right", "wrong"].map(|name| dir.file(name));
-    [&right, &wrong].iter().for_each(|path| publish(path, &[&keygen(&[])]));
+    for path in [&right, &wrong].iter() {
+        publish(path, &[&keygen(&[])]);
+    }
     let a = Pod::start("a", "127.0.0.1", NO_SEED, &right, &[]);
     let b = Pod::start("b", "127.0.0.1", &a.agent.addr, &right, &[]);
     let seeds = ["--join", &a.agent.addr, "--join", &b.agent.addr];
@@ -204,7 +208,9 @@ fn rejected_pods_that_have_joined_each_other_are_not_ready() {
     let mut y = Pod::start("y", "127.0.0.1", &x.agent.addr, &wrong, &seeds);
     y.agent.event("joined");
     assert_eq!(y.agent.members(), ["x", "y"]);
-    [x, y].iter().for_each(|pod| pod.probe("readiness", 503, "key"));
+    for pod in [x, y].iter() {
+        pod.probe("readiness", 503, "key");
+    }
     b.probe("readiness", 200, "ok");
 }
 

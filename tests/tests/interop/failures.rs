@@ -189,10 +189,14 @@ fn two_clusters_become_one() {
     let mut others = cluster(&["r1", "g2", "r2"], &sealed());
     join(&mut others[1], &all[1].addr);
     for node in &mut all {
-        others.iter().for_each(|other| drop(node.event_of("join", other.name)));
+        for other in others.iter() {
+            drop(node.event_of("join", other.name));
+        }
     }
     for node in &mut others {
-        all.iter().for_each(|other| drop(node.event_of("join", other.name)));
+        for other in all.iter() {
+            drop(node.event_of("join", other.name));
+        }
     }
     all.append(&mut others);
     checks::agree(&mut all, "", |_| 2);
@@ -206,14 +210,18 @@ fn two_clusters_become_one() {
 fn a_cluster_heals_after_half_of_it_was_paused() {
     let mut all = cluster(&["g0", "r0", "g1", "r1", "g2", "r2"], &Options::default());
     let paused = all.split_off(3);
-    paused.iter().for_each(|node| node.signal("STOP"));
+    for node in paused.iter() {
+        node.signal("STOP");
+    }
     for node in &mut all {
         for other in &paused {
             assert_eq!(gone(node, other.name)["state"], "dead", "{}", node.name);
         }
         lists(node, &["g0", "g1", "r0"]);
     }
-    paused.iter().for_each(|node| node.signal("CONT"));
+    for node in paused.iter() {
+        node.signal("CONT");
+    }
     all.extend(paused);
     // The paused nodes still know the others and refute their deaths. This needs no join.
     checks::agree(&mut all, "", |_| 2);

@@ -38,15 +38,14 @@ fn build() -> Result<PathBuf, String> {
         .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/go-peer"))
         .output()
         .map_err(|error| format!("`go` could not be run, is Go installed? {error}"))?;
-    match built.status.success() {
-        true => Ok(program),
-        false => {
-            let output = String::from_utf8_lossy(&built.stderr).into_owned();
-            Err(format!(
-                "`go build` in tests/go-peer failed; it needs Go as new as go.mod says, and the \
-                 modules of go.sum, from its cache or the network:\n{output}"
-            ))
-        }
+    if built.status.success() {
+        Ok(program)
+    } else {
+        let output = String::from_utf8_lossy(&built.stderr).into_owned();
+        Err(format!(
+            "`go build` in tests/go-peer failed; it needs Go as new as go.mod says, and the \
+             modules of go.sum, from its cache or the network:\n{output}"
+        ))
     }
 }
 

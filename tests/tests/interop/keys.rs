@@ -37,7 +37,9 @@ fn all_exchange_messages(all: &mut [Process]) {
 fn assert_calm(all: &mut [Process]) {
     let names: Vec<&str> = all.iter().map(|node| node.name).collect();
     for node in all {
-        names.iter().for_each(|name| drop(sees(node, name, "alive")));
+        for name in names.iter() {
+            drop(sees(node, name, "alive"));
+        }
         let alarm = node.pending.iter().find(|line| {
             ["suspect", "dead", "gone", "leave", "refuted"].iter().any(|e| line["event"] == *e)
         });

@@ -65,7 +65,9 @@ fn live(names: &[&'static str], go: &Options, agents: &Options, protocol: fn(&st
         checks::end(vec![left]);
         let mut rest: Vec<&str> = all.iter().map(|node| node.name).collect();
         rest.sort_unstable();
-        all.iter_mut().for_each(|node| lists(node, &rest));
+        for node in all.iter_mut() {
+            lists(node, &rest);
+        }
 
         // The node returns at another address.
         let at = names.iter().position(|other| *other == name).unwrap();

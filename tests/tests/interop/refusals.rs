@@ -144,5 +144,7 @@ fn rejected_nodes_do_not_disturb_the_cluster() {
     checks::agree(&mut all, "", |_| 2);
     let mut late = start("r9", &sealed);
     join(&mut late, &all[0].addr);
-    all.iter_mut().for_each(|node| drop(node.event_of("join", "r9")));
+    for node in all.iter_mut() {
+        drop(node.event_of("join", "r9"));
+    }
 }

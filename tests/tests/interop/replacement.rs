@@ -45,7 +45,9 @@ fn messages(all: &mut [Process]) {
     checks::broadcast(all, 0);
     checks::broadcast(all, 3);
     // Remove repeated messages, so that the next round does not find them.
-    all.iter_mut().for_each(|node| node.pending.retain(|line| line["event"] != "message"));
+    for node in all.iter_mut() {
+        node.pending.retain(|line| line["event"] != "message");
+    }
 }
 
 fn replaced(options: &Options) {

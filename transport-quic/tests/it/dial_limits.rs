@@ -155,7 +155,9 @@ async fn silent_connections_delay_only_each_other() {
     until("that has failed", || node.stats().dials_failed == 1).await;
     drop(reserved);
 
-    others.iter().for_each(|(_, relay)| relay.path.loss.store(100, Ordering::Relaxed));
+    for (_, relay) in others.iter() {
+        relay.path.loss.store(100, Ordering::Relaxed);
+    }
     let send_to_all = async |others: &[(QuicTransport, Relay)]| {
         for (_, relay) in others {
             let _ = node.send_packet(&relay.addr.into(), b"are you there").await;

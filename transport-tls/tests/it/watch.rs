@@ -59,9 +59,10 @@ fn read_errors_are_retried_and_reported_once() {
             // The length differs, in case the file system's clock has not advanced.
             write_node(dir.path(), &ca, if is_explicit { 3 } else { u64::MAX });
             set_mode("tls.key", 0);
-            let result = match is_explicit {
-                true => reloader.reload_files(&files).await,
-                false => reports.next().await.unwrap(),
+            let result = if is_explicit {
+                reloader.reload_files(&files).await
+            } else {
+                reports.next().await.unwrap()
             };
             assert!(matches!(result, Err(TlsError::Read { .. })), "{result:?}");
             assert!(reports.next().await.is_none());

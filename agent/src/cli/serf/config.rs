@@ -128,11 +128,10 @@ pub(crate) fn read(
             Some(format!("Serf's option `{option}` {error}"))
         })
         .collect();
-    match errors.is_empty() {
-        true => {
-            Ok((ConfigFile::new(translation.settings, translation.flags), translation.warnings))
-        }
-        false => Err(errors.join("; ")),
+    if errors.is_empty() {
+        Ok((ConfigFile::new(translation.settings, translation.flags), translation.warnings))
+    } else {
+        Err(errors.join("; "))
     }
 }
 

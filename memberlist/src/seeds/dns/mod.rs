@@ -70,9 +70,10 @@ impl Lookup {
                 priorities.entry(service.priority).or_default().push(target);
             }
         }
-        match priorities.is_empty() {
-            true => Err("its SRV record declares that the service is not available".to_owned()),
-            false => Ok(priorities.into_values().collect()),
+        if priorities.is_empty() {
+            Err("its SRV record declares that the service is not available".to_owned())
+        } else {
+            Ok(priorities.into_values().collect())
         }
     }
 

@@ -87,9 +87,10 @@ impl Watch for Counts {
     }
 
     fn changed(&mut self, at: Time, process: &Process) {
-        match process.is_up() {
-            true => self.crashed_at.remove(&process.id),
-            false => self.crashed_at.insert(process.id, at),
+        if process.is_up() {
+            self.crashed_at.remove(&process.id)
+        } else {
+            self.crashed_at.insert(process.id, at)
         };
     }
 }

@@ -112,9 +112,13 @@ pub(super) fn run(
     }
     let end = Time::ZERO + RUN;
     while world.now() < end && !stop.is_requested() {
-        ids.iter().for_each(|&id| world.pause(id, Pause::Blocked));
+        for &id in ids.iter() {
+            world.pause(id, Pause::Blocked);
+        }
         world.run_until((world.now() + anomaly.length).min(end));
-        ids.iter().for_each(|&id| world.resume(id));
+        for &id in ids.iter() {
+            world.resume(id);
+        }
         world.run_until((world.now() + anomaly.interval).min(end));
     }
     let stats = || world.processes().iter().filter_map(|p| p.machine()).map(|m| m.stats());

@@ -101,10 +101,7 @@ impl Tuning {
         config.suspicion_max_timeout_mult = self.beta;
         config.lifeguard = variant.parts();
         config.crash_detection = self.crash_detection;
-        match self.ticks_only {
-            true => super::ticks_only(config),
-            false => config,
-        }
+        if self.ticks_only { super::ticks_only(config) } else { config }
     }
 }
 

@@ -152,9 +152,8 @@ fn totals(results: &Results) -> Table {
     let swim = sums(results, Variant::Swim, None);
     for (variant, fp, healthy, packets, bytes) in PUBLISHED {
         let ours = sums(results, variant, None);
-        let published = |value| match results.tuning == Tuning::PAPER {
-            true => Cell::Number(value, 2),
-            false => Cell::Missing,
+        let published = |value| {
+            if results.tuning == Tuning::PAPER { Cell::Number(value, 2) } else { Cell::Missing }
         };
         table.row([
             variant.name().into(),

@@ -179,7 +179,9 @@ impl Run {
 
     fn kill(&mut self, affected: &[ProcessId]) {
         self.world.watch = Observer::new(MEMBERS, affected);
-        affected.iter().for_each(|id| self.world.crash(*id));
+        for id in affected.iter() {
+            self.world.crash(*id);
+        }
         self.figures.suspect_at_all = self.seconds_until(|watch| watch.unsuspected == 0);
         self.figures.dead_at_all =
             self.figures.suspect_at_all + self.seconds_until(|watch| watch.undeclared == 0);

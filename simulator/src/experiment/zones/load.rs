@@ -202,7 +202,9 @@ pub(super) fn run(runs: usize, effort: &mut Effort<'_>) -> Report {
             let mut total = Total::default();
             for (job, outcome) in jobs.iter().zip(&outcomes) {
                 if job.case == at && job.has_zones == has_zones {
-                    outcome.iter().for_each(|outcome| total.add(outcome));
+                    if let Some(outcome) = outcome {
+                        total.add(outcome);
+                    }
                 }
             }
             total

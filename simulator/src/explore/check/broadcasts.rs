@@ -72,9 +72,10 @@ impl Check for Broadcasts {
         if process.config().wire_format != WireFormat::Native {
             return Ok(());
         }
-        match self.received.insert((identify(payload), (process.id, process.life))) {
-            true => Ok(()),
-            false => Err(format!("n{} received a broadcast twice", process.id)),
+        if self.received.insert((identify(payload), (process.id, process.life))) {
+            Ok(())
+        } else {
+            Err(format!("n{} received a broadcast twice", process.id))
         }
     }
 

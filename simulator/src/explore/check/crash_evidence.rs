@@ -32,9 +32,10 @@ impl Check for CrashEvidence {
         // A process that has started again at another address is gone from this one.
         let is_running = subject.up && subject.addr == member.addr();
         let allowed = process.config().crash_window + LAST_DIAL;
-        match is_running && context.at > subject.started + allowed {
-            true => Err(format!("n{} declared the running n{about} dead", process.id)),
-            false => Ok(()),
+        if is_running && context.at > subject.started + allowed {
+            Err(format!("n{} declared the running n{about} dead", process.id))
+        } else {
+            Ok(())
         }
     }
 }

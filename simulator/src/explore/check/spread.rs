@@ -42,9 +42,10 @@ impl Check for Spread {
             && member.state == NodeState::Dead
             && context.actual.subject(process.id).is_member()
         {
-            let verification = match member.death.as_ref().is_some_and(|it| it.evidence.is_some()) {
-                true => Duration::ZERO,
-                false => bounds::verification(process.config(), context.actual.names()),
+            let verification = if member.death.as_ref().is_some_and(|it| it.evidence.is_some()) {
+                Duration::ZERO
+            } else {
+                bounds::verification(process.config(), context.actual.names())
             };
             self.declared.entry(about).or_insert((context.at, verification));
         }

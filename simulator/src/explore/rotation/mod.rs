@@ -148,9 +148,10 @@ impl Rotations {
         let is_alone =
             |ring: &Keyring| ring.list().len() == 1 && ring.primary() == new.fingerprint();
         let is_done = self.finished > finished && self.keyrings.iter().all(is_alone);
-        match is_done || stop.is_requested() {
-            true => Ok(()),
-            false => Err("a rotation without faults did not finish".to_owned()),
+        if is_done || stop.is_requested() {
+            Ok(())
+        } else {
+            Err("a rotation without faults did not finish".to_owned())
         }
     }
 

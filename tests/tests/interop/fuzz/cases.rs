@@ -104,9 +104,10 @@ impl Cases {
     /// Puts layers around a message.
     fn wrapped(&mut self, mut bytes: Vec<u8>) -> Vec<u8> {
         while self.random.random_bool(0.25) {
-            bytes = match self.random.random_bool(0.5) {
-                true => compressed(&bytes),
-                false => self.compound(bytes),
+            bytes = if self.random.random_bool(0.5) {
+                compressed(&bytes)
+            } else {
+                self.compound(bytes)
             };
         }
         if self.random.random_range(0..2_000) == 0 {
@@ -135,9 +136,10 @@ impl Cases {
     fn compound(&mut self, part: Vec<u8>) -> Vec<u8> {
         let mut parts = vec![part];
         while self.random.random_bool(0.4) {
-            let part = match self.random.random_bool(0.5) {
-                true => self.message_of_objects(),
-                false => self.packet_of_ours(),
+            let part = if self.random.random_bool(0.5) {
+                self.message_of_objects()
+            } else {
+                self.packet_of_ours()
             };
             parts.push(part);
         }
@@ -147,7 +149,9 @@ impl Cases {
             // The cast truncates the length of a longer part.
             bytes.extend((part.len() as u16).to_be_bytes());
         }
-        parts.iter().for_each(|part| bytes.extend_from_slice(part));
+        for part in parts.iter() {
+            bytes.extend_from_slice(part);
+        }
         if self.random.random_bool(0.1) {
             let at = self.random.random_range(0..bytes.len().min(6));
             bytes[at] = self.random.random();
@@ -190,9 +194,10 @@ impl Cases {
                 }),
             });
         }
-        match random.random_bool(0.2) {
-            true => writer.finish_compressed(),
-            false => writer.finish(),
+        if random.random_bool(0.2) {
+            writer.finish_compressed()
+        } else {
+            writer.finish()
         };
         buf
     }
@@ -243,9 +248,10 @@ fn long_ack(random: &mut StdRng) -> Vec<u8> {
 
 fn address(random: &mut StdRng) -> SocketAddr {
     let port: u16 = random.random_range(1..u16::MAX);
-    match random.random_bool(0.7) {
-        true => ([127, 0, 0, random.random_range(1..9)], port).into(),
-        false => ([0xFD00, 0, 0, 0, 0, 0, 0, 1_u16], port).into(),
+    if random.random_bool(0.7) {
+        ([127, 0, 0, random.random_range(1..9)], port).into()
+    } else {
+        ([0xFD00, 0, 0, 0, 0, 0, 0, 1_u16], port).into()
     }
 }
 

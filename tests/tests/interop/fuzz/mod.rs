@@ -60,7 +60,9 @@ fn both_libraries_decode_random_bytes_alike() {
         });
         let [(mut met, mut wrong), (more_met, more_wrong)] =
             halves.map(|half| half.join().unwrap());
-        more_met.into_iter().for_each(|(limit, count)| *met.entry(limit).or_default() += count);
+        for (limit, count) in more_met {
+            *met.entry(limit).or_default() += count;
+        }
         wrong.extend(more_wrong);
         (met, wrong)
     });
@@ -134,9 +136,8 @@ fn is_refused(leaf: &Value) -> bool {
 
 /// Compares the bodies field by field.
 fn check_bodies(walk: &Walk, go: &[Value], met: &mut Met) -> Result<bool, String> {
-    let same = |ours: &Value, go: &Value| match is_refused(go) {
-        true => ours["type"] == go["type"] && is_refused(ours),
-        false => ours == go,
+    let same = |ours: &Value, go: &Value| {
+        if is_refused(go) { ours["type"] == go["type"] && is_refused(ours) } else { ours == go }
     };
     if walk.leaves.len() == go.len() && walk.leaves.iter().zip(go).all(|(a, b)| same(a, b)) {
         return Ok(true);
@@ -166,9 +167,10 @@ fn check_packet(bytes: &[u8], go: &[Value], met: &mut Met) -> Result<(), String>
     }
     let nested_too_deep = walk.nesting > MAX_NESTING;
     if nested_too_deep || walk.inflated > MAX_INFLATED_BYTES {
-        let limit = match nested_too_deep {
-            true => Limit::NestedDeeperThan8,
-            false => Limit::InflatedOver65507BytesInAPacket,
+        let limit = if nested_too_deep {
+            Limit::NestedDeeperThan8
+        } else {
+            Limit::InflatedOver65507BytesInAPacket
         };
         *met.entry(limit).or_default() += 1;
         let is_enforced = ours.iter().any(|part| match part {
@@ -177,9 +179,10 @@ fn check_packet(bytes: &[u8], go: &[Value], met: &mut Met) -> Result<(), String>
             Err(PacketError::Compression(CompressionError::TooLarge { .. })) => true,
             _ => false,
         });
-        return match is_enforced {
-            true => Ok(()),
-            false => Err(format!("{limit:?} is not enforced: {ours:?}")),
+        return if is_enforced {
+            Ok(())
+        } else {
+            Err(format!("{limit:?} is not enforced: {ours:?}"))
         };
     }
     let mut expected = Vec::new();
@@ -196,9 +199,10 @@ fn check_packet(bytes: &[u8], go: &[Value], met: &mut Met) -> Result<(), String>
     let same = |(ours, go): (&Result<Value, PacketError>, &Result<Value, ()>)| {
         ours.as_ref().ok() == go.as_ref().ok()
     };
-    match ours.len() == expected.len() && ours.iter().zip(&expected).all(same) {
-        true => Ok(()),
-        false => Err(format!("ours: {ours:?}")),
+    if ours.len() == expected.len() && ours.iter().zip(&expected).all(same) {
+        Ok(())
+    } else {
+        Err(format!("ours: {ours:?}"))
     }
 }
 
@@ -219,9 +223,10 @@ fn check_stream(bytes: &[u8], go: &Value, met: &mut Met) -> Result<(), String> {
         return whole.err().map(drop).ok_or_else(|| "an object is too long".to_owned());
     }
     let mut refused = |limit| *met.entry(limit).or_default() += 1;
-    let expected = match is_refused(go) {
-        true => Err(()),
-        false => limits::in_stream(go, &mut refused).map_err(&mut refused),
+    let expected = if is_refused(go) {
+        Err(())
+    } else {
+        limits::in_stream(go, &mut refused).map_err(&mut refused)
     };
     match (&whole, &expected) {
         (Ok(ours), Ok(expected)) if ours == expected => Ok(()),

@@ -49,9 +49,10 @@ impl Walk {
         let mut walk = Self { names_native_wire: names_native_wire(bytes), ..Self::default() };
         match bytes {
             [kind::CRC, a, b, c, d, content @ ..] => {
-                match u32::from_be_bytes([*a, *b, *c, *d]) == crc32(content) {
-                    true => walk.command(content, 0),
-                    false => walk.failed("crc"),
+                if u32::from_be_bytes([*a, *b, *c, *d]) == crc32(content) {
+                    walk.command(content, 0)
+                } else {
+                    walk.failed("crc")
                 }
             }
             _ => walk.command(bytes, 0),

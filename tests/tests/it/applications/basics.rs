@@ -117,7 +117,9 @@ async fn streams_that_stay_open_hold_no_memory_of_their_answers() {
             waiting.push(requests.next().await.unwrap());
         }
         let answer = Bytes::from(vec![7; 15 << 20]);
-        waiting.into_iter().for_each(|request| request.respond(answer.clone()));
+        for request in waiting {
+            request.respond(answer.clone());
+        }
     };
     let (answers, ()) =
         tokio::join!(join_all((0..5).map(|_| client.request("n0", "", MINUTE))), answering);

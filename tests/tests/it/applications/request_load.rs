@@ -329,7 +329,9 @@ async fn callers_wait_above_the_limit_of_open_requests() {
     assert_eq!(began.elapsed(), secs(1));
     assert!(calls.try_join_next().is_none());
 
-    open.into_iter().for_each(|request| request.respond("work"));
+    for request in open {
+        request.respond("work");
+    }
     echo_after(Duration::ZERO, queues.remove(0));
     for answer in calls.join_all().await {
         assert_eq!(answer.unwrap(), "work");

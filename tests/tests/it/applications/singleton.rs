@@ -1,6 +1,6 @@
 //! The example `singleton` in clusters of several sizes, in virtual time.
 
-#[allow(dead_code, reason = "only the example's own binary calls `main`")]
+#[allow(dead_code, clippy::print_stdout, reason = "only the example's own binary calls `main`")]
 #[path = "../../../../examples/singleton.rs"]
 mod example;
 

@@ -132,7 +132,9 @@ async fn peers_without_a_key_do_not_use_up_the_memory_for_members() {
         }));
     }
     let sent = a.send_reliable("b", vec![7; 3_000_000]).await;
-    attackers.iter().for_each(|attacker| attacker.abort());
+    for attacker in attackers.iter() {
+        attacker.abort();
+    }
     assert!(sent.is_ok(), "{sent:?}");
 }
 

@@ -150,16 +150,14 @@ struct RejectsMerge(&'static str);
 
 impl Delegate for RejectsMerge {
     fn admit_alive(&self, node: &Node) -> Result<(), Refusal> {
-        match node.id.as_str() == self.0 {
-            true => Err(Refusal("not this one".to_owned())),
-            false => Ok(()),
-        }
+        if node.id.as_str() == self.0 { Err(Refusal("not this one".to_owned())) } else { Ok(()) }
     }
 
     fn admit_merge(&self, _: &Peer, nodes: &[RemoteRecord]) -> Result<(), Refusal> {
-        match nodes.iter().any(|record| record.node.id.as_str() == self.0) {
-            true => Err(Refusal("not with this one".to_owned())),
-            false => Ok(()),
+        if nodes.iter().any(|record| record.node.id.as_str() == self.0) {
+            Err(Refusal("not with this one".to_owned()))
+        } else {
+            Ok(())
         }
     }
 }

@@ -131,7 +131,9 @@ pub(crate) async fn edits_of_a_secret_rotate_the_key(setup: Setup) {
     let directory = tempfile::tempdir().unwrap();
     let nodes = with_secrets(&cluster, directory.path()).await;
     for edit in [&[1, 2][..], &[2, 1], &[2]] {
-        nodes.iter().for_each(|node| publish(directory.path(), node.name(), edit));
+        for node in nodes.iter() {
+            publish(directory.path(), node.name(), edit);
+        }
         let wanted: Vec<_> = edit.iter().map(|n| fingerprint(*n)).collect();
         talk_until(&nodes, "the edit is applied", || nodes.iter().all(|node| held(node) == wanted))
             .await;

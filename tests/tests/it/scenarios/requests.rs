@@ -197,7 +197,9 @@ pub(crate) async fn unanswered_requests_hold_up_no_request_and_no_message(setup:
     within("the message", a.send_reliable("b", "note")).await.unwrap();
 
     assert!(slow.try_join_next().is_none());
-    unanswered.into_iter().for_each(|request| request.respond("late"));
+    for request in unanswered {
+        request.respond("late");
+    }
     for answer in within("the late answers", slow.join_all()).await {
         assert_eq!(answer.unwrap(), "late");
     }

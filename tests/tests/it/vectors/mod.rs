@@ -57,7 +57,9 @@ fn vectors_captured_from_go() {
         match read_file(file) {
             Ok(found) => {
                 cases += found.len();
-                found.iter().for_each(|case| run_one(case, &mut mismatches));
+                for case in found.iter() {
+                    run_one(case, &mut mismatches);
+                }
             }
             Err(mismatch) => mismatches.push(mismatch),
         }
@@ -104,9 +106,10 @@ fn vectors_that_are_wrong_are_found() {
             if inputs.is_ok_and(|inputs| departures::of(&inputs).next().is_some()) {
                 continue;
             }
-            match wire::has_free_values(case) {
-                true => case.cut(),
-                false => case.spoil(),
+            if wire::has_free_values(case) {
+                case.cut()
+            } else {
+                case.spoil()
             }
             let mut mismatches = Vec::new();
             run_one(case, &mut mismatches);

@@ -50,10 +50,7 @@ impl Hooks for LossyLink {
     }
 
     fn before_dial(&self, from: SocketAddr, to: SocketAddr) -> BoxFuture<'_, ()> {
-        match self.carries(from, to) {
-            true => Box::pin(std::future::pending()),
-            false => Box::pin(async {}),
-        }
+        if self.carries(from, to) { Box::pin(std::future::pending()) } else { Box::pin(async {}) }
     }
 }
 

@@ -116,9 +116,10 @@ fn packet_of(parts: &[Vec<u8>], checksum: bool, compressed: bool) -> Result<Vec<
     if !parts.iter().all(|part| writer.push_encoded(part)) {
         return Err("the parts do not fit a packet".to_owned());
     }
-    match compressed {
-        true => writer.finish_compressed(),
-        false => writer.finish(),
+    if compressed {
+        writer.finish_compressed()
+    } else {
+        writer.finish()
     };
     Ok(packet)
 }
