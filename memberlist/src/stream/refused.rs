@@ -14,7 +14,7 @@ pub(crate) const WRONG_KEY: &str =
 /// The rejection of a request, which the number of its topic follows.
 pub(crate) const UNKNOWN_TOPIC: &str = "this node does not support requests with topic ";
 /// The same in release 0.1.0.
-const OLD_UNKNOWN_TOPIC: &str = "this node has no answers on topic ";
+pub(crate) const OLD_UNKNOWN_TOPIC: &str = "this node has no answers on topic ";
 
 /// The reason why a peer has answered with an error.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -26,6 +26,7 @@ use crate::stream::channel::Channel;
 use crate::stream::context::StreamContext;
 use crate::stream::error::ChannelError;
 use crate::stream::open::unexpected;
+use crate::stream::refused::Refused;
 
 /// Status of an answer: the packet had already arrived.
 const ARRIVED: u8 = 0;
@@ -76,8 +77,13 @@ pub(crate) async fn send<T: Transport>(
         Ok(ARRIVED) => large.note_arrival(to.addr.ip()),
         Ok(_) if place.is_check => large.note_loss(&to),
         Ok(_) => {}
-        // Nodes of release 0.1.0 do not support this request.
-        Err(ExchangeError::Refused { .. }) => large.note_arrival(to.addr.ip()),
+        // Nodes of release 0.1.0 do not support this request. Other rejections, such as for a wrong
+        // key, show nothing about the path.
+        Err(ExchangeError::Refused { message, .. })
+            if Refused::parse(&message) == Refused::UnknownTopic(topics::LARGE_PACKET) =>
+        {
+            large.note_arrival(to.addr.ip())
+        }
         Err(error) => {
             debug!(error = %Shown(error), "could not check whether a large packet arrived")
         }
@@ -95,5 +101,42 @@ async fn exchange<T: Transport>(
     match answer.map_err(|error| error.into_exchange_error(to.clone()))? {
         StreamItem::Response { status, .. } => Ok(status),
         other => Err(unexpected(to, &other)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use memberlist_transport::memory::MemoryNetwork;
+
+    use super::paths::Route;
+    use super::*;
+
+    /// Checks a path to a peer that rejects the request. Returns whether it carries large packets.
+    async fn after_rejection(text: &str) -> Option<bool> {
+        let network = MemoryNetwork::new(1);
+        let [a, b] = [1, 2].map(|host| network.bind(([10, 0, 0, host], 7946).into()).unwrap());
+        let shared = Arc::new(Shared::testing("a", ()));
+        let addr = b.advertise_addr();
+        let Route::Checked(place) = shared.large_packets.route(addr) else { panic!("no check") };
+
+        let rejecting = async {
+            let (stream, _) = b.accept_stream().await.unwrap();
+            let mut channel =
+                Channel::accepted(stream, StreamContext::testing("b", Default::default()));
+            channel.receive().await.unwrap();
+            channel.send_error(text).await.unwrap();
+            channel
+        };
+        let checking = send(Arc::new(a), Arc::clone(&shared), addr.into(), vec![0; 1300], place);
+        tokio::join!(checking, rejecting);
+        shared.large_packets.carries(addr.ip())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_release_without_checks_ends_the_checks_by_a_rejection() {
+        let unknown_topic =
+            format!("{}{}", crate::stream::refused::OLD_UNKNOWN_TOPIC, topics::LARGE_PACKET);
+        assert_eq!(after_rejection(&unknown_topic).await, Some(true));
+        assert_eq!(after_rejection("no installed key can decrypt the message").await, None);
     }
 }
