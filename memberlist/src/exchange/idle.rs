@@ -82,6 +82,8 @@ pub(super) async fn accept<T: Transport>(
         return;
     }
 
+    // The wait begins here, so that it includes a leave during the opening.
+    let closing = Arc::clone(&shared.idle_streams.closing).notified_owned();
     let opening = async {
         channel.respond(DONE, "").await?;
         Ok::<_, ChannelError>(transport.make_idle(channel.into_stream(), None).await?)
@@ -91,10 +93,9 @@ pub(super) async fn accept<T: Transport>(
         Err(error) => return debug!(%peer, %error, "an idle stream could not be opened"),
     };
 
-    let closing = Arc::clone(&shared.idle_streams.closing);
     let commands = shared.commands.clone();
     lock(&shared.idle_streams.tasks).spawn(async move {
-        let end = keep_open(stream, Side::Acceptor, closing.notified()).await;
+        let end = keep_open(stream, Side::Acceptor, closing).await;
         commands.queue(move |machine, now| machine.handle_watcher_end(&opener, end, now)).await;
     });
 }
@@ -171,6 +172,8 @@ async fn send_keepalive(stream: &mut IdleStream) -> std::io::Result<()> {
 mod tests {
     use std::future::pending;
 
+    use memberlist_protocol::wire::stream::MessageFrames;
+
     use super::*;
 
     async fn end_of(
@@ -194,6 +197,34 @@ mod tests {
             None
         });
         assert_eq!(goodbye.await, StreamEnd::Goodbye);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_leave_right_after_the_opening_sends_a_goodbye() {
+        let network = memberlist_transport::memory::MemoryNetwork::new(1);
+        network.set_shows_crashes(true);
+        let [a, b] = [1, 2].map(|host| network.bind(([10, 0, 0, host], 7946).into()).unwrap());
+        let shared = Shared::testing("b", ());
+
+        let accepting = async {
+            let (stream, source) = b.accept_stream().await.unwrap();
+            let mut channel = Channel::accepted(stream, shared.context.clone());
+            channel.receive().await.unwrap();
+            accept(&b, channel, &shared, &source.addr.into(), b"a").await;
+            shared.idle_streams.close();
+        };
+        let opening = async {
+            let context = StreamContext::testing("a", Default::default());
+            let mut channel = context.open(&a, &b.advertise_addr().into()).await.unwrap();
+            channel.send(MessageFrames::request(topics::IDLE, "a".into())).await.unwrap();
+            let mut received = Vec::new();
+            channel.into_stream().read_to_end(&mut received).await.unwrap();
+            received
+        };
+        let began = tokio::time::Instant::now();
+        let (received, ()) = tokio::join!(opening, accepting);
+        assert!(began.elapsed() < MAX_SILENCE);
+        assert_eq!(received.last(), Some(&GOODBYE));
     }
 
     #[tokio::test(start_paused = true)]
