@@ -62,7 +62,8 @@ impl Store {
 
     /// Waits until the files have all changes. Fails only for the keyring file.
     pub(super) async fn save(&self, state: &Arc<Mutex<KeyState>>) -> Result<(), KeyFailure> {
-        if lock(state).is_saved() {
+        // Another writer takes the history before it writes the file, so only the lock shows its end.
+        if lock(state).is_saved() && self.writing.try_lock().is_ok() {
             return Ok(());
         }
 
@@ -126,4 +127,26 @@ fn write_keyring(path: &Path, state: &Mutex<KeyState>) -> Result<(), KeyringFile
     }
     lock(state).file().note_written(change, content);
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+    use memberlist_security::{Keyring, SecretKey};
+
+    use super::*;
+    use crate::Encryption;
+
+    #[tokio::test]
+    async fn a_save_waits_for_the_write_of_another_caller() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = Store::open(&directory.path().join("keys.json"), RateLimit::default());
+        let encryption = Encryption::new(Keyring::new(SecretKey::from_bytes(&[1; 32]).unwrap()));
+        let state = Arc::new(Mutex::new(KeyState::new(&encryption, Stored::default())));
+        store.save(&state).await.unwrap();
+        assert!(store.save(&state).now_or_never().is_some());
+
+        let _other_write = store.writing.lock().await;
+        assert!(store.save(&state).now_or_never().is_none());
+    }
 }
