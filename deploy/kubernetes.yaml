@@ -44,7 +44,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: agent
-          image: memberlist-agent:0.1.3
+          image: memberlist-agent:0.1.4
           imagePullPolicy: IfNotPresent
           args:
             - --name=$(POD_NAME)
