@@ -73,15 +73,16 @@ fn no_message_is_lost_while_keys_are_installed_and_activated() {
         scope.spawn(|| traffic(&keyring, &stop, &tally, (b_out, b_in)));
         let _stop = StopAtEnd(&stop);
         for round in 0.. {
-            if round >= ROTATIONS && tally.opened.load(Ordering::Relaxed) >= MESSAGES {
+            // The scheduler may run all traffic between two activations, so this is a condition too.
+            let used_keys = keyring.list().iter().filter(|key| key.sealed > 0).count();
+            let has_traffic = tally.opened.load(Ordering::Relaxed) >= MESSAGES && used_keys > 1;
+            if round >= ROTATIONS && has_traffic {
                 break;
             }
             rotate(&keyring, round);
         }
     });
     assert_eq!(tally.lost.into_inner(), 0);
-    let used = keyring.list().iter().filter(|key| key.sealed > 0).count();
-    assert!(used > 1, "{used} keys were used");
 }
 
 /// Removes only keys that were never primary, so that every message can still be opened.
