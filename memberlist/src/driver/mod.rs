@@ -238,7 +238,7 @@ impl<T: Transport> Driver<T> {
             keyring: Default::default(),
             certificates: self.transport.certificate_status().unwrap_or_default(),
         };
-        // A node that has ended reports neither certificates nor keys.
+        // A node that has ended reports neither certificates nor keys, which would keep alerts firing.
         if is_last {
             sample.certificates = Default::default();
         } else {
@@ -251,7 +251,8 @@ impl<T: Transport> Driver<T> {
         self.shared.context.meter.publish(&sample);
         self.shared.context.meter.write_metrics_of(&*self.transport);
         if is_last {
-            // A gauge keeps its last value for ever, so it is set to zero.
+            // A gauge keeps its last value for ever, so it is set to zero. This sample has no keys, so
+            // their counters needed the first one.
             let nothing = Sample {
                 gauges: Default::default(),
                 keys: Vec::new(),

@@ -52,7 +52,10 @@ pub(crate) struct LocalKeys {
 }
 
 impl LocalKeys {
-    /// Loads the files beside the keyring file. `rng` chooses peers.
+    /// Loads the files beside the keyring file, and removes temporary ones that a crash has left.
+    ///
+    /// `encryption` already has the keys. An unreadable file beside them counts as empty, with a
+    /// warning, so this cannot fail. `rng` chooses peers.
     pub(crate) fn new(
         encryption: &Encryption,
         roster: Roster,

@@ -110,6 +110,8 @@ impl<T: Transport> Caller<'_, T> {
                 Err(failure) => failure,
             };
 
+            // Any retry to an older release first asks whether the payload is needed. After a busy
+            // answer, that spares a payload for which the member may still have no room.
             message.may_be_delivered = true;
             let delay = backoff.next_delay();
             let error = match failure {

@@ -105,6 +105,7 @@ impl<T: Transport> Keys<'_, T> {
             }
             if let Some(seed) = seed {
                 members.extend(seed.members.iter().cloned());
+                // The history stores a retired seed as a name, and an address always fits into one.
                 if let Ok(label) = NodeId::new(&seed.label) {
                     seeds.push(label);
                 }

@@ -89,6 +89,7 @@ impl<T: Transport> Keys<'_, T> {
         }
     }
 
+    /// Takes each scheduled step when it is due, and records why a step is overdue.
     async fn take_due_steps(&self) {
         let longest =
             self.schedule().map_or(SLOW_INTERVAL, |it| it.interval / RETRIES_PER_INTERVAL);
@@ -111,6 +112,7 @@ impl<T: Transport> Keys<'_, T> {
                 }
 
                 overdue = Box::pin(self.take_due_step()).await.err();
+                // `Ok` may mean that another member takes the step, which then stays due for a while.
                 retry_at = Instant::now() + backoff.next_delay();
             } else {
                 backoff.reset();

@@ -196,17 +196,19 @@ impl Membership {
         })
     }
 
-    /// Starts a pull from a live member.
+    /// Starts a pull from a live member. [`schedule`](super::schedule) has the rules for its time.
     pub(super) fn start_pull(&mut self, source: NodeId, reason: Reason, now: Instant) {
         let id = self.next_operation();
         let gossip_time = self.maps_gossip_time();
+        // Only one pull at a time may bring large changes, so that they are not loaded twice.
         let allows_large = reason == Reason::Large || self.member_states.pulls.has_room_for_large();
 
         let mut wants = std::mem::take(&mut self.member_states.pulls.wants);
         let mut listed: Vec<_> = wants.iter_mut().collect();
         listed.retain(|((member, run), want)| {
+            // A rejected change has exceeded a limit of this node, so it counts as large.
             let is_large = want.size != Size::Unknown;
-            // Large changes and the others have separate pulls.
+            // Large changes have separate pulls, so that no small change waits for them.
             is_large == (reason == Reason::Large)
                 && self.due_time(want, now) <= now
                 && self.running_member(member, *run).is_some()
@@ -217,18 +219,21 @@ impl Membership {
         for (_, want) in &mut listed {
             if want.remove_source(&source) {
                 want.pull = Some(id);
+                // A busy map must not use up the reserve of the budget.
                 want.urgent_at = now + gossip_time;
             } else {
                 has_other_sources |= !want.sources.is_empty();
             }
         }
 
-        // If several members have changes, this one may have further ones too.
+        // If several members have changes, this one may have further ones too. A pull that starts
+        // beside a large one asks only for its own maps, so that its answer stays small.
         let wants_all = reason == Reason::Digest
             || reason == Reason::Notice && allows_large && has_other_sources;
         let large = if allows_large { LargeChanges::IfNoSmall } else { LargeChanges::Never };
         let pull = Pull { wants_all, delivers: false, large, server: &source };
         let body = self.encode_pull(pull, listed.into_iter().map(|(map, _)| map), now);
+        // The caller has just chosen a member as the source, so it has a position.
         if let Some(position) = self.members.position(&source) {
             let kind = StreamRequestKind::MemberState { body: body.into() };
             self.request_exchange(id, self.peer_at(position), kind, Purpose::MemberState, None);
@@ -238,6 +243,7 @@ impl Membership {
         let pulls = &mut self.member_states.pulls;
         pulls.wants = wants;
         if reason != Reason::Large {
+            // After a burst, pulls start this far apart.
             pulls.budget.spend(gossip_time / 3, now);
         }
         let comparison = if reason == Reason::Digest { pulls.hints.take(&source) } else { None };

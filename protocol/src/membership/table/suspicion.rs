@@ -155,7 +155,8 @@ impl Membership {
             return self.confirm_suspicion(position, suspect, probe, now);
         }
 
-        // A node that has left receives refutations only by chance, so it suspects no member.
+        // A dead or left member cannot become suspect. A node that has left receives refutations
+        // only by chance, so it starts no new suspicion.
         if record.state() != NodeState::Alive || self.local.has_left() {
             return;
         }
