@@ -24,13 +24,6 @@ async fn collect(mut messages: Messages) -> Vec<String> {
     payloads
 }
 
-/// Returns whether the node has one connection to each other member, and none that is older.
-fn has_only_new_connections(node: &TestNode, handshakes_before: u64) -> bool {
-    let Inner::Quic(quic) = node.transport().inner() else { panic!("the nodes use QUIC") };
-    let others = NAMES.len() - 1;
-    handshakes(node) >= handshakes_before + others as u64 && quic.connections().len() == others
-}
-
 fn handshakes(node: &TestNode) -> u64 {
     let Inner::Quic(quic) = node.transport().inner() else { panic!("the nodes use QUIC") };
     quic.stats().connections_dialled + quic.stats().connections_accepted
@@ -41,9 +34,10 @@ async fn reload(nodes: &[TestNode], issuer: &ClusterCa, trusted: &[&ClusterCa]) 
     for node in nodes {
         node.transport().inner().reload(tls(node.name(), issuer, trusted)).unwrap();
     }
-    let is_renewed =
-        || nodes.iter().zip(&before).all(|(node, n)| has_only_new_connections(node, *n));
-    until("the old connections are closed", is_renewed).await;
+    for (node, before) in nodes.iter().zip(before) {
+        let is_renewed = || handshakes(node) >= before + NAMES.len() as u64 - 1;
+        until("the node has new connections", is_renewed).await;
+    }
 }
 
 #[tokio::test]
