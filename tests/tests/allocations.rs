@@ -32,6 +32,8 @@ async fn start(number: usize, encrypted: bool) -> Node {
     // Exchanges of states and crash detection use streams, not packets.
     config.protocol.crash_detection = false;
     config.protocol.push_pull_interval = Duration::ZERO;
+    // An update of the metrics allocates, and is not a part of any packet.
+    config.metrics.interval = Duration::MAX;
     if encrypted {
         let key = SecretKey::from_bytes(&[7; 16]).unwrap();
         config.encryption = Some(Encryption::new(Keyring::new(key)));

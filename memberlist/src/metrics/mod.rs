@@ -79,7 +79,7 @@ impl Metrics {
 
     /// Sets a recorder for this node only, of any version of `metrics` that a cargo feature supports.
     ///
-    /// The node calls `scope` each time it writes metrics. `scope` must call the given function within
+    /// The node calls `scope` each time it registers or updates metrics. `scope` must call the given function within
     /// `metrics::with_local_recorder`. For a version whose recorder `scope` does not set, the global recorder
     /// is used. A [`recorder`](Self::recorder) takes precedence.
     ///

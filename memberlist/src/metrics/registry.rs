@@ -1,10 +1,12 @@
 //! Registers series at the node's recorder, and keeps them there.
 //!
 //! An exporter may remove a series that has not changed for a while. The handle of that series then
-//! writes nowhere, without an error. So a series is registered again before each new value.
+//! writes nowhere, without an error. So a series is registered again when it has a new value.
 
-use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
 
+use memberlist_transport::lock;
 use memberlist_transport::metrics::{HISTOGRAM_LABELS, METADATA, RecorderId, node_labels};
 use metrics::{Counter, Gauge, Histogram, Key, Label, Recorder};
 
@@ -19,6 +21,8 @@ pub(super) struct Destination {
     labels: Vec<Label>,
     /// The recorder at the start of the node.
     recorder: RecorderId,
+    /// The number of updates of the counters and gauges so far.
+    pub(super) updates: AtomicU64,
 }
 
 impl Destination {
@@ -31,6 +35,7 @@ impl Destination {
             settings: settings.clone(),
             labels: settings.labels.iter().map(label).collect(),
             recorder: settings.in_scope(RecorderId::current),
+            updates: AtomicU64::new(0),
         };
         destination.warn_of_collisions();
         destination.with_registry(|registry| registry.describe_all());
@@ -172,20 +177,27 @@ pub(super) fn set_gauge(registry: &Registry<'_>, name: Name<'_>, first: &Gauge, 
     name.renew(registry).as_ref().unwrap_or(first).set(value);
 }
 
-/// A histogram, with the handle of its first registration.
+/// A histogram. To spare allocations, only its first value after each update registers it again.
 pub(super) struct HistogramSeries {
     name: Name<'static>,
-    first: Histogram,
+    /// The handle, and the number of updates before its registration.
+    held: Mutex<(Histogram, u64)>,
 }
 
 impl HistogramSeries {
     pub(super) fn new(registry: &Registry<'_>, name: Name<'static>) -> Self {
-        Self { name, first: name.register(registry) }
+        Self { name, held: Mutex::new((name.register(registry), 0)) }
     }
 
     pub(super) fn record(&self, destination: &Destination, value: f64) {
-        destination.with_registry(|registry| {
-            self.name.renew(registry).as_ref().unwrap_or(&self.first).record(value);
-        });
+        let (handle, registered_after) = &mut *lock(&self.held);
+        let updates = destination.updates.load(Relaxed);
+        if *registered_after != updates {
+            *registered_after = updates;
+            if let Some(renewed) = destination.with_registry(|registry| self.name.renew(registry)) {
+                *handle = renewed;
+            }
+        }
+        handle.record(value);
     }
 }

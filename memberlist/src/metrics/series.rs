@@ -150,6 +150,7 @@ impl Meter {
     }
 
     pub(crate) fn publish(&self, sample: &Sample<'_>) {
+        self.0.destination.updates.fetch_add(1, Relaxed);
         let mut sampled = lock(&self.0.sampled);
         self.0.destination.with_registry(|registry| sampled.write(registry, sample));
     }

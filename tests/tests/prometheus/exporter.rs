@@ -64,9 +64,9 @@ async fn a_series_that_the_exporter_has_dropped_returns_with_its_next_value() {
     // The node shares this thread, so it writes nothing during this loop.
     while exported.page.render().contains("memberlist_") {}
 
+    exported.until_positive("memberlist_members{state=\"alive\"").await;
     let _second = exported.join("c").await;
     exported.until_positive("memberlist_push_pull_size_count").await;
-    exported.until_positive("memberlist_members{state=\"alive\"").await;
     exported.until_positive("memberlist_key_primary").await;
     exported.until_positive("memberlist_key_opened").await;
     first.shutdown().await;
