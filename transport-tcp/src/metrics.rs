@@ -42,7 +42,7 @@ impl TcpTransport {
     ///
     /// The first call of [`record_metrics`](Self::record_metrics) does that too.
     pub fn describe_metrics(&self) {
-        self.endpoint.shared.series.describe();
+        self.endpoint.shared.series.describe_catalogue();
     }
 }
 

@@ -105,7 +105,7 @@ impl Shared {
             closed: Semaphore::new(0),
             warnings: RateLimit::default(),
             #[cfg(feature = "metrics")]
-            series: memberlist_transport::metrics::Series::new(&crate::metrics::CATALOGUE),
+            series: memberlist_transport::metrics::Series::of(crate::metrics::CATALOGUE),
             config,
         });
         (shared, receiver)

@@ -65,7 +65,7 @@ impl QuicTransport {
     ///
     /// The first call of [`record_metrics`](Self::record_metrics) does that too.
     pub fn describe_metrics(&self) {
-        self.series.describe();
+        self.series.describe_catalogue();
     }
 
     fn readings(&self) -> Vec<Reading> {

@@ -59,7 +59,7 @@ pub fn node_labels(labels: &[Label], taken: &[&str]) -> Vec<Label> {
 }
 
 /// All metrics of a transport.
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 pub struct Catalogue {
     /// The start of all names, such as `memberlist.quic.`.
     pub prefix: &'static str,
@@ -97,7 +97,7 @@ pub enum Reading {
 /// one continues its series.
 #[derive(Debug)]
 pub struct Series {
-    catalogue: &'static Catalogue,
+    catalogue: Catalogue,
     labels: Mutex<Vec<(String, String)>>,
     recorded: Mutex<HashMap<&'static str, u64>>,
     is_manual: AtomicBool,
@@ -105,8 +105,14 @@ pub struct Series {
 }
 
 impl Series {
-    /// Returns the series of a transport.
-    pub fn new(catalogue: &'static Catalogue) -> Self {
+    /// Returns the series of a transport that calls [`describe`](Self::describe) itself. All names
+    /// begin with `prefix`, such as `memberlist.quic.`.
+    pub fn new(prefix: &'static str) -> Self {
+        Self::of(Catalogue { prefix, counters: Vec::new, gauges: &[], histograms: &[] })
+    }
+
+    /// Returns the series of a catalogue.
+    pub fn of(catalogue: Catalogue) -> Self {
         Self {
             catalogue,
             labels: Mutex::default(),
@@ -143,12 +149,32 @@ impl Series {
         vec![Label::new("node", name.map_or_else(|| addr.to_string(), |name| name.to_string()))]
     }
 
-    /// Describes the metrics and their units to the current recorder.
-    pub fn describe(&self) {
-        let Catalogue { prefix, counters, gauges, histograms } = *self.catalogue;
-        let full = |name: &str| format!("{prefix}{name}").into();
+    /// Describes these metrics to the current recorder. The help of a counter repeats its name.
+    pub fn describe(
+        &self,
+        counts: impl Iterator<Item = (&'static str, u64)>,
+        gauges: &[Description],
+        histograms: &[Description],
+    ) {
+        let counters = counts.map(|(name, _)| (name, name.replace('_', " ")));
+        self.write_descriptions(counters.collect(), gauges, histograms);
+    }
+
+    /// Describes the metrics of the catalogue to the current recorder.
+    pub fn describe_catalogue(&self) {
+        let Catalogue { counters, gauges, histograms, .. } = self.catalogue;
+        self.write_descriptions(counters(), gauges, histograms);
+    }
+
+    fn write_descriptions(
+        &self,
+        counters: Vec<(&'static str, String)>,
+        gauges: &[Description],
+        histograms: &[Description],
+    ) {
+        let full = |name: &str| format!("{}{name}", self.catalogue.prefix).into();
         with_recorder(|recorder| {
-            for (name, help) in counters() {
+            for (name, help) in counters {
                 let unit = if name.contains("bytes") { Unit::Bytes } else { Unit::Count };
                 recorder.describe_counter(full(name), Some(unit), help.into());
             }
@@ -173,7 +199,7 @@ impl Series {
     ) {
         // An exporter for OpenTelemetry takes the unit and the help only before the first value.
         if !self.is_described.swap(true, Ordering::Relaxed) {
-            self.describe();
+            self.describe_catalogue();
         }
 
         let labels = self.labels(name, addr);
