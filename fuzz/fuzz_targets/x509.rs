@@ -13,11 +13,15 @@ fn check(input: &[u8]) -> bool {
     let Some(ours) = parse_certificate(input) else { return false };
     let Ok((_, reference)) = X509Certificate::from_der(input) else { return false };
 
+    let Some(issuer) = contents(reference.issuer().as_raw()) else { return false };
+    let Some(subject) = contents(reference.subject().as_raw()) else { return false };
+    let Some(key) = contents(reference.public_key().raw) else { return false };
+
     let expected = Fields {
         serial: reference.raw_serial(),
-        issuer: contents(reference.issuer().as_raw()),
-        subject: contents(reference.subject().as_raw()),
-        key: contents(reference.public_key().raw),
+        issuer,
+        subject,
+        key,
         not_before: reference.validity().not_before.timestamp(),
         not_after: reference.validity().not_after.timestamp(),
     };
@@ -25,8 +29,11 @@ fn check(input: &[u8]) -> bool {
     true
 }
 
-fn contents(element: &[u8]) -> &[u8] {
-    Any::from_der(element).expect("the reference has parsed this element").1.data
+/// Returns the contents of an element, or `None` if the reference has read only a part of it. That
+/// happens if the element has further bytes after its fields.
+fn contents(element: &[u8]) -> Option<&[u8]> {
+    let (_, element) = Any::from_der(element).ok()?;
+    Some(element.data)
 }
 
 /// Returns certificates with both formats of dates, which change in the year 2050.
