@@ -65,7 +65,8 @@ fn answer_dial(one: &mut SingleNode, refused: bool) {
     let request = requests(one).pop().expect("a connection attempt");
     assert_eq!(request.kind, StreamRequestKind::Dial);
     let response = if refused {
-        let (peer, message) = (request.to, "refused".to_owned());
+        let peer = request.to;
+        let message = "refused".to_owned();
         StreamResponse::Failed(ExchangeError::Io { peer, message, refused: true })
     } else {
         StreamResponse::Connected
@@ -428,7 +429,8 @@ fn the_last_survivor_counts_a_refusal_only_after_a_closed_stream() {
         }
         for _ in 0..150 {
             for request in requests(&mut one) {
-                let (peer, message) = (request.to, "refused".to_owned());
+                let peer = request.to;
+                let message = "refused".to_owned();
                 let refused =
                     StreamResponse::Failed(ExchangeError::Io { peer, message, refused: true });
                 one.machine.handle_stream_response(request.id, refused, one.now);
