@@ -243,6 +243,32 @@ async fn the_packet_limit_follows_the_path() {
     within("the last packet", arrived).await;
 }
 
+/// The runtime has one thread and the sends do not yield, so the send buffer stays full.
+#[tokio::test]
+async fn a_packet_on_a_stream_displaces_no_datagram() {
+    let ca = ca();
+    let client = bind(ca.tls("a").unwrap());
+    let server = bind(ca.tls("b").unwrap());
+    let relay = Relay::to(server.advertise_addr()).await;
+    let to = relay.addr.into();
+    exchange_at(&client, &server, relay.addr, b"hello").await;
+    until("a larger limit", || client.max_packet_bytes(&to) > 1350).await;
+
+    let large = vec![8; client.max_packet_bytes(&to)];
+    relay.path.max_bytes.store(1250, Ordering::Relaxed);
+    exchange_at(&client, &server, relay.addr, &large).await;
+
+    while client.stats().packets_dropped_busy == 0 {
+        client.send_packet(&to, &[7; 1000]).await.unwrap();
+    }
+    let before = client.stats();
+    client.send_packet(&to, &large).await.unwrap();
+
+    let after = client.stats();
+    assert_eq!(after.packets_sent_by_stream, before.packets_sent_by_stream + 1);
+    assert_eq!(after.packets_dropped_busy, before.packets_dropped_busy);
+}
+
 #[tokio::test]
 async fn a_packet_right_before_the_close_arrives() {
     let ca = ca();
