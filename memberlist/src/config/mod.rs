@@ -50,7 +50,8 @@ pub struct Config {
     pub seeds: Vec<String>,
     /// The longest backoff between two attempts to join the seeds. Default: 30 s. At least 1 s, at most 1 day.
     ///
-    /// The first backoff is 1 s. Each further backoff is twice as long as the one before.
+    /// The first backoff is 1 s. Each further backoff is twice as long as the one before. Failures are normal while a new
+    /// cluster starts, so the node logs them at `warn` only once the backoff has reached this maximum.
     pub seed_retry_interval: Duration,
     /// The longest time between two checks of the seeds while the node has members. Default: 15 s. Zero disables them.
     ///

@@ -3,6 +3,10 @@
 //! A healthy cluster logs joins and leaves at `info`, and everything else at `debug`. `warn` needs the operator's
 //! attention. `error` reports a panic of the application.
 //!
+//! A transport starts before its node, so its lines are outside the node's span. Its warnings about rejected connections
+//! have the node's address in the field `own_addr`. At the level `debug`, each stream and each exchange has an inner span
+//! with the peer's address.
+//!
 //! [`RateLimitedLog`] has the driver's lines. Other modules use [`macros`], and a `RateLimit` for each kind of line that
 //! peers can cause.
 
