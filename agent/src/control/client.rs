@@ -187,8 +187,9 @@ async fn name_at(path: &Path) -> Option<Result<String, String>> {
 enum RootTrusts {
     /// For a command with a key: the owner of the socket's directory, if only root can have created that directory.
     Service,
-    /// The user that alone can write to the socket's directory.
+    /// For a socket that the client has found by itself: the user that alone can write to the socket's directory.
     DirectoryOwner,
+    /// For a socket that `--socket` names: any user.
     AnyUser,
 }
 

@@ -1,4 +1,9 @@
 //! One run: a cluster from its start to the restart of its nodes.
+//!
+//! - The mass join lasts until each node lists every other.
+//! - In the first minute after a join, idle nodes send more than later.
+//! - The broadcast cannot be compressed. For Go and al8n, the program forwards it, as their users do.
+//! - The rules of the partition block all new TCP connections, so `tcp` takes no part in it.
 
 use std::time::Duration;
 

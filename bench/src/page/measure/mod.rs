@@ -1,4 +1,15 @@
 //! The measurements of the slices.
+//!
+//! | slice | order of the runs |
+//! |---|---|
+//! | `distance`, `lan` | all side by side, 4 s apart; one burst of calls at a time |
+//! | `life-cycle`, `join` | one after the other, and the libraries alternate |
+//! | `idle` | three rounds; in each, the libraries join one after the other, and then idle side by side |
+//! | `simulation`, `transports` | one after the other |
+//! | `partition` | all side by side |
+//! | `small-state` | side by side, 8 s apart; chitchat at 100 ms follows the others |
+//! | `large-state` | this library side by side, 20 s apart; chitchat one after the other |
+//! | `packet` | nine rounds, and the libraries alternate |
 
 mod clusters;
 mod encrypted;
