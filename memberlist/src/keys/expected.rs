@@ -89,6 +89,7 @@ impl ExpectedMembers {
     ) {
         let recent_keys = &self.former_keys | &keys.current;
         let mut unknown = std::mem::take(&mut self.members);
+        // A given-up member must keep no key from being removed, so it gets no record.
         for member in known.iter().filter(|member| !self.given_up.contains_key(&member.name)) {
             let mut expected = match unknown.remove(&member.name) {
                 Some(expected) => expected,
@@ -106,7 +107,7 @@ impl ExpectedMembers {
         for (name, mut expected) in unknown {
             let presence = match expected.presence {
                 Presence::Alive | Presence::Suspect => Presence::Failed(now),
-                // A time in the future comes from a wall clock that was wrong.
+                // `min` corrects a time in the future, which comes from a wrong wall clock.
                 Presence::Failed(since) if now.saturating_sub(since) < timeout.as_secs() => {
                     Presence::Failed(since.min(now))
                 }

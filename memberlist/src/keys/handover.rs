@@ -47,6 +47,7 @@ pub(crate) async fn send_primary_key<T: Transport>(
     }
 
     let given = install_primary_key(transport, context, keys, &receiver).await;
+    // The peer's history has ruled out the transfer, or the node shuts down. Neither is a failure.
     if matches!(given, Err(KeyFailure::Exchange(ExchangeError::Cancelled))) {
         return false;
     }
@@ -81,10 +82,12 @@ async fn install_primary_key<T: Transport>(
 
     let given = held.iter().find(|held| held.fingerprint == name && !held.primary);
 
-    // No member removes a key with which another member encrypts. So the peer can encrypt with the key as long as this
-    // node does.
+    // A peer that encrypts with a join key is treated like a joiner. The members can decrypt its
+    // messages, so no mismatch would make it switch.
     let uses_join_key =
         held.iter().any(|held| held.primary && keys.state().is_join_key(&held.fingerprint));
+    // No member removes a key with which another member encrypts. So the activation is safe only
+    // while the key is still this node's primary key.
     let wanted = (receiver.joins || uses_join_key) && keys.keyring.primary() == name;
     // The peer may encrypt with the key already.
     let Some(given) = given else { return Ok(()) };

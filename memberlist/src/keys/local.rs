@@ -203,6 +203,8 @@ impl LocalKeys {
         let absent = expected.absent(&known);
         let text = expected.render();
         if let Some(store) = &self.store {
+            // Most calls change nothing. The lock is held during the write, so that an older list
+            // cannot overwrite a newer one.
             if text != before {
                 store.save_members(text, expected).await;
             }

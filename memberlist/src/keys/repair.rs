@@ -59,7 +59,7 @@ async fn handle_mismatch<T: Transport>(
             Peer::named(addr, name)
         }
         Mismatch::Rejected(peer) => {
-            // After a rejection, only another key than the primary can help.
+            // After a rejection, only another key than the primary can help. The primary is first.
             candidates.remove(0);
             peer
         }
@@ -76,6 +76,7 @@ async fn handle_mismatch<T: Transport>(
     // `health` and `explain` report the stored mismatches, and an absent seed may only be down.
     if is_certain {
         let is_new = keys.mismatches.remember(peer.addr);
+        // Each packet of the peer reports the mismatch again, and one comparison is enough.
         if !is_new {
             return;
         }
@@ -107,12 +108,13 @@ async fn compare<T: Transport>(
                 if is_lacking && is_peers_primary {
                     let has_activated = activate_if_newer(keys, &held).await;
                     if has_activated {
+                        // The nodes now have a common primary key, so a join can succeed.
                         return keys.roster.commands.check_seeds(vec![peer.clone()]).await;
                     }
                 }
                 is_lacking.then_some(status.name)
             }
-            // An earlier release sends its key only after a push/pull.
+            // An earlier release sends its key only after a push/pull, so this node starts a join.
             Ok(None) if held.primary => {
                 return keys.roster.commands.check_seeds(vec![peer.clone()]).await;
             }
@@ -125,6 +127,8 @@ async fn compare<T: Transport>(
             }
         };
 
+        // The primary key is sent only under an older key. This candidate may be a newer one, so
+        // the loop continues with the others.
         if let Some(name) = lacking {
             let peer = Peer::named(peer.addr, name);
             let receiver = PeerWithOtherKey { peer, key, _transfer: None, joins: false };

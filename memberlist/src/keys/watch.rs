@@ -93,7 +93,8 @@ impl<T: Transport> Watcher<'_, T> {
         let mut stored_keys = BTreeSet::new();
         loop {
             sleep(CHECK_INTERVAL).await;
-            // Each change of the members makes a new list.
+            // Each change of the members makes a new list, so comparing the pointers is enough. The
+            // records of absent members depend on the members and on the current keys.
             let members = Arc::downgrade(&self.keys.roster.hub.members());
             let current_keys = self.keys.state().current_keys();
             if !members.ptr_eq(&stored_members) || current_keys != stored_keys {
@@ -150,6 +151,7 @@ impl<T: Transport> Watcher<'_, T> {
         let loaded = crate::blocking::file_call(|| KeyringFile::load(copy)).await;
         let mut state = self.keys.state();
         let keys = match loaded.map_err(|error| error.to_string())? {
+            // No keyring can hold these keys, so the file is rejected before any is installed.
             Ok(file) if file.keys.len() > MAX_KEYS => {
                 return Err(format!("{} has more than {MAX_KEYS} keys", store.path.display()));
             }
@@ -161,7 +163,8 @@ impl<T: Transport> Watcher<'_, T> {
 
         let has_changed = state.note_file_read(&fingerprints(&keys));
         let saved = state.file().saved();
-        // A key request that rewrites the file replaces the content that waits.
+        // A content that waits is retried even without a further edit, unless a key request has
+        // rewritten the file since.
         let is_pending = waiting.is_some_and(|waiting| waiting.saved == saved);
         Ok((has_changed || is_pending).then_some((keys, saved)))
     }
@@ -174,6 +177,8 @@ impl<T: Transport> Watcher<'_, T> {
         let mut old = fingerprints(&self.keys.state().keys_for_file());
         old.retain(|key| !names.contains(key));
 
+        // Other members wait for this node to have the new keys, so they are installed before any
+        // step that can wait.
         self.install(wanted, saved)?;
 
         if ring.primary() != primary {
@@ -263,6 +268,7 @@ impl<T: Transport> Watcher<'_, T> {
             .collect()
             .await;
 
+        // A member without an answer delays no step, since it gets its keys from the same source.
         let cut_off: Vec<_> = answers
             .iter()
             .flatten()

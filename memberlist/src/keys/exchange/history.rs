@@ -53,7 +53,8 @@ pub(crate) async fn serve(
 
     let theirs = Summary::parse(&String::from_utf8_lossy(body));
     keys.merge(&theirs, key).await;
-    // In a request, these members come from the operator's command. In an answer, they may also have left.
+    // Only the operator's command puts `gone` into a request. `merge` cannot record these members
+    // as given up, since in an answer they may just have left.
     if !theirs.gone.is_empty() {
         keys.note_given_up(&theirs.gone).await;
     }
@@ -62,6 +63,7 @@ pub(crate) async fn serve(
     // `absent_members` reads the whole member table, so it runs only if the peer needs the result.
     if theirs.asks_for_absent || !theirs.unknown.is_empty() {
         let absent = keys.absent_members(&[]).await;
+        // The peer lists these members only from its last run, and may have missed their leave.
         own.gone = theirs.unknown.into_iter().filter(|name| absent.gone.contains(name)).collect();
         if theirs.asks_for_absent {
             own.absent = absent.needs;

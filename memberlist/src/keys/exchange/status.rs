@@ -68,6 +68,7 @@ pub(crate) async fn serve(
 
     let question = Question::decode(body)
         .ok_or(StreamError::Malformed("invalid request for the key status"))?;
+    // This node may have taken over the address of the member that the peer wants to ask.
     if question.to.is_some_and(|to| to != keys.roster.own) {
         return channel.respond(WRONG_NODE, "").await;
     }
@@ -79,7 +80,8 @@ pub(crate) async fn serve(
     if let Some((name, addr)) = sender {
         let peer = Peer::named(addr, name);
         if keys.state().succeeds_primary(key) {
-            // This node may not send its primary key. It may have to activate the peer's instead.
+            // The peer has a newer key than this node's primary key. So this node may have missed
+            // an activation, which a comparison repairs.
             keys.mismatches.push(Mismatch::Rejected(peer.clone()));
         }
         let receiver = PeerWithOtherKey { peer, key, _transfer: None, joins: false };

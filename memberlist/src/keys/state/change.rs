@@ -56,6 +56,7 @@ impl KeyState {
         }
 
         self.has_unsaved_history = true;
+        // An activation may have replaced a removed primary key, or recorded other keys as removed.
         if self.drop_removed(&[]) {
             self.file.note_change();
         }
@@ -87,7 +88,8 @@ impl KeyState {
             return;
         }
 
-        // A retired key may be removed at other members already.
+        // `keep` begins a new generation, so that the record of an earlier removal cannot drop the
+        // key again. A retired key may have such a record at other members already.
         let was_retired = former.is_some_and(|held| held.retired);
         let fate = self.history.fate(&name);
         let may_be_removed_elsewhere = was_retired && fate != Some(Fate::Kept);

@@ -44,12 +44,15 @@ impl KeyState {
             }
             self.successors.add_join_key(key.fingerprint());
         }
+
+        // This comes before the removals, since the keyring cannot remove its primary key.
         if self.is_join_key(&self.keyring.primary()) {
             self.keyring.activate(&first.fingerprint())?;
         }
 
         let new: Vec<_> = keys.iter().map(SecretKey::fingerprint).collect();
         for former in std::mem::replace(&mut self.join_keys, new) {
+            // `join_keys` is the new list now, so this key stays.
             if self.is_join_key(&former) {
                 continue;
             }

@@ -97,7 +97,8 @@ impl KeyState {
         if let Err(error) = state.set_join_keys(&encryption.join_keys) {
             warn!(%error, "could not install the join keys");
         }
-        // The file may be a restored one. It stays as it is, and the watcher reports it.
+        // A restored keyring file may have keys that the cluster has removed. They are dropped only
+        // in memory, and the watcher reports the file as stale.
         state.drop_removed(&state.held());
         state
     }

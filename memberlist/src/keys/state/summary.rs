@@ -122,9 +122,11 @@ impl Summary {
 
     /// Stores the fact of one line. Returns `None` if the line is invalid or unknown.
     fn read_line(&mut self, line: &str) -> Option<()> {
+        // A peer chooses these times. The limit of 32 bits keeps sums of them from overflowing.
         let seconds =
             |word: &str| word.parse::<u32>().ok().map(|it| Duration::from_secs(it.into()));
-        // The longest valid line is `absent`, with a name, an address and all keys.
+        // The longest valid line is `absent`, with a name, an address and all keys. No keyring has
+        // more than `MAX_KEYS`, which also limits the lists of keys below.
         match line.split_whitespace().take(MAX_KEYS + 3).collect::<Vec<_>>()[..] {
             ["key", key, generation, serial, fate, grace] => {
                 let record = Record {
@@ -225,7 +227,8 @@ impl fmt::Display for Summary {
             writeln!(f, "overdue {}", printable(reason))?;
         }
 
-        // These lines come last, so that they displace no others at a release that does not read them.
+        // A reader stops after a fixed number of lines. Earlier releases skip the following lines,
+        // so these come last, where they displace no others.
         if !self.downtime.is_zero() {
             writeln!(f, "downtime {}", seconds(self.downtime))?;
         }

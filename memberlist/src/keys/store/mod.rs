@@ -62,7 +62,8 @@ impl Store {
 
     /// Waits until the files have all changes. Fails only for the keyring file.
     pub(super) async fn save(&self, state: &Arc<Mutex<KeyState>>) -> Result<(), KeyFailure> {
-        // Another writer takes the history before it writes the file, so only the lock shows its end.
+        // Another writer marks the history as saved before it writes the file. So the files are
+        // complete only if the lock is free too.
         if lock(state).is_saved() && self.writing.try_lock().is_ok() {
             return Ok(());
         }
@@ -79,7 +80,8 @@ impl Store {
             // The history comes first, so that a crash in between does not lose the record of a
             // removal.
             if let Some((mut history, successors)) = history {
-                // The next run must count the last downtime again.
+                // The stored durations omit the downtime. So `saved_at` moves back by that time,
+                // and the next run counts it as downtime again.
                 let downtime = std::mem::take(&mut history.downtime);
                 let now = UNIX_EPOCH.elapsed().unwrap_or_default();
                 history.saved_at = Some(now.saturating_sub(downtime).as_secs());
