@@ -210,7 +210,7 @@ impl Builder {
             config,
         });
 
-        // The task has ended if the node has.
+        // An error means that the node has ended already, and the schedule with it.
         #[cfg(feature = "encryption")]
         let _ = started.send(Arc::downgrade(&inner));
         inner.use_seeds(split_lists(&inner.config.seeds));

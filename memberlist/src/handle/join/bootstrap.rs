@@ -55,7 +55,6 @@ async fn check_periodically<T: Transport>(
         // This drops the reference, so that a slow lookup does not keep the node alive.
         let members = Memberlist::of(inner).member_count();
 
-        // The members of an isolated node may all be gone, and then take no turn for it.
         let Ok(is_isolated) = commands.call(|machine, now| machine.is_isolated(now)).await else {
             return;
         };
@@ -63,6 +62,9 @@ async fn check_periodically<T: Transport>(
         if members <= 1 {
             continue;
         }
+
+        // Only a few members of a cluster check the seeds in each interval. An isolated node cannot
+        // rely on the others, since they may all be gone.
         let has_turn = schedule.takes_turn(members);
         if !has_turn && !is_isolated {
             continue;
@@ -160,9 +162,11 @@ async fn join_while_alone<T: Transport>(
                 () = abandoned(&inner) => return,
             }
         } else {
+            // If the node loses its members later, its retries begin with a short backoff.
             backoff.reset();
         }
 
+        // The backoff grows only while the node is alone. Otherwise it just paces the checks.
         let delay = if is_alone(&node) { backoff.next_delay() } else { backoff.peek() };
         drop((node, inner));
         // The jitter keeps nodes that start together from retrying together.
@@ -191,6 +195,7 @@ async fn attempt<T: Transport>(node: &Memberlist<T>, seeds: &[String], long: boo
     let results = match node.join_all(seeds.to_vec(), true).await {
         Ok(results) => {
             let joined = results.iter().filter(|seed| SeedResult::is_joined(seed)).count();
+            // A join also succeeds if the node has reached only itself, as the first node does.
             if !is_alone(node) {
                 info!(
                     seeds = joined,

@@ -118,6 +118,7 @@ impl<T: Transport> Memberlist<T> {
             match self.inner.resolver.addresses(&group).await {
                 Ok(addrs) => attempts.extend(self.join_any(addrs, name.as_ref(), automatic).await?),
                 Err(message) => {
+                    // For a service, the name of its one target shows best which lookup has failed.
                     let host = match &*group {
                         [target] => target.host.clone(),
                         _ => host.clone(),
@@ -131,6 +132,7 @@ impl<T: Transport> Memberlist<T> {
             }
         }
 
+        // The contacts start and end in random order, but the result has a fixed one.
         attempts.sort_by_key(|attempt| attempt.addr);
         // A failed lookup matters only if no other group had an address.
         let error = if attempts.is_empty() { error } else { None };

@@ -153,6 +153,7 @@ impl<T: Transport> Keys<'_, T> {
                 self.local.mismatches.push(Mismatch::Rejected(peer.clone()));
             }
 
+            // `Cancelled` means that this node's transport is closed, so no retry can succeed.
             let is_last_attempt = *error == ExchangeError::Cancelled
                 || began.elapsed() >= self.pause * RETRY_INTERVALS;
             if is_last_attempt {

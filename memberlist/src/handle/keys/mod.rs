@@ -276,6 +276,7 @@ impl<'m, T: Transport> Keys<'m, T> {
         // These checks come before the first change, so a rejected call leaves the key usable.
         let report = self.list_saved().await;
         let report = report.check("remove", key, |answer| answer.primary() != Some(key))?;
+        // If no live member has the key, its removal takes nothing from an absent host.
         let is_held = report.keys().contains_key(&key);
         if is_held {
             // Only the error matters here. A new member is in the next list.

@@ -118,7 +118,7 @@ impl<T: Transport> Keys<'_, T> {
         // A rotation may run on any member, so all of them get the records.
         let answered = report.members_where(has_answered);
         let members = Vec::from_iter(members);
-        // The loop below then sends nothing, but the members need the retired seeds.
+        // Without members, the loop below sends nothing, but the retired seeds must still spread.
         if members.is_empty() {
             self.exchange_histories(answered.iter()).await;
         }
@@ -243,6 +243,7 @@ impl<T: Transport> Keys<'_, T> {
         let ask = |(seed, silent): (Peer, SilentSeed)| async move {
             match self.status_of(&seed).await {
                 Ok(Some(status)) if !report.answers.contains_key(&status.name) => Some(silent),
+                // An earlier release sends no name, but has shown that it has the primary key.
                 Ok(_) => None,
                 Err(_) => Some(silent),
             }

@@ -83,7 +83,9 @@ impl<T: Transport> Keys<'_, T> {
         let name = key.fingerprint();
         self.reject_join_key(name)?;
         let primary = self.local.keyring.primary();
-        // The new key would travel under the removed one, and reach only other nodes that are locked out.
+        // The new key would travel under the removed one, and reach only other nodes that are
+        // locked out. A rotation to the removed key itself is allowed, since it installs that key
+        // again.
         if name != primary && self.local.state().is_removed(&primary) {
             let file = self.local.store.as_ref().map(|store| store.path.clone());
             return Err(KeysError::StaleKeyring { key: primary, file });
@@ -141,7 +143,8 @@ impl<T: Transport> Keys<'_, T> {
                 }
             }
 
-            // The rotation does not see the kept keys, so it cannot give way to another one by itself.
+            // A kept key that is new or newly activated shows that another rotation runs.
+            // `rotation` cannot detect that, since the kept keys are hidden from it below.
             let before = listed.replace(report.clone());
             if before
                 .is_some_and(|before| introduced_keys(&before, &report).any(|key| is_kept(&key)))

@@ -107,6 +107,8 @@ impl<T: Transport> Keys<'_, T> {
                     Some(before) => self.absent_hosts().await.has_eased_since(before),
                     None => false,
                 };
+                // Each attempt asks other members. Until the next one, the last reason stays
+                // stored.
                 if Instant::now() < retry_at && !has_eased {
                     continue;
                 }
@@ -176,7 +178,8 @@ impl<T: Transport> Keys<'_, T> {
         let mut removable = BTreeSet::new();
         let mut blocked = Ok(());
         for key in listed.keys().into_keys() {
-            // A member of an earlier release keeps a key whose removal it has missed.
+            // A removed key can still be listed: a member of an earlier release keeps a key whose
+            // removal it has missed.
             let is_expired = listed.expiring.get(&key).is_some_and(Duration::is_zero)
                 || self.local.state().is_removed(&key);
             if !is_expired {
@@ -219,6 +222,7 @@ impl<T: Transport> Keys<'_, T> {
         removable: &BTreeSet<Fingerprint>,
     ) -> Result<(), KeysError> {
         let name = key.fingerprint();
+        // The records are read before the steps, since a removal also erases its key from them.
         let mut absent = self.local.absent_members(&[]).await.needs;
         let has_join_key = listed.has_common_join_key;
         let ended = self.take_steps(key, Some(listed), |key| removable.contains(key)).await;
@@ -236,7 +240,8 @@ impl<T: Transport> Keys<'_, T> {
             }
         }
 
-        // An absent member is locked out if the step has removed the last of its keys.
+        // An absent member is locked out if the step has removed the last of its keys, unless it
+        // can return with the common join key.
         let is_held = |key: &Fingerprint| self.local.keyring.contains(key);
         absent.retain(|member| !member.keys.is_empty() && !member.keys.iter().any(is_held));
         if !absent.is_empty() && !has_join_key {
@@ -260,6 +265,7 @@ impl<T: Transport> Keys<'_, T> {
         let primary = held.remove(0);
         let name = primary.fingerprint();
         let is_replaced = listed.expiring.contains_key(&name);
+        // A primary key in its grace period has been replaced already, so no further key is made.
         let needs_new_key = !is_replaced && self.is_worn_out(listed).await;
 
         let is_in_use = |key| listed.answers.values().any(|answer| answer.primary() == Some(key));
@@ -274,8 +280,10 @@ impl<T: Transport> Keys<'_, T> {
                 // The key is only installed. It must not admit a given-up member.
                 is_newer && needs_new_key && !listed.still_admit.contains_key(&key)
             };
+            // Activating a key in its grace period would undo the rotation that has replaced it.
             fits && !listed.expiring.contains_key(&key)
         };
+        // The keyring adds new keys at its end, so the search prefers the latest one.
         if let Some(next) = held.into_iter().rfind(is_next) {
             return Ok(Some(next));
         }
@@ -297,7 +305,8 @@ impl<T: Transport> Keys<'_, T> {
         }
 
         if !needs_new_key {
-            // A join key is never sent, and its successor comes soon.
+            // The steps would send the primary key to members that lack it, but a join key is never
+            // sent. A schedule soon replaces it anyway.
             let is_join_key = self.local.state().is_join_key(&name);
             let has_work = has_removal || self.is_unfinished(listed, name);
             return Ok((has_work && !is_join_key).then_some(primary));

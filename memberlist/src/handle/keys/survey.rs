@@ -49,7 +49,8 @@ impl<T: Transport> Keys<'_, T> {
         report.expiring = report.keys().into_keys().filter_map(grace).collect();
         report.still_admit = self.keys_of_given_up(report);
 
-        // Only the histories name the join keys of the other members.
+        // Only the histories name the join keys of the other members. If this node has no join key,
+        // none is common to all, so the exchange is skipped.
         if !self.local.state().join_keys().is_empty() {
             let summaries = self.exchange_histories(asked.iter()).await;
             self.note_join_keys(report, &summaries);
