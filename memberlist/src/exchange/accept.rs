@@ -157,12 +157,14 @@ pub(crate) async fn accept_streams<T: Transport>(
                 if let Some(more) = warning_limit.allow() {
                     warn!(%error, more, "could not accept a stream");
                 }
+                // A lasting error, such as a lack of file descriptors, would make this loop spin.
                 sleep(backoff.next_delay()).await;
                 continue;
             }
         };
         backoff.reset();
 
+        // `len` counts a finished task until it is joined.
         while serving.try_join_next().is_some() {}
         while answering_busy.try_join_next().is_some() {}
         if !has_room(&serving) && answering_busy.len() >= max_busy {
@@ -242,6 +244,7 @@ async fn serve<T: Transport>(
             let question = StreamQuestion::excess(&state);
             push_pull::answer(&mut channel, &server.shared, &peer, question).await.map(|()| None)
         }
+        // The peer has closed the stream without a request, so it waits for no answer.
         Opening::Failed(ChannelError::Eof) => return,
         Opening::Failed(ChannelError::Replayed) => {
             return commands.count_drop(DropReason::Replayed).await;
@@ -252,6 +255,7 @@ async fn serve<T: Transport>(
             explain_rejection(&mut channel, context, &error).await.and(Err(error.into()))
         }
         Opening::Failed(error) => Err(error),
+        // Only streams above a limit remain.
         _ => answer_busy(&mut channel, context).await.map(|()| None),
     };
 
@@ -301,12 +305,14 @@ async fn finish(
             channel.refuse(&error.to_string()).await?;
             channel.finish_refused().await
         }
+        // `serve` has handled a wrong label or key in the opening, and may have sent the reason.
         Err(ChannelError::Layer(_)) => channel.finish_refused().await,
         Err(ChannelError::RemovedKey) => {
             // A member repeats its request under the new key. A host without that key cannot begin another stream.
             answer_busy(channel, &shared.context).await?;
             channel.finish_refused().await
         }
+        // The memory limit has ended the stream, so it counts like a stream above the other limits.
         Err(ChannelError::NoMemory(_) | ChannelError::GaveWay) => {
             shared.context.drops.streams.add_one();
             Ok(())

@@ -100,7 +100,8 @@ impl Server {
                 reliable::serve_without_head(channel, peer, payload, &self.inbox).await?
             }
             Err(StreamItem::Request { topic, body }) => match topic {
-                // After a shutdown, the sender repeats its call for the next process at this address.
+                // After a shutdown, a call gets no answer. A rejection would be final, but without
+                // one the sender repeats its message for the next process at this address.
                 topics::RELIABLE | topics::REQUEST if shared.reliable.is_closed() => {}
                 topics::RELIABLE => {
                     return reliable::serve(channel, shared, peer, &body, &self.inbox).await;

@@ -43,6 +43,7 @@ pub(super) async fn ask<T: Transport>(
         }
     };
 
+    // The dial and the channel have a time limit for each step, but `within` covers the whole ping.
     let late = || ExchangeError::Timeout { peer: peer.clone(), timeout: within };
     timeout(within, exchange).await.unwrap_or_else(|_| Err(late()))
 }

@@ -42,6 +42,7 @@ pub(super) async fn ask(
             Ok(StreamResponse::PushPull(state))
         }
         Ok(other) => Err(unexpected(peer, &other)),
+        // The state machine needs the whole answer: the retry delay, and other members to ask.
         Err(ChannelError::Busy(busy)) => Ok(StreamResponse::Busy(busy)),
         Err(other) => Err(failed(other)),
     }
@@ -86,7 +87,8 @@ pub(super) async fn answer(
         Some(StreamAnswer::Send(message)) => channel.send(message).await,
         Some(StreamAnswer::SendState { records, merge }) => {
             let sent = send_state_and_key(channel, shared, records, &merge).await;
-            // A peer without this node's state has not joined, and one whose key was removed meanwhile is locked out.
+            // The peer's state is not merged if the peer lacks this node's state, or if its key was
+            // removed meanwhile. `finish_push_pull` must still run, since it frees the place.
             let state = (sent.is_ok() && channel.check_key().is_ok()).then_some(merge);
             let peer = peer.clone();
             shared.commands.queue(|machine, now| machine.finish_push_pull(peer, state, now)).await;
@@ -155,8 +157,9 @@ async fn ask_via_queue(
     state: RemoteState,
 ) -> Option<StreamAnswer> {
     let max_wait = match dialect {
-        // A native peer can be asked to retry, so it waits only for a short time. In Go's format, the answer is
-        // only an error text, and the join of the peer fails.
+        // A native peer can be asked to retry, so it waits only for a short time. In Go's format,
+        // the answer is only an error text, and the join of the peer fails. So that peer waits
+        // longer, but keeps most of its timeout for the exchange.
         Dialect::Native => shared.context.timeout / 30,
         Dialect::Hashicorp => shared.context.timeout / 3,
     };

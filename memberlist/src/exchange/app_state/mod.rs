@@ -129,6 +129,7 @@ pub(crate) async fn serve(
 
     if !states.merge(&question.from, digest, state) {
         let text = "too many application states are queued at this node";
+        // The queue has counted the drop already, so no reason is returned.
         return channel.send_error(text).await.map(|()| None);
     }
     channel.respond(DONE, "").await.map(|()| None)

@@ -76,6 +76,7 @@ pub(crate) async fn send<T: Transport>(
     match exchange(&*transport, &shared.context, &to, body.into()).await {
         Ok(ARRIVED) => large.note_arrival(to.addr.ip()),
         Ok(_) if place.is_check => large.note_loss(&to),
+        // This packet was sent over the stream only, so the answer shows nothing about the path.
         Ok(_) => {}
         // Nodes of release 0.1.0 do not support this request. Other rejections, such as for a wrong
         // key, show nothing about the path.

@@ -134,6 +134,7 @@ impl ClientStream {
         let now = Instant::now();
         let state = State {
             phase: Phase::Opening,
+            // If the opening takes longer, later calls dial again instead of waiting for it.
             silent_at: now + context.timeout / OPENINGS_PER_TIMEOUT,
             used_at: now,
             next_id: 0,

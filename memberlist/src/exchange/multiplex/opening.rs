@@ -40,6 +40,7 @@ pub(super) async fn open<T: Transport>(
         // The server has answered without a challenge.
         Some(answer) => answer,
         None if stream.to.supports(Capability::MultiplexesMessages) => {
+            // The stream has no writer yet that a new entry could wake.
             let batch =
                 MessageFrames::user(Dialect::Native, stream.next_batch(Waker::noop()).into());
             let answer = channel.call(batch).await;

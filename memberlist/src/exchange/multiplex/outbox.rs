@@ -65,6 +65,8 @@ impl Outbox {
         mut on_complete: impl FnMut(u32),
     ) -> Vec<u8> {
         let mut batch = Vec::new();
+        // The last start and one piece can each add `PIECE_BYTES` to this limit. The sum stays
+        // below `MAX_BATCH_BYTES`, above which the peer rejects a batch.
         while batch.len() < PIECE_BYTES {
             if let Some(signal) = self.signals.pop_front() {
                 signal.write(&mut batch);

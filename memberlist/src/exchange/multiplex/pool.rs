@@ -97,6 +97,7 @@ impl<T: Transport> Caller<'_, T> {
         let main = best(false);
         let bytes = attempt.call.payload.len();
         let main_load = main.map_or(0, |(_, readiness)| readiness.load);
+        // A tiny call adds little load, and would wait behind large payloads on an extra stream.
         let needs_extra = bytes > MAX_TINY_BYTES && main_load + bytes > MAX_MAIN_LOAD_BYTES;
         let extra = if needs_extra { best(true) } else { None };
         let has_room = extra.is_some_and(|(_, readiness)| readiness.load < MAX_EXTRA_LOAD_BYTES);

@@ -267,6 +267,7 @@ impl ServedCalls {
         message_id: MessageId,
     ) {
         let id = start.id;
+        // Even a rejected message uses up its number, since it gets a receipt instead of `End`.
         state.next_id = id + 1;
         let quota = &self.quotas.messages;
         let place = Arc::clone(&quota.open_calls).try_acquire_owned();

@@ -72,6 +72,7 @@ impl CallServer {
             return Err(Rejection::WrongNode);
         }
 
+        // Without a slot, the rejection comes last, so that an unused stream ends before the retry.
         let slot = self.slots.take();
         // More than half of the slots are in use. An unused stream must end, and the remaining
         // slots are for main streams.
@@ -126,6 +127,8 @@ impl Admitted<'_> {
         let mut spare = None;
         let mut linger = shared.context.timeout;
         loop {
+            // `is_unused` fires when the last open call ends. The timeout ends a stream that never
+            // gets a call.
             let has_had_call = timeout(MAX_WAIT, calls.is_unused.notified()).await.is_ok();
             // An unused stream stays open only while slots and file descriptors are plentiful.
             let may_stay = has_had_call && !calls.takes_no_calls() && slots.allow_reuse();
@@ -135,6 +138,7 @@ impl Admitted<'_> {
                     () = calls.has_ended.notified() => {}
                     () = needs_slot.notified() => {}
                     () = sleep(MAX_WAIT) => {}
+                    // A node on the in-memory network has no spare, and ignores a shortage.
                     () = descriptors::shortage(), if spare.is_some() => linger = SHORTAGE_LINGER,
                 }
             }

@@ -126,7 +126,7 @@ impl<T: Transport> Caller<'_, T> {
                 // If the first dial fails, the member has nothing whose receipt could be lost.
                 Failure::Unreachable(error) if give_up_at.is_none() => return Err(error),
                 Failure::Unreachable(error) | Failure::Broken(error) => error,
-                // The record of the new process is on its way.
+                // A retry can succeed once the record of the restarted member has arrived.
                 Failure::Unsupported => refusal(peer, "it has restarted with an older release"),
             };
 

@@ -76,6 +76,7 @@ pub(crate) async fn serve(
     let message = Delivery { message, _share: channel.take_share() };
     let delivering = deliver(shared, inbox, peer, head.id, message);
     let status = channel.keep_peer_waiting(delivering, false).await?;
+    // `status` is never `None`, since this wait does not end with the stream.
     channel.respond(status.unwrap_or(NO_APPLICATION), "").await?;
     Ok(None)
 }

@@ -48,6 +48,7 @@ pub(super) async fn send_with_head(
         channel.hold_back(head).map_err(failed)?;
     }
 
+    // Any other answer to the head is the receipt already, so the payload is not needed.
     if status == GO_ON {
         let message = MessageFrames::user(Dialect::Native, call.payload.clone());
         channel.ask(message).await.map_err(failed)?;
@@ -103,7 +104,8 @@ pub(super) async fn send_without_head(
         }
     }
 
-    // A known form keeps its time limit, so that a busy sender also finds an upgraded member.
+    // A stored time limit is not renewed. Otherwise a node that sends often would never try a head
+    // again, and would miss an upgrade of the member.
     if !matches!(reliable.supported_form(&call.to.id), Some(MessageForm::WithoutHead { .. })) {
         let until = Instant::now() + RETRY_HEADS_AFTER;
         reliable.remember(&call.to.id, MessageForm::WithoutHead { until });

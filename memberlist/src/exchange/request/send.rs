@@ -30,6 +30,7 @@ impl<T: Transport> Caller<'_, T> {
     ) -> Result<Bytes, RequestError> {
         let Shared { context, handler, .. } = &**self.shared;
         let max_bytes = context.limits.max_user_bytes;
+        // In the older form, the head and the payload share one message of at most `max_bytes`.
         let limit = max_bytes.saturating_sub(single::MAX_HEAD_BYTES);
         if payload.len() > limit {
             return Err(RequestError::TooLarge { len: payload.len(), limit });
@@ -108,6 +109,8 @@ impl<T: Transport> Caller<'_, T> {
                 Err(Failure::Unsupported) => return Err(RequestError::NoHandler),
             };
 
+            // The member has not accepted this attempt, so a timeout now must report
+            // `NotDelivered`.
             call.is_sent.store(false, Relaxed);
             sleep(delay.max(backoff.next_delay())).await;
         }

@@ -72,10 +72,12 @@ pub(super) async fn ask(
     let _turn = caller.turns.wait(peer, Cost::Large).await;
     let mut channel =
         context.open(&**caller.transport, peer).await.map_err(Failure::Unreachable)?;
+    // The answer is the application's data, but the channel cannot see that from a response.
     channel.use_application_memory().await.map_err(failed)?;
 
     let timeout_ms = deadline.remaining_millis();
     let head = Head { timeout_ms, from: context.own.clone(), to: call.to.id.clone() };
+    // The flag comes first, since a write that fails or is cancelled may still have arrived.
     call.is_sent.store(true, Relaxed);
     let request = MessageFrames::request(topics::REQUEST, head.encode(&call.payload));
     channel.ask(request).await.map_err(failed)?;
@@ -98,6 +100,7 @@ pub(crate) async fn serve(
     body: Bytes,
 ) -> Result<Option<DropReason>, ChannelError> {
     let (head, payload) = Head::decode(&body)?;
+    // `payload` is a slice of `body`, which would keep the memory after the handler has dropped it.
     drop(body);
     if head.to != shared.context.own {
         return reject_wrong_node(channel).await;
