@@ -49,6 +49,7 @@ impl<T: Transport> Driver<T> {
         #[cfg(feature = "encryption")]
         if matches!(event, MembershipEvent::Joined(_) | MembershipEvent::Refuted { .. }) {
             if let Some(keys) = &self.shared.keys {
+                // The member or this node was absent, and may have missed the removal of a key.
                 keys.plan.note_return();
             }
         }
@@ -112,6 +113,7 @@ impl<T: Transport> Driver<T> {
             MembershipEvent::NameLost { owner } => {
                 error!(owner = %owner.addr,
                     "another process keeps this node's name; this node is silent until that process is gone");
+                // Without a goodbye, the end of these streams would count against the name's owner.
                 self.shared.idle_streams.close();
             }
             MembershipEvent::Refuted { accusation, by, incarnation } => {

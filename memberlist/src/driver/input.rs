@@ -51,7 +51,8 @@ impl<T: Transport> Driver<T> {
         });
 
         poll_fn(|cx| {
-            // Without a budget, only sources that ignore the budget could be ready, and they would starve the others.
+            // The task yields when it has used up tokio's budget. Otherwise only sources that
+            // ignore the budget could be ready, and they would starve the others.
             drop(ready!(poll_proceed(cx)));
 
             for step in 0..SOURCES {

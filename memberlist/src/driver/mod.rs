@@ -251,8 +251,9 @@ impl<T: Transport> Driver<T> {
         self.shared.context.meter.publish(&sample);
         self.shared.context.meter.write_metrics_of(&*self.transport);
         if is_last {
-            // A gauge keeps its last value for ever, so it is set to zero. This sample has no keys, so
-            // their counters needed the first one.
+            // A gauge keeps its last value for ever, so a second sample sets the gauges to zero.
+            // Only a sample without keys resets the gauge of the primary key, so the final counts
+            // of the keys need the first sample.
             let nothing = Sample {
                 gauges: Default::default(),
                 keys: Vec::new(),
@@ -439,6 +440,7 @@ impl<T: Transport> Driver<T> {
             }
 
             let to = destination(&transmit.to);
+            // Only the timeout of a probe uses this time, so the lookup is otherwise skipped.
             if uses_rtt {
                 if let Some(rtt) = self.transport.rtt(&to) {
                     self.machine.handle_rtt(&transmit.to, rtt);
@@ -454,6 +456,7 @@ impl<T: Transport> Driver<T> {
             let sending = self.transport.send_packet(&to, &packet);
             match send_within(&mut wait_budget, sending).await {
                 None => self.shared.context.drops.packets.add_one(),
+                // A closed transport shows nothing about the peer. The next receive ends the node.
                 Some(Ok(()) | Err(SendError::Closed)) => {}
                 Some(Err(error)) => {
                     self.machine.handle_send_error(&transmit.to, now());

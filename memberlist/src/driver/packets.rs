@@ -51,6 +51,8 @@ pub(crate) fn receive<T: Transport>(
                     }
                 }
                 Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
+                // After a packet, the result must be `Ready`, so that the driver handles the
+                // outputs.
                 Poll::Pending if taken == 0 => return Poll::Pending,
                 Poll::Pending => break,
             }
@@ -80,6 +82,7 @@ pub(crate) fn take_packet(
             machine.count_drop(error.reason());
             #[cfg(feature = "encryption")]
             if let (Some(keys), DropReason::WrongKey) = (&shared.keys, error.reason()) {
+                // The sender or this node may have missed a rotation, which `keys::repair` checks.
                 keys.mismatches.push(crate::keys::mismatches::Mismatch::Packet(peer.addr));
             }
             layers.warn(peer.addr, "rejected a packet", &error);
