@@ -131,6 +131,7 @@ impl Sealing {
 
         let may_be_ping = format != WireFormat::Native
             && packet.first().is_some_and(|first| *first <= HIGHEST_VERSION);
+        // An empty packet has no version byte, so it cannot be encrypted.
         if packet.is_empty() || Self::is_plain(format, packet[0]) {
             return keys.allow_plain().map(|()| &*packet);
         }
@@ -222,7 +223,8 @@ impl Sealing {
             opened.map(|(content, key)| (content.len(), key))
         };
 
-        // A message that cannot be opened stays unchanged, so further keyrings can be tried.
+        // A key of this stream may have been removed, so the former keyrings are tried if no
+        // current key fits. A message that cannot be opened stays unchanged, which allows that.
         let mut opened = open(&keys.keyring);
         for (_, former) in &used.0 {
             if !matches!(opened, Err(FrameError::Open(OpenError::NoKeyFits))) {
