@@ -83,6 +83,8 @@ impl Membership {
                 if has_left && suspect.incarnation > own {
                     self.repeat_leave_message(suspect.incarnation, now);
                 }
+                // A peer with a lower incarnation has missed a refutation. The buddy system and the
+                // verification of deaths need a direct answer. Without them, gossip brings it.
                 let answers_directly = self.config.lifeguard.buddy_system || self.verifies_deaths();
                 suspect.incarnation < own && answers_directly
             }
@@ -93,6 +95,7 @@ impl Membership {
             _ => false,
         };
 
+        // A node that has left must not announce that it is alive.
         if lacks_announcement && !has_left && self.allows_answer_to_packet(received, now) {
             self.send_later(Outgoing::OwnAlive { to: from.clone(), dialect: received.dialect });
         }

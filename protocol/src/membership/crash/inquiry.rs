@@ -102,6 +102,7 @@ impl Membership {
     /// Handles the result of a connection attempt for an inquiry of this node.
     pub(super) fn take_dial_result(&mut self, member: &Peer, result: DialResult, now: Instant) {
         let Some(name) = &member.name else { return };
+        // A life sign may have ended the inquiry during the attempt.
         let Some(inquiry) = self.crash.inquiries.get_mut(name) else { return };
         match (inquiry.stage, result) {
             (Stage::First(_), DialResult::Refused) => {
@@ -145,6 +146,7 @@ impl Membership {
         if inquiry.refused.len() < wanted {
             self.ask_witnesses(name);
             let next = now + ASK_AGAIN;
+            // The last attempt must not wait beyond the window if the reports arrive in time.
             let next = if is_over { next } else { next.min(end) };
             self.timers.arm(next, Timer::Inquiry(name.clone()));
         } else if is_over {

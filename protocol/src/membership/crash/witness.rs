@@ -20,6 +20,7 @@ impl Membership {
         check: &CrashCheck<'_>,
         received: &mut Received,
     ) {
+        // A check causes connection attempts or decides on a death, so its sender must be known.
         let Some(sender) = self.sender_at(from) else {
             return self.count_drop(DropReason::NotAMember);
         };
@@ -54,6 +55,7 @@ impl Membership {
             return;
         }
         let asker = Peer::named(from.addr, asker.clone());
+        // This node needs no connection attempt to report that it is alive.
         if self.is_self(check.node) {
             let own = self.local.id().clone();
             let incarnation = check.incarnation;
@@ -61,7 +63,7 @@ impl Membership {
         }
 
         let Some(record) = self.members.get(check.node) else { return };
-        // Another incarnation means that the asker has missed an update.
+        // With another state or incarnation, one of the two nodes has missed an update.
         if !record.state().is_live() || record.incarnation() != check.incarnation {
             return;
         }

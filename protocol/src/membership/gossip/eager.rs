@@ -161,6 +161,7 @@ impl Membership {
     pub(crate) fn eager_round(&mut self, now: Instant) {
         self.gossip.eager.timer = None;
         let (updates, user) = self.fresh_below();
+        // User broadcasts take part only if they have no rounds of their own (see `user::rounds`).
         let has_user_broadcasts = !self.has_user_rounds() && self.user.has_fresh(user);
         let has_updates = self.gossip.updates.has_fresh(updates, |update| !update.waits_for_tick);
         if !has_updates && !has_user_broadcasts {
@@ -177,9 +178,11 @@ impl Membership {
 
         let packet = self.config.max_packet_bytes + HEADER_BYTES;
         let affordable = self.gossip.eager.bucket.tokens as usize / packet;
+        // One token is enough for one packet, since the bucket may go below zero.
         let fan_out = affordable.clamp(1, self.config.gossip_nodes);
         // Suspects are included, because they must receive the suspicion to refute it.
         let chosen = self.select(now).gossip(fan_out, |record| record.state().is_live());
+        // Other zones come first, before the own zone has used up the transmissions.
         self.gossip_across_zones(chosen.len(), true, now);
         let mut reaches_alive = false;
         for position in chosen {

@@ -66,7 +66,8 @@ impl Membership {
 
         let free = writer.remaining();
         let has_rounds = self.has_user_rounds();
-        // The bytes that updates leave for user broadcasts.
+        // The bytes that updates leave for user broadcasts. With rounds, this packet only repeats
+        // broadcasts, so they get no share.
         let reserve = if has_rounds {
             0
         } else {

@@ -373,6 +373,7 @@ impl<K: Clone + Eq + Hash, T> BroadcastQueue<K, T> {
             }
 
             next += 1;
+            // An item may lack this format. A forwarded broadcast has only the native one.
             let Some(part) = item.encoded.get(dialect) else { continue };
             if !wanted(&item.tag) {
                 continue;

@@ -60,7 +60,8 @@ impl Membership {
             NodeState::Left => false,
         });
 
-        // A node that leaves does not wait until dead members have received its leave message.
+        // Operations must not wait for an update that no member can receive. A node that leaves
+        // does not wait until dead members have received its leave message either.
         let has_no_live_member = self.local.has_left() && !self.can_gossip();
         if chosen.is_empty() || has_no_live_member {
             let waiting = self.gossip.updates.tags_mut().filter_map(|update| update.done.take());

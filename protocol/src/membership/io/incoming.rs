@@ -109,6 +109,8 @@ impl Membership {
         packet.with_extensions().for_each(|message| match message {
             Ok(message) => {
                 kind.get_or_insert(message.kind().packet_kind());
+                // A packet with digests alone answers a request for a view. Only a member that
+                // lists this node sends one.
                 is_view_answer &= matches!(
                     message,
                     Message::View(View { ask: false, .. }) | Message::MemberState(_)
@@ -122,6 +124,7 @@ impl Membership {
         if let Some(sender) = &received.sender {
             self.members.note_received(sender.as_str(), now);
             self.note_session(sender, from.addr, stamp);
+            // A reaped member can answer a ping too, but it cannot be a partner in the mesh.
             if self.members.position(sender.as_str()).is_some() {
                 self.topology.note_contact(sender, now);
             }
@@ -179,6 +182,7 @@ impl Membership {
             Message::Ping(ping) => self.handle_ping(from, ping, received, now),
             Message::IndirectPing(ping) => self.handle_indirect_ping(from, ping, received, now),
             Message::Ack(ack) => {
+                // A ping to a twin has this node's name, but the twin is no member.
                 received.sender =
                     self.prober.asked_member(from, ack.sequence).filter(|name| !self.is_self(name));
                 // The sender has answered a ping that named it.

@@ -287,6 +287,7 @@ impl Membership {
         if !self.write_content(&mut writer, &out) {
             return None;
         }
+        // Pings and acks need no greeting to have their updates accepted (see `join::sources`).
         let greeting = match carrier {
             Carrier::Piggyback => 0,
             Carrier::Tick | Carrier::Eager => self.greet(&mut writer, out.to()),
@@ -298,6 +299,8 @@ impl Membership {
         if is_alive && piggyback && dialect == Dialect::Native && self.uses_delta_sync() {
             self.write_digest(&mut writer, carrier);
         }
+        // The digest of member state finds missed changes in pings. In the answer to a request for
+        // a view, it lets a joiner settle (see `sync::settle`).
         if matches!(out, Outgoing::Ping { piggyback: true, .. } | Outgoing::View { ask: false, .. })
         {
             self.write_maps_digest(&mut writer, out.to());
@@ -308,6 +311,7 @@ impl Membership {
         if piggyback && recipient != Recipient::NonMember {
             self.fill(&mut writer, out.to(), is_alive, carrier);
         }
+        // A stamp does not count as a part, but it can be the whole content of these answers.
         let needs_only_stamps = matches!(out, Outgoing::Session { .. } | Outgoing::Echo { .. });
         if writer.parts() == beside && !needs_only_stamps {
             return None;
@@ -356,7 +360,7 @@ impl Membership {
                         self.write(writer, &Message::Suspect(Suspect { incarnation, node, from }));
                     }
                 }
-                // The neighbours on the ring would get nearly all repetitions.
+                // The successor on the ring gets most pings, and would get nearly all repetitions.
                 self.repeat_zone(writer, *piggyback && !self.prober.is_successor(node));
                 wrote
             }

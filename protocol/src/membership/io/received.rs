@@ -64,6 +64,8 @@ impl Membership {
         }
     }
 
+    /// Uses up one of the answers that a packet may get. Returns `false` and counts a drop if none
+    /// is left. The limit keeps a small packet from causing many answers.
     pub(crate) fn take_answer(&mut self, received: &mut Received) -> bool {
         let taken = received.take();
         if !taken {

@@ -134,6 +134,7 @@ impl Membership {
         mut packet: Packet<'p>,
         now: Instant,
     ) -> Option<Packet<'p>> {
+        // A packet without a stamp is accepted, since earlier releases send none.
         let (Some(sessions), Some(stamp)) = (&mut self.io.sessions, stamp) else {
             return Some(packet);
         };
@@ -141,6 +142,8 @@ impl Membership {
             Freshness::Fresh => {}
             Freshness::NewPeer => self.greet_session(from.addr, stamp.sender, now),
             Freshness::Repeated => {
+                // The sender may have been restored from a memory snapshot, or its session is
+                // closed. An echo of its highest stamp makes it start a new session.
                 let highest = sessions.guard.far_ahead_of(stamp, now);
                 // Two nodes may have closed each other's sessions. An echo gets no echo, so they cannot loop.
                 if let Some(echo) = packet.take_stamp() {

@@ -116,6 +116,8 @@ impl Membership {
 
         let known = self.members.at(position);
         let extensions = node.extensions.as_bytes();
+        // Another address means that another process claims the name, unless the known process has
+        // moved there.
         if known.node.addr != node.addr
             && !extension::has_moved(known, record.incarnation, extensions)
         {

@@ -135,6 +135,7 @@ impl Membership {
         busy: Busy,
         now: Instant,
     ) {
+        // The application has left while this attempt was running.
         if self.local.stays_out() {
             return self.exchange_failed(peer, Some(id), ExchangeError::Cancelled);
         }
@@ -146,6 +147,8 @@ impl Membership {
             retry.seed.clone()
         };
 
+        // A hostile seed must neither stall the join nor cause rapid retries, so its delay has an
+        // upper and a lower limit.
         let retry_after = busy.retry_after.min(MAX_RETRY_AFTER);
         let seed = retry.seed.clone();
         let attempts = retry.attempts;

@@ -49,6 +49,7 @@ impl Membership {
 
     pub(crate) fn reconnect_tick(&mut self, now: Instant) {
         self.joins.reconnect_timer = None;
+        // The timer was armed before the leave. `rejoin` starts it again.
         if self.local.has_left() {
             return;
         }

@@ -61,7 +61,8 @@ impl Membership {
     ///
     /// Each join ends with an [`Event::JoinDone`]. A node that has left does nothing.
     pub fn check_seeds(&mut self, mut seeds: Vec<Peer>, now: Instant) {
-        // Such a node receives no packets, and its member table is outdated.
+        // A node that has lost its name drops all packets, so it cannot ping a seed, and its member
+        // table is outdated. It joins one seed without the checks below.
         if self.local.misses_winner() {
             seeds.shuffle(&mut self.rng);
             if let Some(seed) = seeds.pop().filter(|seed| !self.io.is_joining(seed.addr)) {
@@ -87,9 +88,11 @@ impl Membership {
             let addr = canonical(seed.addr);
             let former = self.members.gone().filter(|known| known.node.addr == addr);
             match former.max_by_key(|known| (known.since, known.node.id.as_str())) {
+                // The application has called `stop_reconnecting` for the member at this address.
                 Some(former) if former.is_abandoned => {}
                 Some(former) => {
-                    // The name keeps a reused address from merging two clusters.
+                    // The name keeps a reused address from merging two clusters. A label, key or
+                    // certificate does that too, and lets a seed answer under a new name.
                     let name = if self.app.identifies_cluster() {
                         None
                     } else {

@@ -71,6 +71,7 @@ impl Membership {
             .filter(|ours| !known.contains_key(&ours.node.id))
             .map(|ours| ours.node.id.clone())
             .collect();
+        // This comes before the suspicions, since a node that has left sends none.
         self.rejoin(now);
         for id in unconfirmed {
             self.suspect_quietly(&id, now);

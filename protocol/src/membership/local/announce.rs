@@ -54,6 +54,8 @@ impl Membership {
         let position = match self.members.position(self.local.id.as_str()) {
             Some(position) => position,
             None => {
+                // The first announcement creates the record. It starts as dead, so that it takes
+                // the same path as a return after a leave.
                 let record = Record::new(Arc::clone(&node), 0, NodeState::Dead, now);
                 self.members.insert(record, &mut self.rng)
             }

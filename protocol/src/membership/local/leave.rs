@@ -60,6 +60,7 @@ impl Membership {
     /// The event comes at once if there is no other member. Further calls send nothing. While the message is being
     /// sent, they return the same operation. Later, they return an operation that has already ended.
     pub fn leave(&mut self, now: Instant) -> OperationId {
+        // Even a repeated call cancels a return, so that no earlier join makes this node alive.
         self.local.is_returning = false;
         self.end_deferred_joins();
 

@@ -113,7 +113,8 @@ impl Membership {
 
     /// Starts to ping the process of an announcement with this node's name, if it may be a twin.
     pub(crate) fn note_twin(&mut self, alive: &Alive<'_>, extensions: &[u8], now: Instant) {
-        // A node without members is not listed, and its joins are rejected.
+        // A node that has left claims no name. A node without members needs no contest: no member
+        // lists it, and `admission` rejects its joins while the twin runs.
         if self.local.has_left() || self.members.live() == 1 {
             return;
         }
@@ -149,6 +150,7 @@ impl Membership {
 
         if twin.has_won {
             // The loser sends no packets, so it checks over a stream whether the winner still runs.
+            // After the application has left, the name is no longer needed.
             if twin.since + interval * CHECK_INTERVALS <= now && !stays_out {
                 twin.since = now;
                 let to = Peer::of(&twin.node);
@@ -168,6 +170,7 @@ impl Membership {
             }
             // The ping comes first, since it makes the twin accept updates from this address.
             self.send_ping(to.clone(), None, now + interval * UNLISTED_INTERVALS, Purpose::Twin);
+            // The incarnation does not matter to the twin. The lowest one changes no record.
             self.show_record(
                 to,
                 DisputedRecord::Announcement(1, Arc::clone(&self.own_record().node)),

@@ -67,9 +67,11 @@ impl Membership {
             if asked.pull.is_some() {
                 return !has_waited(max_wait);
             }
+            // A member that lacked the change has got a notice, and needs time to pull it.
             if has_waited(gossip_time / 3) {
                 asked.pull = self.ask_for_confirmation(&asked.member, confirming.version);
                 asked.at = Some(now);
+                // No pull starts for a member that is no longer in the table.
                 return asked.pull.is_some();
             }
             true

@@ -50,6 +50,7 @@ impl Membership {
 
         // If the stream fails too, the notice lets the member report the missing map.
         self.send_push(to, Compare::No, &Head { version: state.version(), ..head }.notice());
+        // One delivery runs at a time. A skipped member asks again after its next failed pull.
         if !self.io.is_exchanging(Purpose::Delivery) {
             let large = LargeChanges::Always;
             let mut body = Pull { wants_all: false, delivers: true, large, server: to }

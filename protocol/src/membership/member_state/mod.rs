@@ -191,6 +191,7 @@ impl Membership {
 
     fn apply_delta(&mut self, delta: &Delta<'_>, now: Instant) -> Effect {
         let Head { member, run, version } = delta.head;
+        // Only this node writes its own map, so a peer's copy is never applied.
         if self.is_self(member) {
             self.check_own_map(delta.head, now);
             return Effect::Known;
@@ -214,6 +215,7 @@ impl Membership {
         {
             self.count_drop(DropReason::MemberStateLimit);
             self.io.push_event(Event::MemberStateRejected(member));
+            // The want lets `health` report the map, and a later pull retry it.
             if let Some(want) = self.want(delta.head, now) {
                 want.size = Size::Rejected;
                 want.lacked_since = now;

@@ -72,6 +72,7 @@ impl Pulls {
         running.chain(self.hints.iter().map(|hint| (&hint.source, hint.comparison)))
     }
 
+    /// Returns whether this node lacks a change because the change exceeds one of its limits.
     pub(super) fn is_full(&self) -> bool {
         self.wants.values().any(|want| want.size == Size::Rejected)
     }
@@ -157,16 +158,20 @@ impl Membership {
             if loading.seed.as_ref() == Some(source) {
                 loading.seed = None;
             }
+            // While this node rejects a change, comparisons with members that have the change stay
+            // without effect. So their backoff continues.
             if !pulls.is_full() {
                 pulls.end_backoff();
             }
             return false;
         }
 
+        // The joiner no longer waits for its maps, so the seed loses its priority.
         if loading.has_expired(now) {
             loading.seed = None;
         }
         loading.progress_at.get_or_insert(now);
+        // Gossip may still bring the missing change, so the comparison normally waits for that.
         let is_urgent = compare == Compare::Now || loading.awaits(source);
         let due = if is_urgent { now } else { now + gossip_time };
         pulls.hints.add(source, Comparison::Digest(digest), due, now);
@@ -336,7 +341,8 @@ impl Membership {
             StreamResponse::Failed(error) => Some(error),
             _ => None,
         };
-        // A timeout has waited already, and shows only that one member is lost.
+        // Two results cause no backoff. A timeout has waited already, and concerns one member. And
+        // a node that receives no packets finds changes only by these comparisons.
         let has_timed_out = matches!(error, Some(ExchangeError::Timeout { .. }));
         let replaces_packets = answer.is_some() && self.misses_packets(now);
         if pull.comparison.is_some() && !has_timed_out && !replaces_packets {
@@ -450,6 +456,7 @@ impl Membership {
         });
 
         let is_large = pull.reason == Reason::Large;
+        // An early retry would load the same bytes only to reject them again.
         if is_large && effects.contains(&Effect::Rejected) {
             let longest_backoff = BACKOFF.delay(self.maps_gossip_time() / 3, BACKOFF.0);
             self.member_states.pulls.retry_rejected_at = Some(now + longest_backoff);
@@ -473,6 +480,7 @@ impl Membership {
                 continue;
             }
             want.add_source(&pull.source, head.version);
+            // The answer has left the change out. A rejected change keeps its mark.
             if want.size == Size::Unknown {
                 want.size = Size::Large;
             }
@@ -482,6 +490,8 @@ impl Membership {
         }
 
         if is_incomplete && self.replicates_maps() && !self.io.is_exchanging(Purpose::Periodic) {
+            // The peer has answered a pull, so it reads the native format. Only a push/pull in that
+            // format has the run ids.
             self.learn_dialect(peer.name.as_deref().unwrap_or_default(), &peer, true);
             self.start_exchange(
                 peer,

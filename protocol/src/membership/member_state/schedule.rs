@@ -155,6 +155,7 @@ impl Membership {
         let large_at = pulls.next_large_start(w, now);
         let wanted = pulls.wants.iter().filter_map(|((member, run), want)| {
             let is_large = want.size != Size::Unknown;
+            // The source with the highest version is the last one.
             let mut sources = want.sources.iter().rev().map(|(source, _)| source);
             let source = sources.find(|source| is_free(source, is_large || has_room))?;
             // A map is pulled only while its member is live in that run.
@@ -176,6 +177,8 @@ impl Membership {
         let hints = pulls.hints.iter().filter(|hint| is_free(&hint.source, has_room));
         let compared = hints.filter_map(|hint| {
             let due = pulls.backoff_until.map_or(hint.due, |until| until.max(hint.due));
+            // A comparison may use the reserve of the budget only after it has waited for `w`, and
+            // at most once in that time.
             let urgent_at = pulls.compared_at.map_or(due, |at| at.max(due)) + w;
             let is_seed = self.member_states.loading.seed.as_ref() == Some(&hint.source);
             Some(Plan {

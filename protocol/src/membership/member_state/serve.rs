@@ -69,6 +69,7 @@ impl Membership {
             self.count_drop(DropReason::TooManyPulls);
             return Err(refused("too many pulls of member state at this node; retry later"));
         }
+        // A delivery changes the copies of this node, while a pull only reads them.
         if Pull::read(body).is_ok_and(|(pull, _)| pull.delivers) && !self.is_at_a_members(peer) {
             self.count_drop(DropReason::NotAMember);
             return Err(refused("only members may deliver member state"));
@@ -108,6 +109,8 @@ impl Membership {
         }
 
         let mut changed = self.changed_maps(member_state::read_heads(rest), pull.wants_all)?;
+        // Small changes come first, and large ones must not delay them. But clients of releases up
+        // to 0.1.2 read no notices, so they get all changes.
         let has_notices = pull.large != LargeChanges::Always;
         if has_notices {
             changed.sort_by_key(|it| it.is_large);
@@ -137,12 +140,14 @@ impl Membership {
         heads: impl Iterator<Item = Result<Head<'a>, BodyError>>,
         wants_all: bool,
     ) -> Result<Vec<Changed<'a>>, BodyError> {
+        // A client has a live and a retired copy for each member at most, and `MAX_RETIRED` more.
         let max_heads = self.config.max_members.saturating_mul(2).saturating_add(MAX_RETIRED);
         let store = &self.member_states.store;
         let mut listed = BTreeSet::new();
         let mut changed = Vec::new();
         for head in heads.take(max_heads) {
             let Head { member, run, version } = head?;
+            // Versions of different runs cannot be compared.
             let Some(copy) = store.get(member).filter(|copy| copy.run == run) else { continue };
             // A map that the client lists twice is answered once.
             if !listed.insert(member) {

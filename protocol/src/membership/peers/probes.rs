@@ -40,6 +40,8 @@ impl Selector<'_> {
         targets: &mut Vec<usize>,
     ) -> Option<usize> {
         self.detect_mass_failure();
+        // At least `suspicion_mult` predecessors reach a suspect: one that raises the suspicion,
+        // `suspicion_mult` − 2 for its confirmations, and a spare one.
         let reach = width.max(self.config.suspicion_mult as usize);
         // During a mass failure, all members help to probe the lost zone (see `ring`).
         let is_by_zone = !self.topology.has_mass_failure(self.now);
@@ -109,6 +111,7 @@ impl Selector<'_> {
         let crossing = self.crossing_probe_chances();
         loop {
             let Some(at) = self.members.advance_round_robin() else {
+                // A whole new round has had no target.
                 if has_restarted {
                     return None;
                 }

@@ -90,7 +90,9 @@ impl Selector<'_> {
         };
         let theirs = self.members.get(target.as_str()).map_or(ZoneId::NONE, Record::zone);
 
-        // For each kind of relay, the maximum number of them, and the zones from which they come.
+        // For each kind of relay, the maximum number of them, and the zones from which they come. A
+        // third zone may reach both ends of a cut link. If the target's zone is cut off, relays in
+        // the own zone show that this node is not the cause. Any zone fills the rest.
         let beside_target = if theirs == own { k } else { 1 };
         let kinds: [(usize, &dyn Fn(ZoneId) -> bool); 4] = [
             (beside_target, &|zone| zone == theirs),

@@ -49,6 +49,7 @@ pub(super) fn judge(silence: &Silence) -> (Verdict, i32) {
     let needed = match silence {
         Silence { can_repeat: false, .. } => 1,
         Silence { silent_relays: 1.., had_answer: true, .. } if blames_own_link => u32::MAX,
+        // A silent relay beside other answers shows packet loss, which may explain the silence.
         Silence { silent_relays: 1.., had_answer: true, .. } => {
             PROBES_IF_LOSSY + silence.health_score + caution
         }
@@ -64,7 +65,8 @@ pub(super) fn judge(silence: &Silence) -> (Verdict, i32) {
     };
 
     let health_change = if silence.has_contact {
-        // The silent relays may be lost too.
+        // The contact check shows that this node works. The silent relays may have failed too, so
+        // they do not raise the score.
         -i32::from(silence.has_mass_failure)
     } else if silence.relays > 0 {
         // Healthy relays send a nack, so a missing one is a sign that this node is slow.

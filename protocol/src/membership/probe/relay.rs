@@ -55,6 +55,7 @@ impl Membership {
 
         if let Some(source) = ping.source {
             if !ping.node.is_empty() {
+                // Only a ping with this node's name shows that the sender lists this node.
                 self.note_pinged_by(source.node, now);
                 self.meet(from, source, now);
             }

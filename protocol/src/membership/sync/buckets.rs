@@ -104,8 +104,9 @@ impl Membership {
                 && shown.get(usize::from(bucket))
                     == Some(&self.digest_of(listing.partitioning, ours))
             {
-                // The digests of the bucket differ, but the marks and the 8 bits of the incarnations are equal. So some
-                // incarnation differs by a multiple of 256.
+                // The digests of the bucket differ, and the bucket has not changed here since. But
+                // the marks and the 8 bits of the incarnations are equal. So some incarnation
+                // differs by a multiple of 256.
                 difference.records.extend(ours.iter().map(|(_, at)| self.snapshot(*at)));
             }
         }
@@ -263,6 +264,7 @@ impl Membership {
             }
         }
 
+        // Positions differ between nodes, so the name orders members with equal marks.
         for members in buckets.values_mut() {
             let name = |position: usize| self.members.at(position).id.as_str();
             members.sort_by(|a, b| (a.0, name(a.1)).cmp(&(b.0, name(b.1))));

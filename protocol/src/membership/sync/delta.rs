@@ -248,6 +248,7 @@ impl Membership {
         received: &mut Received,
         now: Instant,
     ) {
+        // The view digest before the step identifies a member. Other senders have no name here.
         let name = match sender {
             Some(name) if self.uses_delta_sync() => name,
             _ => return self.count_drop(DropReason::UnexpectedSync),
@@ -274,6 +275,7 @@ impl Membership {
 
         match (step, running) {
             (SyncStep::Listing(listing), Some(running)) => self.compare(running, &listing, now),
+            // The listing does not fit a packet, so the sync starts again over a stream.
             (SyncStep::TooLarge { .. }, Some(Running { peer, views, .. })) => {
                 self.begin_sync(peer, views, false, now);
             }
@@ -390,15 +392,19 @@ impl Membership {
                 if let Some(buckets) = self.differing(&digests, most) {
                     sync::write_listing(digests.partitioning, &buckets, &mut body);
                 }
+                // The body is empty if `differing` has already found too many members.
                 if body.is_empty() || body.len() > most {
                     body.clear();
                     sync::write_too_large(digests.partitioning.salt, &mut body);
                 }
             }
             SyncStep::Records(records) => {
+                // The answer comes before the merge, which changes the buckets that `wanted` refers
+                // to.
                 let mut answer = self.wanted_records(records.partitioning, &records.wanted);
                 answer.extend(self.newer_records(&records.records));
-                // A stream has no size limit, and always gets an answer.
+                // A stream has no size limit, and always gets an answer. The sender of a packet
+                // waits for one only if it has requested records.
                 let is_stream = most == usize::MAX;
                 let asked = is_stream || !records.wanted.is_empty() || !answer.is_empty();
                 self.stats.sync_records_sent += answer.len() as u64;

@@ -124,6 +124,7 @@ impl Membership {
             }
             let is_quiet = merge.is_quiet && self.members.position(&node.id).is_none();
             self.merge_record(&record, now);
+            // The cluster has the seed's records already, so this node does not gossip them.
             if is_quiet {
                 self.gossip.remove_update(&node.id);
                 if let Some(record) = self.members.get_mut(&node.id) {
@@ -141,6 +142,7 @@ impl Membership {
         }
         self.release_packets(now);
         self.watch_view(now);
+        // The views can be equal only after the last record is merged.
         if self.sync.merges.is_empty() {
             self.ask_for_view();
         } else {
@@ -220,7 +222,9 @@ impl Membership {
                     now,
                 );
             }
-            // `dead` only starts a verification here, in which the member can still refute.
+            // `dead` only starts a verification here, in which the member can still refute. It
+            // would take a death of this node for a leave message, since this node is the sender. A
+            // death at another address is that of an earlier run.
             NodeState::Dead
                 if self.verifies_deaths()
                     && !self.is_self(node)

@@ -152,6 +152,7 @@ impl Membership {
     ) -> Result<(), ExchangeError> {
         let is_join = matches!(origin, Origin::Joined(_));
         self.check_merge(peer, state, is_join)?;
+        // Only a join can wait for the name. Otherwise `local::twin` handles a second process.
         if !is_join {
             return Ok(());
         }

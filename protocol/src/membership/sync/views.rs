@@ -12,6 +12,8 @@ impl Membership {
     /// sender.
     pub(crate) fn handle_view(&mut self, from: &Peer, view: &View<'_>, received: &mut Received) {
         if !view.node.is_empty() {
+            // Any sender can give a name, so the address must match too. This node's own digest
+            // would always confirm its view.
             let record = self.members.get(view.node);
             let sender = record.filter(|record| record.node.addr == from.addr);
             let Some(record) = sender.filter(|record| !self.is_self(record.node.id.as_str()))

@@ -449,6 +449,7 @@ impl Members {
         record.state = state;
         record.since = now;
         record.is_abandoned = false;
+        // A refutation or a return makes the last check of the address outdated.
         if state == NodeState::Alive {
             record.tenancy = Tenancy::Unchecked;
         }
@@ -542,6 +543,7 @@ impl Members {
 
         // In a small table, random draws would often repeat a record.
         if n >= 3 * k {
+            // The number of draws is limited, since `wanted` may accept few records or none.
             for _ in 0..8 * k {
                 let at = rng.random_range(0..n);
                 if !chosen.contains(&at) && wanted(&self.ring[at]) {

@@ -162,7 +162,7 @@ impl Membership {
         }
 
         if self.is_self(suspect.node) {
-            // Suspicions from push/pull states name this node.
+            // A suspicion from a merged state has this node as its sender. The real one is unknown.
             let by = Some(suspect.from).filter(|name| !self.is_self(name));
             return self.refute(suspect.incarnation, NodeState::Suspect, by, now);
         }
@@ -283,7 +283,7 @@ impl Membership {
 
         for position in 0..self.members.len() {
             let suspicion = self.members.at(position).suspicion.as_ref();
-            // Probes on the ring skip a member that they have already failed at.
+            // The ring skips a suspect whose probe has failed, so no ping carries the suspicion.
             if self.config.probes_on_ring() && suspicion.is_some_and(|s| s.probe.is_some()) {
                 self.send_suspicion_to_member(position);
             }

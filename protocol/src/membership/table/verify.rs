@@ -176,6 +176,7 @@ impl Membership {
         let Verification { unanswered, ping, .. } = *verification;
         let min = suspicion.min;
         let step = self.verification_step(min);
+        // The suspicion ends after one step for this ping, and one for each remaining ping.
         self.rearm_suspicion(position, now + step, now + step * (PINGS + 1 - unanswered));
 
         if let Some(expired) = ping {

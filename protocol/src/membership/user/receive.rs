@@ -31,6 +31,7 @@ impl Membership {
         let Ok(id) = NodeId::new(origin) else { return self.count_drop(DropReason::BadName) };
         let members = &self.members;
         let is_member = |name: &NodeId| members.position(name.as_str()).is_some();
+        // Members may forward a broadcast to its origin, where it counts as a repetition.
         if self.is_self(origin) || !self.user.seen.insert(&id, epoch, sequence, is_member) {
             self.stats.broadcasts_repeated += 1;
             return;
