@@ -59,6 +59,7 @@ impl HandshakeSlot {
     ) -> Option<Self> {
         let source = source_of(ip);
         let mut state = lock(handshakes);
+        // This check comes first, so that a source at its limit ends no handshakes of others.
         if state.of.get(&source).copied().unwrap_or(0) >= max_per_source {
             return None;
         }

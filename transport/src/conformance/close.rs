@@ -43,6 +43,7 @@ pub async fn close_ends_all_calls<T: Transport>(make: impl AsyncFn(Option<Socket
     assert!(is_closed(&accepted), "an accept that waited for close gave {accepted:?}");
 
     within("a second close", a.close()).await;
+    // The second pass finds a transport that reports its close only once.
     for _ in 0..2 {
         all_calls_return_closed(&a, &b).await;
     }

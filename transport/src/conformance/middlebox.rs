@@ -285,6 +285,7 @@ async fn forward(
         let mut has_ended = from.read_buf(&mut data).await? == 0;
         *lock(last_data) = Instant::now();
         let trailing_bytes = flow.shared.settings().trailing_bytes;
+        // The trailing bytes must share a write with the last data, so the data waits for the end.
         if trailing_bytes > 0 && !has_ended {
             let next = timeout(END_WAIT, from.peek(&mut [0])).await;
             has_ended = matches!(next, Ok(Ok(0) | Err(_)));

@@ -87,6 +87,7 @@ pub(super) async fn send_until_arrived<T: Transport>(
     let arrived = async {
         loop {
             let (got, source) = recv_whole(to).await;
+            // A packet of another length is a late copy from an earlier step.
             if got == len {
                 return source;
             }

@@ -127,6 +127,7 @@ impl AdvertisedAddr {
             self.write().is_local = has_address(current.ip());
             return Ok(current);
         }
+        // A socket that is bound to one address cannot use another one.
         if !self.bound.addr.ip().is_unspecified() {
             return self.check_bound();
         }

@@ -188,6 +188,7 @@ impl Endpoint {
             let Some((_, (from, packet))) = inbox.packets.pop_first() else {
                 break;
             };
+            // The contract forbids truncated packets, so one that does not fit is dropped.
             let Some(room) = buf.get_mut(..packet.len()) else {
                 counters.packets_unfit.add_one();
                 continue;

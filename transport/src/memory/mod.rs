@@ -198,6 +198,7 @@ impl MemoryNetwork {
 
         let had_vanished = table.links.vanished.contains(&addr);
         drop(table);
+        // A new process brings a vanished host back. `change_links` takes the lock itself.
         if had_vanished {
             self.change_links(|links| {
                 links.vanished.remove(&addr);

@@ -188,6 +188,7 @@ impl Pipe {
         if state.end_due.is_some() || (state.reader_gone && !state.is_silent()) {
             return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
         }
+        // Below, a length of 0 means a full buffer, so an empty write would wait.
         if data.is_empty() {
             return Poll::Ready(Ok(0));
         }

@@ -51,6 +51,7 @@ impl MemoryTransport {
         let (link, target) = self.network.route(self.endpoint.addr, to, packet.len());
         // The fate is drawn even if the packet is dropped, so that a block does not change later draws.
         let fate = self.endpoint.draw_fate(&link);
+        // A packet uses the sender's bandwidth even if it is dropped further on.
         let Some(queued) = self.endpoint.uplink.send_packet(packet.len()) else {
             counters.packets_congested.add_one();
             return Ok(());
