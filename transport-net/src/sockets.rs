@@ -68,6 +68,7 @@ impl Sockets {
             let tcp = ip::listen_tcp(local, LISTEN_BACKLOG)
                 .and_then(TcpListener::from_std)
                 .map_err(failed("tcp"))?;
+            // For port 0, UDP needs the port that TCP has got. If that is taken, `open` retries.
             addr = tcp.local_addr().map_err(failed("tcp"))?;
             if is_port_zero {
                 found_port = Some(addr.port());

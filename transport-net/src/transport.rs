@@ -57,6 +57,7 @@ impl NetTransport {
     /// Returns [`BindError`] if the configuration is invalid or the system refuses a socket.
     pub fn bind(config: NetConfig) -> Result<Self, BindError> {
         config.validate()?;
+        // Without a runtime, tokio would panic when it registers the sockets.
         if tokio::runtime::Handle::try_current().is_err() {
             return Err(BindError::NoRuntime);
         }
@@ -67,6 +68,7 @@ impl NetTransport {
         let advertised = AdvertisedAddr::new(config.advertise_addr.map(canonical_addr), first)
             .map_err(BindError::Interfaces)?;
 
+        // A semaphore with more permits would panic.
         let inbound_slots = config.max_inbound_streams.min(Semaphore::MAX_PERMITS);
         Ok(Self {
             shared: Arc::new(Shared {
