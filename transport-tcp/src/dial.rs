@@ -248,7 +248,8 @@ impl Shared {
             Ok((link, peer))
         };
 
-        // While the dial is late, connections without a proof carry the packets.
+        // While the dial is late, connections without a proof carry the packets. The loop includes
+        // those that the peer opens meanwhile.
         let falling_back = async {
             loop {
                 sleep(FALLBACK_DELAY).await;

@@ -24,6 +24,7 @@ impl Shared {
         if self.is_closed() {
             return Err(SendError::Closed);
         }
+        // On the wire, the length 0 marks a control message.
         if packet.is_empty() {
             self.counters.packets_dropped_empty.add_one();
             return Ok(());

@@ -30,7 +30,8 @@ impl Shared {
 
     /// Opens a stream that the peer of this connection has requested.
     pub(crate) fn open_requested(self: &Arc<Self>, conn: &Conn, token: Token) {
-        // Only the node that has dialled the connection can reach the peer.
+        // Only a peer that this node has dialled may request a stream. On an accepted connection,
+        // the peer has only claimed its address, and `remote` is not its listener.
         let slot = match Arc::clone(&self.requested_slots).try_acquire_owned() {
             Ok(slot) if conn.peer.dialled => slot,
             _ => return self.counters.stream_requests_refused.add_one(),

@@ -78,6 +78,7 @@ impl Shared {
         network: Network,
         runtime: Handle,
     ) -> (Arc<Self>, mpsc::Receiver<(TcpStream, Source)>) {
+        // A semaphore or channel with more permits would panic.
         let streams = config.max_inbound_streams.min(Semaphore::MAX_PERMITS);
         let (accepted, receiver) = mpsc::channel(streams);
         let limits = Limits {

@@ -211,6 +211,7 @@ impl Wire {
         };
 
         loop {
+            // rustls would take an empty read for the end of the connection.
             if !received.is_empty() {
                 tls.read_tls(&mut received)?;
             }
