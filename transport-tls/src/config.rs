@@ -163,6 +163,7 @@ impl TlsConfig {
             .with_client_cert_verifier(Arc::new(verifier.clone()))
             .with_single_cert(chain.clone(), key.clone_key())
             .map_err(unusable)?;
+        // The verifier of rustls would check the host name, so a custom one replaces it.
         let client = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(unusable)?

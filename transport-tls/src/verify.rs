@@ -126,6 +126,7 @@ impl ClusterVerifier {
         usage: KeyUsage,
         now: UnixTime,
     ) -> Result<(), Error> {
+        // The check verifies the whole chain a second time, which only a revocation list needs.
         if self.revocations.is_empty() {
             return Ok(());
         }
