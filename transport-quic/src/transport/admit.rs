@@ -20,6 +20,7 @@ impl Shared {
         let mut pool = lock(&self.pool);
         // The certificates are read under the pool's lock, so that later reloads find the connection in the pool.
         let certificates = self.certificates.load();
+        // A reload during the handshake has not checked this connection.
         let is_late = conn.generation < certificates.generation;
         if is_late && conn.verdict(&certificates) == Verdict::Refused {
             return Err(CloseCode::Untrusted);
