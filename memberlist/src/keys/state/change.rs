@@ -51,8 +51,12 @@ impl KeyState {
                 }
             }
             KeyRequest::Remove(key, _) => self.note_removed(Fingerprint::from_bytes(*key), origin),
-            // Neither request changes the history.
-            KeyRequest::Retire(_) | KeyRequest::List => return Ok(()),
+            KeyRequest::Retire(key) => {
+                // The note is not saved, since a restart also ends the retirement.
+                self.history.note_retired(&Fingerprint::from_bytes(*key));
+                return Ok(());
+            }
+            KeyRequest::List => return Ok(()),
         }
 
         self.has_unsaved_history = true;
@@ -91,9 +95,10 @@ impl KeyState {
         // `keep` begins a new generation, so that the record of an earlier removal cannot drop the
         // key again. A retired key may have such a record at other members already.
         let was_retired = former.is_some_and(|held| held.retired);
-        let fate = self.history.fate(&name);
-        let may_be_removed_elsewhere = was_retired && fate != Some(Fate::Kept);
-        if fate == Some(Fate::Removed) || may_be_removed_elsewhere {
+        // A peer's record of this installation can arrive before the request. A second generation
+        // would then outrank the next removal at the other members.
+        let is_recorded = self.history.is_kept_since_retirement(&name);
+        if self.is_removed(&name) || (was_retired && !is_recorded) {
             self.history.keep(name);
         }
 

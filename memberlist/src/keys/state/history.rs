@@ -34,9 +34,15 @@ struct TimedRecord {
     /// The time from which the grace period counts.
     since: Instant,
     downtime: Duration,
+    /// Whether this node has retired the key after it stored the record.
+    precedes_retirement: bool,
 }
 
 impl TimedRecord {
+    fn new(record: Record, downtime: Duration) -> Self {
+        Self { record, since: Instant::now(), downtime, precedes_retirement: false }
+    }
+
     fn now(&self) -> Record {
         self.record.after(self.since.elapsed())
     }
@@ -85,9 +91,8 @@ impl History {
     /// does not name.
     pub(super) fn restore(stored: &Summary, primary: Fingerprint, file_age: Duration) -> Self {
         let downtime = stored.time_since_save();
-        let since = Instant::now();
         let records = stored.records.iter();
-        let records = records.map(|&(key, record)| (key, TimedRecord { record, since, downtime }));
+        let records = records.map(|&(key, record)| (key, TimedRecord::new(record, downtime)));
 
         let usages = stored.former_usages.iter().chain(&stored.usage);
         let mut others: Vec<_> = usages.map(|usage| Wear::restored(*usage, downtime)).collect();
@@ -114,6 +119,19 @@ impl History {
         Some(timed.now().after(timed.downtime).grace)
     }
 
+    /// Records that this node has retired a key.
+    pub(super) fn note_retired(&mut self, key: &Fingerprint) {
+        if let Some(timed) = self.records.get_mut(key) {
+            timed.precedes_retirement = true;
+        }
+    }
+
+    /// Returns whether a new generation has begun since this node last retired the key.
+    pub(super) fn is_kept_since_retirement(&self, key: &Fingerprint) -> bool {
+        let timed = self.records.get(key);
+        timed.is_some_and(|timed| timed.record.fate == Fate::Kept && !timed.precedes_retirement)
+    }
+
     /// Begins a new generation, in which the key is kept.
     pub(super) fn keep(&mut self, key: Fingerprint) {
         let generation = self.record(&key).map_or(0, |record| record.generation);
@@ -137,7 +155,6 @@ impl History {
     /// Stores a record if it wins against this node's. Returns whether it has won.
     pub(super) fn merge_record(&mut self, key: Fingerprint, record: Record) -> bool {
         let rank = |record: Record| (record.generation, record.fate);
-        let since = Instant::now();
         if let Some(own) = self.records.get_mut(&key) {
             if rank(own.record) == rank(record) {
                 // The peer may have counted the time in which this node was down.
@@ -150,7 +167,7 @@ impl History {
             }
         }
 
-        self.records.insert(key, TimedRecord { record, since, downtime: Duration::ZERO });
+        self.records.insert(key, TimedRecord::new(record, Duration::ZERO));
         if self.records.len() > MAX_RECORDS {
             let oldest = self.records.iter().min_by_key(|(_, timed)| timed.record.serial);
             if let Some((&key, _)) = oldest {

@@ -85,3 +85,34 @@ fn a_removed_primary_key_stays_until_a_key_of_the_peer_replaces_it() {
         assert_eq!(state.held(), Vec::from_iter(held.iter().copied().map(name)), "{requests:?}");
     }
 }
+
+#[test]
+fn each_installation_outranks_an_unfinished_removal() {
+    let mut state = after(&[install(2)], Origin::Network);
+    let mut absent = after(&[install(2)], Origin::Network);
+    for round in 1..=3 {
+        // The removal reaches only the member that is then absent.
+        for request in [retire(2), remove(2)] {
+            absent.apply(&request, Origin::Network).unwrap();
+        }
+        for request in [retire(2), install(2)] {
+            state.apply(&request, Origin::Network).unwrap();
+        }
+
+        state.merge(&absent.summary(), name(1));
+        assert_eq!(state.held(), [name(1), name(2)], "round {round}");
+        absent.merge(&state.summary(), name(1));
+        absent.apply(&install(2), Origin::Network).unwrap();
+    }
+}
+
+/// Otherwise this member's record would outrank the next removal at the other members.
+#[test]
+fn an_installation_counts_once_if_its_record_arrives_first() {
+    let mut first = after(&[install(2), retire(2), install(2)], Origin::Network);
+    let mut late = after(&[install(2), retire(2)], Origin::Network);
+    late.merge(&first.summary(), name(1));
+    late.apply(&install(2), Origin::Network).unwrap();
+
+    assert_eq!(late.summary().records, first.summary().records);
+}
