@@ -404,9 +404,8 @@ impl<T: Transport> Driver<T> {
 
     /// Returns how packets must be wrapped, and reports a change to the state machine.
     ///
-    /// The state machine omits its checksum from encrypted packets. So it must know whether packets are encrypted. The
-    /// builder calls this method as well.
-    pub(crate) fn update_wrapping(&mut self) -> Wrapping {
+    /// The state machine omits its checksum from encrypted packets. So it must know whether packets are encrypted.
+    fn update_wrapping(&mut self) -> Wrapping {
         let wrapping = self.shared.context.layers.wrapping();
         if self.wrapping != Some(wrapping) {
             self.wrapping = Some(wrapping);

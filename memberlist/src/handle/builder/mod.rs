@@ -190,7 +190,6 @@ impl Builder {
             inbox,
             accepting,
         );
-        driver.update_wrapping();
         // The published view must list this node before the application gets its handle.
         span.in_scope(|| driver.publish_events());
         let running = Box::new(driver).run().instrument(span);

@@ -153,7 +153,7 @@ impl<T: Transport> Memberlist<T> {
         let mut waiting = addrs.into_iter();
         let mut running = FuturesUnordered::new();
         let mut attempts = Vec::new();
-        let max = self.inner.config.join_concurrency.max(1);
+        let max = self.inner.config.join_concurrency;
         let mut limit = CONTACTS_AT_ONCE.min(max);
         let mut joined = false;
         let mut known_in_a_row = 0;

@@ -73,9 +73,8 @@ impl Membership {
             return done;
         }
 
-        // The leave message is not awaited if gossip cannot send it. A node that has lost its name
-        // sends no packets at all.
-        let waiting = (self.can_gossip() && !self.local.has_lost_name()).then_some(done);
+        // The leave message is not awaited if gossip cannot send it.
+        let waiting = self.can_gossip().then_some(done);
         self.local.begin_leave(done);
         self.stop_acting(now);
 
