@@ -56,6 +56,7 @@ impl StreamContext {
         transport: &impl Transport,
         layers: Arc<Layers>,
     ) -> Self {
+        // The timers of tokio have a resolution of 1 ms.
         let timeout = config.protocol.stream_timeout.max(Duration::from_millis(1));
         let memory = || Arc::new(StreamMemory::new(config.max_buffered_stream_bytes, timeout));
         Self {

@@ -242,6 +242,7 @@ impl<T: Transport> Keys<'_, T> {
         // A live member may answer at a second address, such as that of a load balancer.
         let ask = |(seed, silent): (Peer, SilentSeed)| async move {
             match self.status_of(&seed).await {
+                // A node outside the report does not receive the rotation's requests.
                 Ok(Some(status)) if !report.answers.contains_key(&status.name) => Some(silent),
                 // An earlier release sends no name, but has shown that it has the primary key.
                 Ok(_) => None,

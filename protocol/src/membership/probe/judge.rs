@@ -66,7 +66,8 @@ pub(super) fn judge(silence: &Silence) -> (Verdict, i32) {
 
     let health_change = if silence.has_contact {
         // The contact check shows that this node works. The silent relays may have failed too, so
-        // they do not raise the score.
+        // they do not raise the score. In a mass failure, few probes can succeed and lower the
+        // score, so the check counts as a success.
         -i32::from(silence.has_mass_failure)
     } else if silence.relays > 0 {
         // Healthy relays send a nack, so a missing one is a sign that this node is slow.

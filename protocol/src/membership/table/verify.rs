@@ -138,7 +138,7 @@ impl Membership {
                         now,
                     )
             };
-            // On a slow path, the ack of the first ping may still be on its way.
+            // On a slow path, the refutation that answers the first ping may still be on its way.
             unanswered == PINGS && began.is_some_and(is_trusted) && !self.awaits_ack(position, now)
         })
     }
