@@ -80,9 +80,11 @@ impl Shared {
     ) -> (Arc<Self>, mpsc::Receiver<(TcpStream, Source)>) {
         // A semaphore or channel with more permits would panic.
         let streams = config.max_inbound_streams.min(Semaphore::MAX_PERMITS);
+        // Each queued stream holds one of the `inbound_slots`, so this channel is never full.
         let (accepted, receiver) = mpsc::channel(streams);
         let limits = Limits {
             // The other half of the descriptors stays free for streams, handshakes and the application.
+            // The floor is the lowest valid `max_connections`.
             connections: config.max_connections.min((descriptors::limit() / 2).max(2)),
             per_source: config.max_connections_per_source,
             waiting: config.max_packets_waiting,

@@ -238,7 +238,8 @@ impl<T: Transport> Driver<T> {
             keyring: Default::default(),
             certificates: self.transport.certificate_status().unwrap_or_default(),
         };
-        // A node that has ended reports neither certificates nor keys, which would keep alerts firing.
+        // The last sample omits the status of the certificates and of the keyring, which would keep
+        // alerts firing.
         if is_last {
             sample.certificates = Default::default();
         } else {
@@ -253,7 +254,7 @@ impl<T: Transport> Driver<T> {
         if is_last {
             // A gauge keeps its last value for ever, so a second sample sets the gauges to zero.
             // Only a sample without keys resets the gauge of the primary key, so the final counts
-            // of the keys need the first sample.
+            // of the keys need the first sample. `has_left` stays, since it is still true.
             let nothing = Sample {
                 gauges: Default::default(),
                 keys: Vec::new(),

@@ -32,6 +32,8 @@ pub(crate) struct StreamContext {
     pub(crate) limits: StreamLimits,
     pub(crate) sync_limits: SyncLimits,
     /// The maximum number of bytes that are read from a peer before it gets an answer.
+    ///
+    /// Only a stream that gets the answer `busy` has this limit. All others are bounded by `limits` and `memory`.
     pub(crate) max_question_bytes: usize,
     /// The time limit for dialling, for a small exchange, and for each part of a large one.
     pub(crate) timeout: Duration,

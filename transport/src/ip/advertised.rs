@@ -118,7 +118,8 @@ impl AdvertisedAddr {
     /// Fails if the machine no longer has the address to which the transport is bound, or does not list its interfaces.
     pub fn renew(&self) -> io::Result<SocketAddr> {
         let State { addr: current, former, is_reached, returned_at, .. } = self.read();
-        // After a return, members get time to reach the address before the node may move again.
+        // After a return, members get time to reach the address. The node would otherwise move back
+        // to the former address at once.
         let is_in_grace = returned_at.is_some_and(|at| at.elapsed() < RETURN_GRACE);
         let former = if is_in_grace { None } else { former };
 
@@ -151,7 +152,7 @@ impl AdvertisedAddr {
 
     fn check_bound(&self) -> io::Result<SocketAddr> {
         let addr = self.bound.addr;
-        // Every address of 127.0.0.0/8 works, and one of them is listed.
+        // Every address of 127.0.0.0/8 works, but the system lists only one of them.
         if addr.ip().is_loopback() || interfaces()?.iter().any(|known| known.ip == addr.ip()) {
             return Ok(addr);
         }

@@ -209,7 +209,9 @@ impl Series {
         with_recorder(|recorder| {
             for (name, now) in counts {
                 let before = lock(&self.recorded).insert(name, now).unwrap_or(0);
+                // A counter cannot fall, even if a transport resets its count.
                 let increase = now.saturating_sub(before);
+                // An increase of zero creates the series, and keeps an exporter from dropping it as idle.
                 recorder.register_counter(&key(name, &[]), &METADATA).increment(increase);
             }
             for reading in readings {

@@ -68,10 +68,12 @@ impl Outbox {
         // The last start and one piece can each add `PIECE_BYTES` to this limit. The sum stays
         // below `MAX_BATCH_BYTES`, above which the peer rejects a batch.
         while batch.len() < PIECE_BYTES {
+            // Signals come first, since they are tiny and the peer waits for them.
             if let Some(signal) = self.signals.pop_front() {
                 signal.write(&mut batch);
                 continue;
             }
+            // The IDs of calls must ascend, since `Entry::End` rejects all calls from one ID on.
             let Some((id, start)) = self.starts.pop_first() else { break };
             if start.payload.is_some() {
                 on_complete(id);
@@ -79,7 +81,8 @@ impl Outbox {
             Entry::Start(start).write(&mut batch);
         }
 
-        // A piece must not overtake the start of its payload.
+        // Large payloads travel one after the other, so the first one completes and frees its memory
+        // early. A piece must not overtake the start of its payload.
         let first = self.payloads.first_entry();
         if let Some(mut rest) = first.filter(|rest| !self.starts.contains_key(rest.key())) {
             let id = *rest.key();

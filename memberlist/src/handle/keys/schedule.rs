@@ -164,7 +164,7 @@ impl<T: Transport> Keys<'_, T> {
         false
     }
 
-    /// Takes the due step, unless another member does. An error names the hosts that block it.
+    /// Takes the due step, unless another member does. An error says why the step is blocked or has failed.
     async fn take_due_step(&self) -> Result<(), String> {
         if self.leaves_step_to_others().await {
             return Ok(());

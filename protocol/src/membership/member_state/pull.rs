@@ -329,7 +329,8 @@ impl Membership {
 
         let running = &mut self.member_states.pulls.running;
         let Some(index) = running.iter().position(|running| running.id == id) else {
-            // The pulls of a confirmation are not in this list.
+            // The pulls of a confirmation are not in this list. A confirmation skips a member whose
+            // pull fails, so it reports no error.
             return self.confirmation_answered(id, answer.map(|(_, deltas)| deltas));
         };
         let pull = running.remove(index);
@@ -351,14 +352,7 @@ impl Membership {
         }
 
         let effects = self.apply_answer(&pull, peer, answer.map_or(&[], |(_, deltas)| deltas), now);
-        let is_unreachable = matches!(
-            error,
-            Some(
-                ExchangeError::Timeout { .. }
-                    | ExchangeError::Io { .. }
-                    | ExchangeError::Denied { .. }
-            )
-        );
+        let is_unreachable = error.is_some_and(is_unreachable);
         let next = match answer {
             Some((has_rest, _)) if has_rest => self.rest_of_old_answer(&pull, &effects, now),
             Some(_) => None,
@@ -376,8 +370,9 @@ impl Membership {
 
         self.stats.member_state_pulls_failed += u64::from(answer.is_none());
         if is_unreachable {
+            // The source may still be able to dial this node.
             self.request_delivery(&pull.source);
-            // All members whose digests arrive may be behind one firewall, as in the own zone.
+            // Most digests come from this node's zone, whose members may all be behind one firewall.
             if pull.comparison.is_some() {
                 self.compare_with_any(now, now);
             }
@@ -401,8 +396,8 @@ impl Membership {
 
     /// Returns whether a failed comparison is repeated.
     ///
-    /// After the first comparison, the digest in a later ping replaces a failed pull. A busy seed
-    /// is retried.
+    /// Only the first comparison is repeated, and one with a seed that was reached but has failed,
+    /// for example because it was busy. Otherwise the digest in a later ping starts a new pull.
     fn must_retry(
         &self,
         pull: &Running,
@@ -501,4 +496,12 @@ impl Membership {
         }
         effects
     }
+}
+
+/// Returns whether a stream to the peer is unlikely to work on the next attempt either.
+fn is_unreachable(error: &ExchangeError) -> bool {
+    matches!(
+        error,
+        ExchangeError::Timeout { .. } | ExchangeError::Io { .. } | ExchangeError::Denied { .. }
+    )
 }

@@ -170,6 +170,25 @@ async fn a_call_after_a_pause_takes_one_round_trip() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn calls_take_as_many_round_trips_over_a_satellite_link() {
+    let round_trip = 2 * SECOND;
+    for (over, kind) in CASES {
+        let distant = Distant::pair(over).await;
+        let link = LinkConfig { delay: round_trip / 2, ..LinkConfig::default() };
+        distant.cluster.network().set_default_link(link);
+        sleep(60 * SECOND).await;
+
+        for expected in [if over == Over::Quic { 2 } else { 3 }, 1, 1, 1] {
+            let began = Instant::now();
+            distant.call(kind, "far").await;
+            let round_trips = began.elapsed().div_duration_f64(round_trip).round() as u32;
+            assert_eq!(round_trips, expected, "{over:?} {kind:?}");
+            sleep(30 * SECOND).await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_unused_stream_closes_without_a_replacement() {
     let distant = Distant::pair(Over::Memory).await;
     distant.call(Kind::Message, "first").await;
