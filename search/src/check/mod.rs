@@ -112,7 +112,7 @@ pub(crate) enum Promise {
     IdleStreams,
     /// In the end, the cluster needs little more memory than a fresh one.
     IdleMemory,
-    /// In the end, the cluster sends little more than a fresh one.
+    /// In the end, the cluster sends little more than a fresh one, if it has removed all stopped members.
     IdleTraffic,
     /// No task panics.
     NoPanic,
