@@ -179,7 +179,7 @@ impl Scenario {
     /// Returns the slots whose link or host has a fault in the period.
     pub(crate) fn victims(&self, period: &Period) -> Slots {
         let victims = |step: &Step| match step.action {
-            Action::Link(fault) => fault.victims(self.settings.members),
+            Action::Link(fault) => fault.victims(&self.settings),
             Action::Throttle { slot, .. } | Action::Pause { slot } => Slots::one(slot),
             _ => Slots::NONE,
         };

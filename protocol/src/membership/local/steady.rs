@@ -7,8 +7,9 @@
 //! the *reunion*, when the members of the other side return: it compares their number with that of the members that
 //! have stayed.
 //!
-//! If the sides are equal, both count their refutations. Cuts of a few seconds may mark neither side. Among two or
-//! three live members, a member that is cut off suspects all others, so only a degraded member counts its refutations.
+//! If the sides are equal, both count their refutations. After a cut of a few seconds, too few members return to
+//! show the sides, so such cuts may mark members on both sides, or on neither. Among two or three live members, a member
+//! that is cut off suspects all others, so only a degraded member counts its refutations.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
