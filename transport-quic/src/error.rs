@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use memberlist_transport::HandshakeRejection;
 use memberlist_transport_tls::ALPN;
 use memberlist_transport_tls::alerts;
-use quinn::{ConnectError, ConnectionClose, ConnectionError, VarInt};
+use quinn::{ConnectError, ConnectionClose, ConnectionError, TransportErrorCode, VarInt};
 
 use crate::{TlsError, raw_keys};
 
@@ -212,6 +212,13 @@ fn is_rejection(error: &ConnectionError) -> bool {
         }
         _ => false,
     }
+}
+
+/// Returns whether the peer has given up its own handshake. QUIC hides the application's close code until the
+/// handshake is complete (RFC 9000 section 10.2.3).
+pub(crate) fn is_abandoned(error: &ConnectionError) -> bool {
+    let ConnectionError::ConnectionClosed(close) = error else { return false };
+    close.error_code == TransportErrorCode::APPLICATION_ERROR
 }
 
 /// Describes why a connection ended, for logs and errors.

@@ -69,7 +69,8 @@ memberlist_transport::counters! {
         /// Failed handshakes of peers: the certificate was missing or rejected, no key was proved, or the peer is not a
         /// node of memberlist.
         handshakes_failed,
-        /// Handshakes of peers that exceeded [`handshake_timeout`](crate::QuicConfig::handshake_timeout).
+        /// Handshakes of peers that exceeded [`handshake_timeout`](crate::QuicConfig::handshake_timeout), or that the
+        /// peer gave up.
         handshakes_timed_out,
         /// Handshakes of peers that were ignored or dropped because too many were in progress.
         handshakes_dropped_over_limit,

@@ -488,3 +488,18 @@ async fn small_writes_of_a_single_stream_leave_without_another_task() {
     })
     .await;
 }
+
+/// A dial that gets no answer starts a second attempt, and abandons the slower one.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_abandoned_attempt_is_no_failed_handshake() {
+    let ca = ca();
+    let client = bind(ca.tls("a").unwrap());
+    let server = bind(ca.tls("b").unwrap());
+    let relay = Relay::to(server.advertise_addr()).await;
+    relay.path.delay_ms.store(1200, Ordering::Relaxed);
+    exchange_at(&client, &server, relay.addr, b"hello").await;
+
+    let has_ended = || server.stats().handshakes_failed + server.stats().handshakes_timed_out > 0;
+    until("the second attempt ends", has_ended).await;
+    assert_eq!(server.stats().handshakes_failed, 0);
+}
