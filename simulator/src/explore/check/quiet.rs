@@ -12,23 +12,37 @@ use crate::process::Process;
 pub(crate) struct Quiet {
     /// The members that have marked themselves as not steady.
     marked: BTreeSet<NodeId>,
-    /// The announcements in which members have cleared that mark, by name and incarnation.
-    cleared: BTreeSet<(NodeId, u32)>,
+    /// The announcements in which members have set or cleared that mark, by name and incarnation.
+    mark_changes: BTreeSet<(NodeId, u32)>,
 }
 
 impl Quiet {
-    /// Returns whether the event is about the end of a mark, which comes five minutes after the member's last fault.
-    fn ends_mark(&mut self, process: &Process, event: &Event) -> bool {
+    /// Returns whether the event is about the change of a mark. A member sets the mark when it has found its side of a
+    /// partition, which can be after the reunion. It clears the mark five minutes after its last fault.
+    fn changes_mark(&mut self, process: &Process, event: &Event) -> bool {
         let Event::Renewed(member) = event else { return false };
         let announcement = (member.id().clone(), member.incarnation);
         if *member.id() == process.name {
-            if !member.is_steady() {
-                self.marked.insert(process.name.clone());
-            } else if self.marked.remove(&process.name) {
-                self.cleared.insert(announcement.clone());
+            let has_changed = if member.is_steady() {
+                self.marked.remove(&process.name)
+            } else {
+                self.marked.insert(process.name.clone())
+            };
+            if has_changed {
+                self.mark_changes.insert(announcement.clone());
             }
         }
-        self.cleared.contains(&announcement)
+        self.mark_changes.contains(&announcement)
+    }
+}
+
+/// Returns whether the event can result from extensions that complete a record with this incarnation.
+fn completes_record(event: &Event, incarnation: u32) -> bool {
+    match event {
+        Event::Renewed(member) => member.incarnation == incarnation,
+        // The zone is the only extension that counts as an update.
+        Event::Updated(member) => member.incarnation == incarnation && member.zone().is_some(),
+        _ => false,
     }
 }
 
@@ -43,7 +57,7 @@ impl Check for Quiet {
         process: &Process,
         event: &Event,
     ) -> Verdict {
-        if self.ends_mark(process, event) {
+        if self.changes_mark(process, event) {
             return Ok(());
         }
         let Some(calm) = context.calm.filter(|calm| calm.is_settled(context.at)) else {
@@ -63,8 +77,8 @@ impl Check for Quiet {
             return Ok(());
         }
         // A record that has lost its extensions may get them back at any time.
-        let known = context.actual.record(process.id, about).map(|record| record.incarnation);
-        if matches!(event, Event::Renewed(member) if known == Some(member.incarnation)) {
+        let known = context.actual.record(process.id, about);
+        if known.is_some_and(|record| completes_record(event, record.incarnation)) {
             return Ok(());
         }
         let what = match member_of(event) {
