@@ -120,8 +120,13 @@ async fn hostile_streams_are_closed_at_their_deadline() {
     let all: Vec<_> = nodes.iter().collect();
     let memory = resident_kib();
     let mut running = JoinSet::new();
-    for _ in 0..3 {
+    for round in 0..3 {
         for (name, what) in attacks() {
+            // A poured record holds up to 20 MiB. More of them would exceed the memory for streams,
+            // and that limit could end one before its deadline.
+            if round > 0 && matches!(what, Attack::Pour(_)) {
+                continue;
+            }
             let stream = TcpStream::connect(all[0].addr()).await.unwrap();
             running.spawn(async move {
                 let ended = tokio::time::timeout(MAX_WAIT, attack(stream, what)).await;
