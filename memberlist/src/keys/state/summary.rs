@@ -154,6 +154,7 @@ impl Summary {
             ["absent?"] => self.asks_for_absent = true,
             ["absent", name, ref place @ ..] => self.absent.push(AbsentMember::parse(name, place)?),
             ["unscheduled"] => self.is_unscheduled = true,
+            // An invalid time counts as an unknown one.
             ["saved", time] => self.saved_at = time.parse().ok(),
             ["unknown", name] => self.unknown.push(name_from_hex(name)?),
             ["gone", name] => self.gone.push(name_from_hex(name)?),

@@ -29,7 +29,7 @@ impl Membership {
         self.members.abandon(name);
     }
 
-    /// Starts the timer if there are failed members.
+    /// Starts the timer, unless it runs already, reconnects are disabled, or this node has left.
     pub(crate) fn arm_reconnect(&mut self, now: Instant) {
         let config = &self.config;
         let off = config.reconnect_interval.is_zero() || config.reconnect_timeout.is_zero();
