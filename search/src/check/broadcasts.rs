@@ -12,12 +12,14 @@ use crate::scenario::Slots;
 use crate::world::Process;
 
 /// The time in which a broadcast must arrive. It covers a late copy, and the queues after the largest step.
-const DELIVERY_TIME: Duration = Duration::from_secs(15);
+pub(super) const DELIVERY_TIME: Duration = Duration::from_secs(15);
 /// The longest cut that a broadcast must survive, in gossip intervals.
 const SURVIVED_INTERVALS: u32 = 5;
 
 struct Broadcast {
     from: Rc<Process>,
+    /// On an ordinary day, the processes that the sender has listed.
+    listed: Vec<Rc<Process>>,
     /// The ids of the processes that have received it.
     receivers: Vec<usize>,
 }
@@ -32,9 +34,15 @@ pub(crate) struct Ledger {
 
 impl Ledger {
     /// Returns the number of the broadcast.
-    pub(crate) fn begin(&self, from: &Rc<Process>) -> usize {
+    pub(crate) fn begin(&self, world: &World, from: &Rc<Process>) -> usize {
+        let members = match from.node() {
+            Some(node) if world.scenario.settings.is_daily => node.members(),
+            _ => Vec::new(),
+        };
+        let listed = members.iter().filter_map(|member| world.process_of(member)).collect();
+
         let mut broadcasts = self.broadcasts.borrow_mut();
-        broadcasts.push(Broadcast { from: Rc::clone(from), receivers: Vec::new() });
+        broadcasts.push(Broadcast { from: Rc::clone(from), listed, receivers: Vec::new() });
         broadcasts.len() - 1
     }
 
@@ -43,7 +51,7 @@ impl Ledger {
     }
 
     pub(crate) fn deliver(&self, world: &World, number: usize, receiver: &Process) {
-        let Broadcast { from, receivers } = &mut self.broadcasts.borrow_mut()[number];
+        let Broadcast { from, receivers, .. } = &mut self.broadcasts.borrow_mut()[number];
         if !receivers.contains(&receiver.id) {
             receivers.push(receiver.id);
         } else if world.scenario.settings.is_native() {
@@ -58,18 +66,28 @@ pub(super) fn check(sample: &Sample<'_>) {
     let mut unchecked = ledger.unchecked.borrow_mut();
     let due = unchecked.partition_point(|(_, at)| *at + DELIVERY_TIME <= sample.now);
     for (number, accepted_at) in unchecked.drain(..due) {
-        let Broadcast { from, receivers } = &ledger.broadcasts.borrow()[number];
+        let Broadcast { from, listed, receivers } = &ledger.broadcasts.borrow()[number];
         let period = sample.period(accepted_at, DELIVERY_TIME);
         let is_missed = |process: &&Rc<Process>| {
             process.id != from.id
                 && !receivers.contains(&process.id)
                 && !sample.world.scenario.is_stalled(process.slot, &period)
         };
+        let report_missed = |promise, missed: &Process| {
+            let detail = format!("broadcast {number} of {from} has not reached {missed}");
+            report(sample.world, promise, accepted_at, &detail);
+        };
+
+        for missed in listed.iter().filter(is_missed) {
+            if from.is_running() && missed.is_running() {
+                report_missed(Promise::ListedGetsBroadcast, missed);
+            }
+        }
+
         let missed = sample.views.iter().map(|view| &view.process).find(is_missed);
         let Some(missed) = missed else { continue };
         if must_reach_all(sample, accepted_at) {
-            let detail = format!("broadcast {number} of {from} has not reached {missed}");
-            report(sample.world, Promise::BroadcastArrives, accepted_at, &detail);
+            report_missed(Promise::BroadcastArrives, missed);
         }
     }
 }

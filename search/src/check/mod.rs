@@ -2,13 +2,14 @@
 //!
 //! Most promises have one form: while some premises hold, a wrong view does not last longer than a limit. The checks take
 //! a [`Sample`] of all nodes four times a second, and time each such condition. A fault suspends the promises between the
-//! members that it affects. Some limits are tighter while the whole cluster has no fault.
+//! members that it affects. Some limits are tighter while the whole cluster has no fault. A steady loss of 1 % is no fault.
 //!
 //! A new promise needs a variant of [`Promise`], a check, and a [plant](crate::world::Plant) that breaks it.
 
 mod broadcasts;
 pub(crate) mod calls;
 pub(crate) mod cost;
+pub(crate) mod daily;
 pub(crate) mod health;
 pub(crate) mod keys;
 mod limits;
@@ -117,6 +118,22 @@ pub(crate) enum Promise {
     IdleTraffic,
     /// No task panics.
     NoPanic,
+
+    // The following promises hold on an ordinary day. Their only premise is that the processes do not leave.
+    /// A call to a listed member succeeds within 10 s.
+    ListedCanBeCalled,
+    /// A broadcast reaches each member that its sender lists.
+    ListedGetsBroadcast,
+    /// A change of member state reaches each node that lists its owner within 15 s.
+    ListedGetsState,
+    /// `leave` succeeds, and so does `join` while another seed runs.
+    JoinAndLeaveSucceed,
+    /// No member is suspected or declared dead, and only a process that leaves is removed.
+    NoSuspicion,
+    /// `health` has no findings.
+    NoFinding,
+    /// The log has no warnings.
+    NoWarning,
 }
 
 /// The process that has observed a broken promise, and the process that the promise is about.

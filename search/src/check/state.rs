@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use super::broadcasts::DELIVERY_TIME;
 use super::limits::{MINUTE, transfer};
 use super::sample::{Pair, Sample, View};
 use super::{Parties, Promise, World, health, report};
@@ -65,6 +66,9 @@ fn check_lag(sample: &Sample<'_>, reader: &View, owner: &View, lacked: u64, sinc
         && small_change_limit(sample, pair, since).is_some_and(|it| age > it)
     {
         breach(Promise::SmallChangeIsFast);
+    }
+    if sample.world.scenario.settings.is_daily && age > DELIVERY_TIME {
+        breach(Promise::ListedGetsState);
     }
     let bytes =
         sample.views.iter().map(|view| view.node.member_state(view.node.name()).size()).sum();

@@ -10,7 +10,7 @@ use tokio::task::spawn_local;
 use tokio::time::sleep;
 
 use super::{broadcasts, calls};
-use crate::check::{World, state};
+use crate::check::{World, daily, state};
 use crate::world::{Node, Plant, Process};
 
 const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
@@ -28,7 +28,7 @@ pub(super) fn start(
     requests: IncomingRequests,
 ) {
     process.spawn(log_events(Rc::clone(world), Rc::clone(process), node.subscribe()));
-    process.spawn(report_health(Rc::clone(process), node.clone()));
+    process.spawn(report_health(Rc::clone(world), Rc::clone(process), node.clone()));
     process.spawn(read_requests(Rc::clone(world), Rc::clone(process), requests));
     process.spawn(settle(Rc::clone(world), Rc::clone(process), node));
     // This task outlives the process, because a message in the queue counts as delivered.
@@ -37,6 +37,7 @@ pub(super) fn start(
 
 async fn log_events(world: Rc<World>, process: Rc<Process>, mut events: Subscription) {
     while let Some(event) = events.next().await {
+        daily::note_event(&world, &process, &event);
         let (verb, member) = match &event {
             Event::Joined(member) => ("has joined", member),
             Event::Left(member) if member.state == NodeState::Left => ("has left", member),
@@ -75,8 +76,9 @@ async fn log_events(world: Rc<World>, process: Rc<Process>, mut events: Subscrip
     }
 }
 
-async fn report_health(process: Rc<Process>, node: Node) {
+async fn report_health(world: Rc<World>, process: Rc<Process>, node: Node) {
     while let Ok(health) = node.health().await {
+        daily::note_findings(&world, &process, &health.findings);
         let findings = || health.findings.iter().map(|it| format!(" {it}")).collect::<String>();
         let trouble =
             (!health.is_healthy()).then(|| format!("score {}.{}", health.score, findings()));

@@ -13,7 +13,7 @@ const MARK: [u8; 8] = [0xff; 8];
 pub(super) async fn send(world: Rc<World>, from: Rc<Process>, bytes: usize) {
     let Some(node) = from.node() else { return };
     let ledger = &world.checks.broadcasts;
-    let number = ledger.begin(&from);
+    let number = ledger.begin(&world, &from);
 
     let head = [MARK, (number as u64).to_le_bytes()].concat();
     let mut payload = noise(number as u64, bytes.max(head.len()));

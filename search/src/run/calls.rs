@@ -44,7 +44,13 @@ impl Drop for OpenCall<'_> {
     }
 }
 
-async fn call(world: &World, from: &Rc<Process>, to: &Rc<Process>, kind: CallKind, bytes: usize) {
+pub(super) async fn call(
+    world: &World,
+    from: &Rc<Process>,
+    to: &Rc<Process>,
+    kind: CallKind,
+    bytes: usize,
+) {
     let Some(node) = from.node() else { return };
     let number = world.checks.calls.begin(Call::new(from, to, kind, bytes, world.now()));
     world.log_call(format_args!("call {number} begins: {from} sends {to} {kind}"));

@@ -1,9 +1,10 @@
 //! The operator's part in encryption: keyring files for new processes, and key commands.
 
+use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
-use memberlist::security::{Fingerprint, Keyring, SecretKey};
+use memberlist::security::{Fingerprint, Keyring, KeyringFileError, SecretKey};
 use memberlist::{Encryption, KeyReport, Keys, KeysError};
 
 use crate::check::World;
@@ -32,12 +33,31 @@ impl World {
             return Encryption::new(Keyring::new(key(0)));
         }
 
-        let mut encryption = if settings.has_join_key {
-            Encryption::from_join_key(key(0))
-        } else {
-            self.keyring_file(slot, name, earlier)
+        let mut encryption = match (settings.has_join_key, settings.has_keyring_files) {
+            (true, true) => self.join_key_and_file(slot, name),
+            (true, false) => Encryption::from_join_key(key(0)),
+            (false, true) => self.keyring_file(slot, name, earlier),
+            (false, false) => Encryption::new(Keyring::new(key(0))),
         };
         encryption.rotate_every = settings.rotate_every;
+        encryption
+    }
+
+    fn keyring_path(&self, slot: usize, name: &str) -> PathBuf {
+        self.keyrings.path().join(format!("{slot}-{name}"))
+    }
+
+    /// Returns the join key, and the keys that an earlier process with this name has stored.
+    fn join_key_and_file(&self, slot: usize, name: &str) -> Encryption {
+        let path = self.keyring_path(slot, name);
+        let mut encryption = match Encryption::from_file(&path, Vec::new()) {
+            Err(KeyringFileError::Missing { .. } | KeyringFileError::Empty { .. }) => {
+                Encryption::new(Keyring::new(key(0)))
+            }
+            stored => stored.expect("the keyring file is valid"),
+        };
+        encryption.keyring_file = Some(path);
+        encryption.join_keys = vec![key(0)];
         encryption
     }
 
@@ -45,7 +65,8 @@ impl World {
     ///
     /// After a leave, that holds within the grace period of a schedule, if nothing else interferes.
     pub(super) fn keeps_keys(&self, earlier: &Process) -> bool {
-        if !earlier.has_left() {
+        // On an ordinary day, each grace period is longer than a restart.
+        if !earlier.has_left() || self.scenario.settings.is_daily {
             return true;
         }
         let Some((left_at, _)) = earlier.stopped.get() else { return true };
@@ -64,7 +85,7 @@ impl World {
     ///
     /// Any other process gets a copy of a current keyring, as the manual asks. The oldest process has one.
     fn keyring_file(&self, slot: usize, name: &str, earlier: Option<&Process>) -> Encryption {
-        let file = |slot: usize, name: &str| self.keyrings.path().join(format!("{slot}-{name}"));
+        let file = |slot: usize, name: &str| self.keyring_path(slot, name);
         let processes = self.processes();
         let oldest = processes.iter().find(|it| it.is_running()).or(processes.last());
         let source = oldest.filter(|it| it.slot != slot || it.name != name);
@@ -108,6 +129,11 @@ pub(super) async fn command(
     is_forced: bool,
 ) {
     let Some(node) = process.node() else { return };
+    // A rotation at a node that has not joined yet is a mistake, and no ordinary step.
+    if world.scenario.settings.is_daily && node.member_count() == 1 {
+        return;
+    }
+
     let keys = node.keys().expect("the cluster has keys");
     let keys = if is_forced { keys.forced() } else { keys };
     let held: Vec<_> = keys.local().iter().map(|held| held.fingerprint).collect();

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use memberlist::{Builder, Transport};
 
-use super::application;
 use super::plant::RefuseJoiner;
-use crate::check::World;
+use super::{application, daily};
+use crate::check::{self, World};
 use crate::scenario::{Ending, TransportKind};
 use crate::world::pool::ProcessTransport;
 use crate::world::transport::{Metered, Metering};
@@ -31,6 +31,10 @@ impl World {
         let settings = &self.scenario.settings;
         let mut config = settings.config(slot, &name);
         config.encryption = settings.has_keys.then(|| self.encryption(slot, &name, earlier));
+        let id = self.processes().len();
+        let calls_join = settings.is_daily && id % 3 == 2;
+        let own_seeds = if calls_join { std::mem::take(&mut config.seeds) } else { Vec::new() };
+
         let transport = self.network.bind(addr).expect("the address is free");
         let memory_process = transport.memory_process().expect("the transport is in memory");
         let transport = Metered::new(transport, Metering::new(Arc::clone(&self.meter), settings));
@@ -48,10 +52,11 @@ impl World {
         let is_established =
             earlier.is_some_and(|it| it.is_established.get() && self.keeps_keys(it));
         let process = Rc::new(Process {
-            id: self.processes().len(),
+            id,
             slot,
             name,
             addr,
+            run_id: node.local_member().and_then(|own| own.node.run_id()),
             started: self.now(),
             stopped: Cell::new(None),
             trouble: RefCell::default(),
@@ -63,6 +68,9 @@ impl World {
         });
         self.log(format_args!("{process} starts in slot {slot}"));
         self.add(&process);
+        if settings.is_daily {
+            daily::start(self, &process, node.clone(), own_seeds);
+        }
         application::start(self, &process, node, messages, requests);
     }
 
@@ -74,6 +82,13 @@ impl World {
         if how == Ending::Leave {
             let left = node.leave(LEAVE_TIMEOUT).await;
             self.log(format_args!("{process} has left: {left:?}"));
+            if let Err(error) = left {
+                check::daily::note_failed_leave(self, process, &error);
+            }
+
+            // The shutdown closes the connections while the network still carries the process's packets.
+            drop(process.tasks.take());
+            node.shutdown().await;
         }
         match how {
             _ if self.plant == Some(Plant::Survival) && how == Ending::Crash => return,

@@ -95,12 +95,8 @@ impl Scenario {
             let class = classes[draw.rng.random_range(0..classes.len())];
             draw.add(class);
         }
-        let mut steps = draw.steps;
-        steps.sort_by_key(|step| step.at);
-        for (number, step) in steps.iter_mut().enumerate() {
-            step.number = number;
-        }
-        Self { seed, settings, steps }
+        let steps = draw.steps;
+        Self::with_steps(seed, settings, steps)
     }
 }
 
@@ -305,7 +301,7 @@ impl Draw<'_> {
 
     fn link_fault(&mut self, class: Class) -> LinkFault {
         let effect = match class {
-            Class::Loss => Effect::Loss(self.pick([0.01, 0.05, 0.1, 0.1, 0.3, 0.5, 0.8])),
+            Class::Loss => Effect::Loss(self.pick([0.02, 0.05, 0.1, 0.1, 0.3, 0.5, 0.8])),
             Class::Delay => Effect::Delay(self.millis(50..=1_500)),
             Class::HalfBlock => self.pick([Effect::NoPackets, Effect::NoStreams]),
             Class::Flap => {

@@ -5,6 +5,7 @@
 //!
 //! A new kind of step needs a variant of [`Action`], a class in [`draw`], and arms in [`describe`] and `run/steps.rs`.
 
+mod daily;
 mod describe;
 mod draw;
 mod links;
@@ -160,6 +161,15 @@ pub(crate) enum KeyCommand {
 }
 
 impl Scenario {
+    /// Sorts and numbers the steps.
+    fn with_steps(seed: u64, settings: Settings, mut steps: Vec<Step>) -> Self {
+        steps.sort_by_key(|step| step.at);
+        for (number, step) in steps.iter_mut().enumerate() {
+            step.number = number;
+        }
+        Self { seed, settings, steps }
+    }
+
     /// Returns the time at which the last step has ended.
     pub(crate) fn end(&self) -> Duration {
         self.steps.iter().map(Step::end).max().unwrap_or_default()

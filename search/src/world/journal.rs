@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use memberlist::security::Fingerprint;
 
-/// How much of a run goes to the standard output. The digest always covers everything.
+/// How much of a run goes to the standard output. The digest always covers everything but the log.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub(crate) enum Detail {
     #[default]
@@ -14,6 +14,8 @@ pub(crate) enum Detail {
     Events,
     /// The events, and the start and the end of each message and request.
     Calls,
+    /// The calls, and the log of the nodes.
+    Log,
 }
 
 #[derive(Default)]
@@ -35,6 +37,18 @@ impl Journal {
         if detail <= self.printed {
             crate::print(line);
         }
+    }
+
+    /// Prints a line of a node's log. Its keys get no new numbers, which would change the digest.
+    pub(crate) fn print_log_line(&self, at: Duration, line: &str) {
+        if self.printed < Detail::Log {
+            return;
+        }
+        let mut line = line.to_owned();
+        for (number, key) in self.keys.iter().enumerate() {
+            line = line.replace(key, &format!("k{number}"));
+        }
+        crate::print(format_args!("{:9.3} {line}", at.as_secs_f64()));
     }
 
     /// Replaces each fingerprint by `k0`, `k1` and so on, since generated keys differ in each run.

@@ -14,6 +14,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use memberlist::Member;
 use memberlist::memory::{LinkConfig, MemoryNetwork};
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep_until};
@@ -107,6 +108,10 @@ impl<C> World<C> {
         self.journal.borrow_mut().add(Detail::Calls, self.now(), text);
     }
 
+    pub(crate) fn print_log_line(&self, line: &str) {
+        self.journal.borrow().print_log_line(self.now(), line);
+    }
+
     pub(crate) fn digest(&self) -> u64 {
         let traffic = match self.scenario.settings.transport {
             TransportKind::Pool => self.meter.digest_of_writes(),
@@ -132,6 +137,13 @@ impl<C> World<C> {
     /// Returns the latest process of a slot. It may have stopped.
     pub(crate) fn in_slot(&self, slot: usize) -> Option<Rc<Process>> {
         self.processes.borrow().iter().rev().find(|process| process.slot == slot).cloned()
+    }
+
+    /// Returns the very process that a record in the native format describes. It may have stopped.
+    pub(crate) fn process_of(&self, member: &Member) -> Option<Rc<Process>> {
+        let is_described =
+            |it: &&Rc<Process>| it.run_id == member.node.run_id() && it.matches(member);
+        self.processes.borrow().iter().rfind(is_described).cloned()
     }
 
     /// Returns the number of starts and stops in the period.
@@ -193,10 +205,12 @@ impl<C> World<C> {
         let is_free = |addr: &SocketAddr| {
             !processes.iter().any(|it| it.addr == *addr && it.node.borrow().is_some())
         };
-        let mut others = processes.iter().map(|it| it.addr).filter(|addr| *addr != old.addr);
+        // On an ordinary day, the address of a seed is reserved for it.
+        let is_reserved = |it: &Process| self.scenario.settings.is_daily && self.is_seed(it);
+        let others = processes.iter().filter(|it| it.addr != old.addr && !is_reserved(it));
         let free = match address {
             Address::Same => Some(old.addr).filter(is_free),
-            Address::Reused => others.find(is_free),
+            Address::Reused => others.map(|it| it.addr).find(is_free),
             Address::New => None,
         };
         free.unwrap_or_else(|| {

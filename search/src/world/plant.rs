@@ -31,4 +31,6 @@ pub(crate) enum Plant {
     NoKeyringFile,
     /// A rotation ends with a key of a member that was given up.
     ReusedKey,
+    /// The same as `ForeignKey`, at the seed of an ordinary day.
+    BadDay,
 }

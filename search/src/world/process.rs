@@ -8,6 +8,7 @@ use std::task::ready;
 use std::time::Duration;
 
 use memberlist::memory::MemoryProcess;
+use memberlist::protocol::RunId;
 use memberlist::{Member, Memberlist};
 use tokio::task::JoinSet;
 
@@ -22,6 +23,7 @@ pub(crate) struct Process {
     pub(crate) slot: usize,
     pub(crate) name: String,
     pub(crate) addr: SocketAddr,
+    pub(crate) run_id: Option<RunId>,
     pub(crate) started: Duration,
     /// When the process was killed or began to leave.
     pub(crate) stopped: Cell<Option<(Duration, Ending)>>,

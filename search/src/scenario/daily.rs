@@ -1,0 +1,155 @@
+//! Draws an ordinary day: members start, leave, restart and rotate keys, and nothing fails.
+//!
+//! The operator performs one operation after the other. Rotations also happen during them.
+
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use rand::rngs::StdRng;
+use rand::seq::SliceRandom;
+use rand::{RngExt, SeedableRng};
+
+use super::draw::pick;
+use super::{Action, Address, Ending, KeyCommand, Restart, Scenario, Settings, Slots, Step};
+
+/// No operation begins after this time.
+const LATEST_START: Duration = Duration::from_secs(240);
+const MAX_JOINERS: usize = 6;
+/// The least time between two rotations by hand. It covers the longest grace period, and the removal after it.
+const ROTATION_SPACING: Duration = Duration::from_secs(100);
+
+#[derive(Clone, Copy)]
+enum Operation {
+    RollingRestart,
+    /// All members leave, and start again.
+    ColdStart,
+    ScaleOut,
+    ScaleIn,
+}
+
+impl Scenario {
+    pub(crate) fn draw_daily(seed: u64) -> Self {
+        use Operation::{ColdStart, RollingRestart, ScaleIn, ScaleOut};
+        let mut rng = StdRng::seed_from_u64(seed);
+        let settings = Settings::draw_daily(&mut rng);
+        let mut day = Day {
+            rng,
+            settings: &settings,
+            running: (0..settings.members).collect(),
+            next_slot: settings.members,
+            now: Duration::ZERO,
+            steps: Vec::new(),
+        };
+
+        while day.now < LATEST_START {
+            day.wait(15_000..=45_000);
+            let operations =
+                [RollingRestart, RollingRestart, RollingRestart, ColdStart, ScaleOut, ScaleIn];
+            match pick(&mut day.rng, operations) {
+                RollingRestart => day.restart_in_turn(),
+                ColdStart => day.restart_all(),
+                ScaleOut => day.scale_out(),
+                ScaleIn => day.scale_in(),
+            }
+        }
+        if settings.generates_keys && settings.rotate_every.is_none() {
+            day.add_rotations();
+        }
+
+        let steps = day.steps;
+        Self::with_steps(seed, settings, steps)
+    }
+}
+
+struct Day<'a> {
+    rng: StdRng,
+    settings: &'a Settings,
+    /// The slots that have a process between two operations. The seeds come first.
+    running: Vec<usize>,
+    /// The first slot that no step has used.
+    next_slot: usize,
+    now: Duration,
+    steps: Vec<Step>,
+}
+
+impl Day<'_> {
+    fn millis(&mut self, range: RangeInclusive<u64>) -> Duration {
+        Duration::from_millis(self.rng.random_range(range))
+    }
+
+    fn wait(&mut self, millis: RangeInclusive<u64>) {
+        let time = self.millis(millis);
+        self.now += time;
+    }
+
+    fn add(&mut self, lasts: Duration, action: Action) {
+        self.steps.push(Step { number: 0, at: self.now, lasts, action });
+    }
+
+    fn restart_in_turn(&mut self) {
+        let gap_millis = pick(&mut self.rng, [3_000..=6_000, 5_000..=20_000]);
+        let mut slots = self.running.clone();
+        slots.shuffle(&mut self.rng);
+
+        for slot in slots {
+            let downtime = self.millis(200..=5_000);
+            self.restart(slot, downtime);
+            self.now += downtime;
+            self.wait(gap_millis.clone());
+        }
+    }
+
+    fn restart_all(&mut self) {
+        for slot in self.running.clone() {
+            let downtime = self.millis(8_000..=12_000);
+            self.restart(slot, downtime);
+        }
+        self.now += Duration::from_secs(12);
+    }
+
+    fn restart(&mut self, slot: usize, downtime: Duration) {
+        let mut restart = Restart { keeps_name: true, address: Address::Same };
+        if slot >= self.settings.seeds {
+            restart.keeps_name = self.rng.random_bool(0.5);
+            restart.address = pick(&mut self.rng, [Address::Same, Address::New, Address::Reused]);
+        }
+        let slots = Slots::one(slot);
+        self.add(downtime, Action::Stop { slots, how: Ending::Leave, restart: Some(restart) });
+    }
+
+    fn scale_out(&mut self) {
+        let count = pick(&mut self.rng, [1, 2, MAX_JOINERS]);
+        let slots = self.next_slot..(self.next_slot + count).min(Slots::MAX - 1);
+        self.next_slot = slots.end;
+        self.running.extend(slots.clone());
+        self.add(Duration::ZERO, Action::Join { slots: slots.collect() });
+    }
+
+    /// Removes the newest members. The seeds stay, and so do enough members for each zone.
+    fn scale_in(&mut self) {
+        let least = self.settings.fewest_daily_members();
+        if self.running.len() <= least {
+            return self.scale_out();
+        }
+        let kept = self.rng.random_range(least..self.running.len());
+        let slots = self.running.drain(kept..).collect();
+        self.add(Duration::ZERO, Action::Stop { slots, how: Ending::Leave, restart: None });
+    }
+
+    /// Spreads rotations by hand over the day.
+    fn add_rotations(&mut self) {
+        let end = std::mem::take(&mut self.now);
+        self.wait(10_000..=40_000);
+        while self.now < end {
+            // Without a join key, a member that is down during a rotation needs a grace period.
+            let shortest_grace = if self.settings.has_join_key { 0 } else { 2 };
+            let key = pick(&mut self.rng, [shortest_grace, 3]);
+            let slot = self.rng.random_range(0..self.settings.fewest_daily_members());
+            let command = KeyCommand::Rotate;
+            self.add(Duration::ZERO, Action::Keys { slot, command, key, is_forced: false });
+
+            self.now += ROTATION_SPACING;
+            self.wait(0..=30_000);
+        }
+    }
+}
