@@ -131,6 +131,12 @@ pub(crate) enum DialError {
     Timeout(std::time::Duration),
     #[error("{0}")]
     Refused(String),
+    /// The peer has dropped this connection without a reason, and may accept another one.
+    #[error("{0}")]
+    Abandoned(String),
+    /// The peer's transport is closing, and refuses all connections.
+    #[error("{0}")]
+    PeerCloses(String),
     /// One side has rejected the other's handshake.
     #[error("{0}")]
     Rejected(String),
@@ -154,9 +160,23 @@ impl DialError {
     pub(crate) fn of(ended: &ConnectionError) -> Self {
         if is_rejection(ended) {
             Self::Rejected(describe(ended))
+        } else if is_abandoned(ended) {
+            Self::Abandoned(describe(ended))
+        } else if is_closed_with(ended, TransportErrorCode::CONNECTION_REFUSED) {
+            Self::PeerCloses(describe(ended))
         } else {
             Self::Refused(describe(ended))
         }
+    }
+
+    /// Returns the error for an inbound connection whose first packet is not accepted.
+    pub(crate) fn of_first_packet(error: &ConnectionError) -> Self {
+        let ConnectionError::TransportError(cause) = error else { return Self::of(error) };
+        // The packet may continue a handshake with the former process at this address.
+        if cause.code == TransportErrorCode::PROTOCOL_VIOLATION {
+            return Self::Abandoned(describe(error));
+        }
+        Self::of(error)
     }
 
     /// Returns the error for a connection that this node has closed after its handshake.
@@ -168,7 +188,10 @@ impl DialError {
     pub(crate) fn into_io(self) -> io::Error {
         let kind = match &self {
             Self::Timeout(_) => io::ErrorKind::TimedOut,
-            Self::Refused(_) | Self::Rejected(_) => io::ErrorKind::ConnectionRefused,
+            Self::Refused(_) | Self::PeerCloses(_) | Self::Rejected(_) => {
+                io::ErrorKind::ConnectionRefused
+            }
+            Self::Abandoned(_) => io::ErrorKind::ConnectionAborted,
             Self::OtherVersion(_) => io::ErrorKind::AddrNotAvailable,
             Self::WrongName { .. } | Self::NoCommonKey | Self::NoKeys => {
                 io::ErrorKind::PermissionDenied
@@ -214,11 +237,20 @@ fn is_rejection(error: &ConnectionError) -> bool {
     }
 }
 
-/// Returns whether the peer has given up its own handshake. QUIC hides the application's close code until the
-/// handshake is complete (RFC 9000 section 10.2.3).
+/// Returns whether the peer has given up a connection, because its handshake took too long, another attempt was
+/// faster, or the peer's process has exited.
 pub(crate) fn is_abandoned(error: &ConnectionError) -> bool {
-    let ConnectionError::ConnectionClosed(close) = error else { return false };
-    close.error_code == TransportErrorCode::APPLICATION_ERROR
+    match error {
+        // quinn also sends this code for a connection that is dropped.
+        ConnectionError::ApplicationClosed(close) => close.error_code == CloseCode::Closed.code(),
+        ConnectionError::Reset => true,
+        // QUIC hides the application's close code until the handshake is complete (RFC 9000 section 10.2.3).
+        _ => is_closed_with(error, TransportErrorCode::APPLICATION_ERROR),
+    }
+}
+
+fn is_closed_with(error: &ConnectionError, code: TransportErrorCode) -> bool {
+    matches!(error, ConnectionError::ConnectionClosed(close) if close.error_code == code)
 }
 
 /// Describes why a connection ended, for logs and errors.

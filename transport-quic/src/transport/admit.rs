@@ -11,7 +11,7 @@ use super::Shared;
 use super::dial::Urgency;
 use super::retire::{retire, retire_late};
 use crate::connection::{Conn, Verdict};
-use crate::error::{CloseCode, DialError, describe};
+use crate::error::{CloseCode, DialError, describe, is_abandoned};
 use crate::pool::Admitted;
 
 impl Shared {
@@ -72,7 +72,9 @@ impl Shared {
 
         match reason {
             ConnectionError::Reset => self.counters.peers_restarted.add_one(),
-            ConnectionError::ConnectionClosed(_) | ConnectionError::TransportError(_) => {
+            ConnectionError::ConnectionClosed(_) | ConnectionError::TransportError(_)
+                if !is_abandoned(reason) =>
+            {
                 self.warn(addr, &describe(reason));
             }
             _ => {
@@ -134,7 +136,7 @@ impl Shared {
 /// Returns whether the peer rejected a connection right after the handshake, because of the certificate, the name or a
 /// limit.
 fn refused_at_once(conn: &Conn, reason: &ConnectionError) -> bool {
-    if !conn.dialled {
+    if !conn.dialled || is_abandoned(reason) {
         return false;
     }
     match reason {

@@ -335,3 +335,72 @@ async fn a_second_key_costs_few_connections() {
     let with_two_keys = dials_after_a_join(&[1, 2]).await;
     assert!(with_two_keys < with_one_key + 30, "{with_two_keys} and {with_one_key} dials");
 }
+
+/// One side gives up a handshake that the other side has nearly completed, as on a busy host.
+#[tokio::test(start_paused = true)]
+async fn a_handshake_that_one_side_gives_up_is_repeated_and_is_no_rejection() {
+    for impatient in [0, 1] {
+        let cluster = cluster();
+        let [near, far] = [0, 1].map(|number| {
+            let host = cluster.network().bind(addr(number)).unwrap();
+            let process = host.memory_process().unwrap();
+            let mut config = QuicConfig::in_memory(host, process).unwrap();
+            if number == impatient {
+                config.handshake_timeout = Duration::from_millis(500);
+            }
+            let transport = QuicTransport::bind(config).unwrap();
+            transport.set_cluster_keys(Arc::new(FirstKey));
+            transport
+        });
+
+        // The first packets pass quickly, and the rest of the handshake is late.
+        let slowdown = async {
+            sleep(Duration::from_millis(15)).await;
+            set_round_trip(&cluster, 2 * SECOND);
+            sleep(SECOND).await;
+            set_round_trip(&cluster, Duration::from_millis(20));
+        };
+        let member = Destination { addr: addr(1), name: Some("n1".into()) };
+        let (opened, ()) = tokio::join!(near.open_stream(&member, 30 * SECOND), slowdown);
+
+        opened.unwrap();
+        sleep(10 * SECOND).await;
+        assert!(near.stats().dials_failed > 0, "the first handshake has succeeded");
+        assert_eq!(far.stats().handshakes_failed, 0);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_to_a_restarted_peer_does_not_wait_for_an_earlier_dial() {
+    let cluster = cluster();
+    let near = bind(&cluster, 0);
+    near.set_cluster_keys(Arc::new(FirstKey));
+    let to = addr(1).into();
+    near.open_stream(&to, 30 * SECOND).await.unwrap_err();
+
+    // The second dial outlasts its caller, and QUIC repeats its packet only after 4.5 s.
+    near.open_stream(&to, 5 * SECOND / 2).await.unwrap_err();
+    let far = bind(&cluster, 1);
+    far.set_cluster_keys(Arc::new(FirstKey));
+    near.open_stream(&to, SECOND / 10).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_that_waits_for_a_dial_takes_the_connection_of_the_peer() {
+    let cluster = cluster();
+    let near = bind(&cluster, 0);
+    near.set_cluster_keys(Arc::new(FirstKey));
+
+    // The first two packets of the dial are lost, and the third one is due after 900 ms.
+    let peer_dials = async {
+        sleep(Duration::from_millis(400)).await;
+        let far = bind(&cluster, 1);
+        far.set_cluster_keys(Arc::new(FirstKey));
+        far.open_stream(&addr(0).into(), SECOND).await.unwrap();
+        far
+    };
+    let to = addr(1).into();
+    let (opened, _far) =
+        tokio::join!(near.open_stream(&to, Duration::from_millis(800)), peer_dials);
+    opened.unwrap();
+}
