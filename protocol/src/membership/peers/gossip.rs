@@ -88,6 +88,16 @@ impl Selector<'_> {
         Receivers { now: chosen, late }
     }
 
+    /// Returns the positions of the successors, in the own zone and in any zone.
+    pub(crate) fn all_successors(&mut self) -> Vec<usize> {
+        let names = self.successors();
+        let mut positions = self.positions(&names);
+        positions.extend(self.successors_in_any_zone(SUCCESSORS));
+        positions.sort_unstable();
+        positions.dedup();
+        positions
+    }
+
     /// Returns the next two live members in the order of names, or on the first ring of a mesh. The partners lag behind
     /// the member table, so they would omit a new member.
     ///
