@@ -28,6 +28,8 @@ const STALL_MATTERS: Duration = Duration::from_secs(60);
 
 /// The number of probes in a row without a direct answer that one lost packet cannot explain.
 const IN_A_ROW: usize = 2;
+/// The same for probes with a single ping. At a loss of 1 %, one in six million probes begins such a row.
+const IN_A_ROW_WITHOUT_RELAYS: usize = 4;
 
 /// A failed stream counts as a finding of this node's health for this long.
 const STREAM_MATTERS: Duration = Duration::from_secs(60);
@@ -49,13 +51,15 @@ impl Membership {
         let is_alive = |name: &&NodeId| {
             self.members.get(name).is_some_and(|it| it.state() == NodeState::Alive)
         };
-        let by_stream =
-            |probe: &ProbeRecord| probe.outcome == ProbeOutcome::StreamOnly { stray_ack: None };
-        let probed: BTreeSet<&NodeId> =
-            history.probes().filter(|(_, probe)| by_stream(probe)).map(|(name, _)| name).collect();
-        let without_packets = probed.into_iter().filter(is_alive).filter(|name| {
-            history.probes_of(name).iter().take_while(|probe| by_stream(probe)).count() >= IN_A_ROW
-        });
+        let probed: BTreeSet<&NodeId> = history
+            .probes()
+            .filter(|(_, probe)| is_stream_only(probe))
+            .map(|(name, _)| name)
+            .collect();
+        let without_packets = probed
+            .into_iter()
+            .filter(is_alive)
+            .filter(|name| self.stream_only_probes(name) >= self.conclusive_probes());
         let without_streams = history
             .failed_streams(STREAM_MATTERS, now)
             .filter(is_alive)
@@ -64,6 +68,26 @@ impl Membership {
         packets
             .chain(without_streams.take(MAX_BLOCKED).cloned().map(Finding::StreamsBlocked))
             .collect()
+    }
+
+    /// Returns how many of its latest probes in a row a member has answered only over a stream.
+    fn stream_only_probes(&self, name: &NodeId) -> usize {
+        let probes = self.diagnostics.history.probes_of(name);
+        probes.iter().take_while(|probe| is_stream_only(probe)).count()
+    }
+
+    /// Returns the number of probes in a row whose packets are too many for random loss.
+    fn conclusive_probes(&self) -> usize {
+        let has_relays = self.members.live() > 2 && self.config.indirect_probes > 0;
+        if has_relays { IN_A_ROW } else { IN_A_ROW_WITHOUT_RELAYS }
+    }
+
+    /// Returns whether only streams have answered the latest probes of this member, or of all members.
+    pub(crate) fn loses_packets(&self, name: &NodeId) -> bool {
+        // In a large cluster, the history may have only one probe of each member.
+        let probes = self.diagnostics.history.probes();
+        let of_all = probes.take_while(|(_, probe)| is_stream_only(probe)).count();
+        of_all.max(self.stream_only_probes(name)) >= self.conclusive_probes()
     }
 
     /// Returns whether only packets reach a member. A further failed stream does not end that, but a failed probe does.
@@ -172,6 +196,10 @@ impl Membership {
         }
         findings
     }
+}
+
+fn is_stream_only(probe: &ProbeRecord) -> bool {
+    probe.outcome == ProbeOutcome::StreamOnly { stray_ack: None }
 }
 
 /// Returns whether the process was stalled while that probe ran.

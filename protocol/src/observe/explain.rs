@@ -306,7 +306,7 @@ impl Membership {
         findings.extend(self.other_address_faults(now));
         findings.extend(self.blocked_findings(now));
         findings.extend(self.map_findings(now));
-        findings.extend(self.zone_finding());
+        findings.extend(self.zone_finding(now));
         Health {
             asked_at: now,
             score: self.prober.health_score(),

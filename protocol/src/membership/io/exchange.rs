@@ -242,7 +242,7 @@ impl Membership {
             StreamResponse::Failed(error) => Some(error),
             _ => None,
         };
-        self.note_outcome(&peer, error, now);
+        self.note_outcome(&peer, purpose, error, now);
 
         match purpose {
             Purpose::ProbePing | Purpose::VerifyPing | Purpose::WinnerPing => {
@@ -317,11 +317,23 @@ impl Membership {
     }
 
     /// Records what the end of an exchange shows about the peer and the network.
-    fn note_outcome(&mut self, peer: &Peer, error: Option<&ExchangeError>, now: Instant) {
+    fn note_outcome(
+        &mut self,
+        peer: &Peer,
+        purpose: Purpose,
+        error: Option<&ExchangeError>,
+        now: Instant,
+    ) {
         if error.is_some() {
             self.reset_dialect(peer);
         }
-        self.note_stream(peer, error, now);
+
+        // A probe leaves its stream so little time that one lost packet can exceed it.
+        let has_timed_out = matches!(error, Some(ExchangeError::Timeout { .. }));
+        if purpose != Purpose::ProbePing || !has_timed_out {
+            self.note_stream(peer, error, now);
+        }
+
         // A seed without a name may be this node itself.
         if error.is_none() && peer.name.as_ref().is_some_and(|name| !self.is_self(name)) {
             self.note_exchange(now);

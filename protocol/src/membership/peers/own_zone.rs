@@ -19,6 +19,8 @@
 //! Without a zone, or while too many members name none, all members are treated alike. Members without a zone count as
 //! members of every zone.
 
+use std::time::Instant;
+
 use crate::membership::Membership;
 use crate::membership::table::members::Record;
 use crate::membership::table::zones::ZoneId;
@@ -54,7 +56,7 @@ impl Membership {
     }
 
     /// Returns the reason if this node names a zone, but treats all members alike.
-    pub(crate) fn zone_finding(&self) -> Option<Finding> {
+    pub(crate) fn zone_finding(&self, now: Instant) -> Option<Finding> {
         let own = self.own_record().zone();
         let live = self.members.live();
         if self.config.zone.is_empty() || self.active_zone().is_some() {
@@ -67,8 +69,13 @@ impl Membership {
             let count = live - self.members_with_zone();
             return Some(Finding::MembersWithoutZone { node, count, of: live });
         }
-        let is_alone = self.members.zones().live(own) == 1 && live > 1;
-        is_alone.then(|| Finding::AloneInZone(self.config.zone.clone()))
+
+        // The other members of the zone may still be starting, or may restart.
+        let age = now.saturating_duration_since(self.own_record().since);
+        let is_new = age < self.config.gossip_to_the_dead_time;
+        let in_zone = self.members.iter().filter(|record| record.zone() == own).count();
+        let is_alone = in_zone == 1 && live > 1;
+        (is_alone && !is_new).then(|| Finding::AloneInZone(self.config.zone.clone()))
     }
 
     /// Returns whether a peer is a member of another zone.

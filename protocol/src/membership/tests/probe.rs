@@ -425,7 +425,7 @@ fn a_ping_is_sent_even_if_the_suspicion_does_not_fit() {
 }
 
 #[test]
-fn a_stream_ack_keeps_a_member_alive_and_reports_lost_packets() {
+fn a_stream_ack_keeps_a_member_alive_and_one_lost_ping_is_not_reported() {
     let mut one = SingleNode::with_members(quiet(), 1);
     let (ping, _) = fail_directly(&mut one);
     let request = one.machine.poll_stream_request().unwrap();
@@ -437,9 +437,27 @@ fn a_stream_ack_keeps_a_member_alive_and_reports_lost_packets() {
     // The node still waits for a packet until the timeout.
     assert_eq!(one.event_names(), [""; 0]);
     one.advance(ms(500));
-    assert_eq!(one.event_names(), ["packets lost n1"]);
+    assert_eq!(one.event_names(), [""; 0]);
     assert_eq!(one.state(1), Some(NodeState::Alive));
     assert_eq!(one.machine.stats().probes_acked_stream, 1);
+}
+
+#[test]
+fn a_late_stream_ping_is_no_evidence_of_blocked_streams() {
+    let mut one = SingleNode::with_members(quiet(), 1);
+    fail_directly(&mut one);
+    let request = one.machine.poll_stream_request().unwrap();
+    let error = crate::ExchangeError::Timeout { peer: request.to, timeout: request.timeout };
+    one.machine.handle_stream_response(request.id, StreamResponse::Failed(error), one.now);
+    assert!(one.machine.explain("n1", one.now).unwrap().stream.is_none());
+}
+
+#[test]
+fn lasting_loss_between_two_members_is_reported() {
+    let mut net = Net::cluster(2, quiet(), 2);
+    net.lose(|_, _, kind| kind != Kind::Stream);
+    net.run(secs(10));
+    assert!(net.event_names(0).contains(&"packets lost n1".to_owned()));
 }
 
 #[test]

@@ -130,7 +130,8 @@ fn zones_rest_while_too_many_members_name_none() {
 
 #[test]
 fn a_node_without_neighbours_treats_all_members_alike() {
-    let net = Net::zoned(3, ZONES, quiet(), 7);
+    let mut net = Net::zoned(3, ZONES, quiet(), 7);
+    net.run(quiet().gossip_to_the_dead_time);
     assert!(net.hosts[0].machine.active_zone().is_none());
     let health = net.hosts[0].machine.health(net.now).to_string();
     assert!(health.contains("no other member is in the zone"), "{health}");
@@ -197,4 +198,19 @@ fn broadcasts_of_the_application_go_to_other_zones() {
     };
     assert_eq!(zones_reached(false), BTreeSet::from([0, 1, 2]));
     assert_eq!(zones_reached(true), BTreeSet::from([0]), "others have sent it to the other zones");
+}
+
+#[test]
+fn only_a_node_that_stays_alone_in_its_zone_reports_that() {
+    let mut net = Net::zoned(5, ZONES, quiet(), 1);
+    let findings = |net: &mut Net, i| net.call(i, |machine, now| machine.health(now).findings);
+    assert_eq!(findings(&mut net, 2), []);
+
+    net.run(secs(31));
+    assert_eq!(findings(&mut net, 2), [crate::Finding::AloneInZone("z2".into())]);
+
+    // The other member of this zone may only restart.
+    net.call(3, |machine, now| machine.leave(now));
+    net.run(secs(5));
+    assert_eq!(findings(&mut net, 0), []);
 }
