@@ -7,6 +7,7 @@ use std::time::Instant;
 use bytes::Bytes;
 
 use crate::membership::io::outgoing::Outgoing;
+use crate::membership::table::transition::is_other_run;
 use crate::membership::{Event, Membership, OperationId};
 use crate::message::{Alive, Dead, Suspect};
 use crate::node::{Node, NodeId, NodeState, Peer, canonical};
@@ -206,16 +207,18 @@ impl Membership {
     /// Applies one record of a state.
     ///
     /// A death counts only as a suspicion, so that the member can refute. So does a leave message if the member is
-    /// alive at another address here. The peer may have received it from an earlier run. Go accepts it.
+    /// alive at another address here, and no run id shows whether it comes from an earlier run. Go accepts it.
     pub(crate) fn merge_record(&mut self, record: &RemoteRecord, now: Instant) {
         let node = record.node.id.as_str();
         let incarnation = record.incarnation;
+        let listed = self.members.get(node).filter(|listed| !self.is_self(&listed.id));
+        let is_other_run = listed.is_some_and(|it| is_other_run(&it.node, record.node.run_id()));
         match record.state {
             NodeState::Alive => {
                 let extensions = record.node.extensions.as_bytes();
                 self.alive(&Alive::of(&record.node, incarnation), extensions, now);
             }
-            NodeState::Left if !self.lives_elsewhere(&record.node) => {
+            NodeState::Left if is_other_run || !self.lives_elsewhere(&record.node) => {
                 self.left_in_run(
                     &Dead { incarnation, node, from: node },
                     record.node.run_id(),

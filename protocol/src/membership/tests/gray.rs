@@ -441,6 +441,20 @@ fn the_leave_message_of_an_earlier_run_removes_no_running_process() {
 }
 
 #[test]
+fn the_leave_message_of_another_run_starts_a_probe() {
+    let mut net = running(40, 1);
+    let probes = |net: &Net| net.hosts[0].machine.explain("n20", net.now).unwrap().probes.len();
+    assert_eq!(probes(&net), 0);
+
+    let leave = Dead { incarnation: 1, node: "n20", from: "n20" };
+    let run = crate::RunId::new(7);
+    let bytes = packet(&[Message::LeaveOfRun(crate::message::LeaveOfRun { leave, run })]);
+    net.call(0, |machine, now| machine.handle_packet(&peer(1), &bytes, now)).unwrap();
+    net.run(secs(2));
+    assert_eq!(probes(&net), 1);
+}
+
+#[test]
 fn a_process_that_returns_to_a_snapshot_begins_a_new_run() {
     let write = |net: &mut Net, key: &str| {
         let batch = StateBatch::new().set(key, "value");
