@@ -108,6 +108,9 @@ impl<T: Transport> Memberlist<T> {
     /// This method waits until the leave message and all accepted broadcasts have been sent. Until it is shut down, the
     /// node still answers other members, but no node can join the cluster through it. The node itself may join again.
     ///
+    /// A member that stays confirms the leave message, which takes a round trip. If no member answers, the method
+    /// continues after two probe timeouts.
+    ///
     /// It also waits until each answer that was passed to [`respond`](crate::IncomingRequest::respond) has reached its
     /// sender. It does not wait for requests that the application has not answered yet. An answer whose request expires
     /// or whose stream breaks is lost, and only its sender gets an error.
@@ -118,8 +121,9 @@ impl<T: Transport> Memberlist<T> {
     /// # Errors
     /// [`LeaveError`] names the part that was not sent within the timeout. The node has left in spite of that.
     pub async fn leave(&self, timeout: Duration) -> Result<(), LeaveError> {
+        let began = Instant::now();
         // `None` means that the sum is too large for an `Instant`. There is no deadline then.
-        let deadline = Instant::now().checked_add(timeout);
+        let deadline = began.checked_add(timeout);
         let waited = self.deliver_last_change(timeout / 2).await;
         let rest = timeout.saturating_sub(waited);
 
@@ -129,7 +133,11 @@ impl<T: Transport> Memberlist<T> {
             Err(_) => return Err(LeaveError::Timeout(timeout)),
         }
 
-        // The leave message is sent. A shutdown would still lose queued broadcasts and answers.
+        // The node has left even if no member answers.
+        let rest = timeout.saturating_sub(began.elapsed());
+        let _ = tokio::time::timeout(rest, self.confirm_leave()).await;
+
+        // A shutdown would still lose queued broadcasts and answers.
         loop {
             let broadcasts = self.commands().call(|machine, _| machine.unsent_broadcasts()).await?;
             let error = match (broadcasts, self.inner.shared.handler.pending_answers()) {

@@ -3,6 +3,7 @@
 //! Most methods either read the published view, or call the state machine through [`Commands`].
 
 // The reference shows the methods in the order of these modules.
+mod leave;
 mod lifecycle;
 
 mod members;

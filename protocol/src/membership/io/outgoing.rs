@@ -360,6 +360,10 @@ impl Membership {
                         self.write(writer, &Message::Suspect(Suspect { incarnation, node, from }));
                     }
                 }
+                // The ack then confirms the leave message.
+                if wrote && *piggyback {
+                    self.repeat_own_leave(writer);
+                }
                 // The successor on the ring gets most pings, and would get nearly all repetitions.
                 self.repeat_zone(writer, *piggyback && !self.prober.is_successor(node));
                 wrote
@@ -426,14 +430,21 @@ impl Membership {
         // If there is no room for the payload, the ack is sent without it.
         let wrote = self.write(writer, &ack(payload)) || self.write(writer, &ack(&[]));
         // A member that still pings after the leave message was sent has missed it.
-        if wrote && piggyback && self.local.has_sent_leave_message() {
+        if wrote && piggyback {
+            self.repeat_own_leave(writer);
+        }
+        self.repeat_zone(writer, piggyback && !self.config.probes_on_ring());
+        wrote
+    }
+
+    /// Adds the leave message to a packet, if gossip no longer sends it.
+    fn repeat_own_leave(&mut self, writer: &mut PacketWriter<'_>) {
+        if self.local.has_sent_leave_message() {
             let own = self.local.id().clone();
             let incarnation = self.local.incarnation();
             let leave = Dead { incarnation, node: own.as_str(), from: own.as_str() };
             self.write(writer, &Message::Dead(leave));
         }
-        self.repeat_zone(writer, piggyback && !self.config.probes_on_ring());
-        wrote
     }
 
     /// Adds this node's announcement to a ping or ack, if members may lack this node's zone.

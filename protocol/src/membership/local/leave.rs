@@ -18,7 +18,10 @@ use super::LocalNode;
 use crate::membership::table::transition::check_range;
 use crate::membership::{Event, Membership, OperationId};
 use crate::message::{Dead, Message};
-use crate::node::NodeState;
+use crate::node::{NodeState, Peer};
+
+/// The maximum number of members that get the leave message directly, if the usual receivers of gossip have left too.
+const MAX_WITNESSES: usize = 32;
 
 impl LocalNode {
     /// Marks this node as left. `operation` ends when the leave message has been sent.
@@ -89,6 +92,21 @@ impl Membership {
             self.io.push_event(Event::BroadcastDone(done));
         }
         done
+    }
+
+    /// Chooses members that can confirm the leave. Once gossip has sent the leave message, each [`ping`](Self::ping)
+    /// carries it.
+    ///
+    /// The first choice needs no new connections. A retry takes more members, from all zones.
+    #[doc(hidden)]
+    pub fn leave_witnesses(&mut self, is_retry: bool, now: Instant) -> Vec<Peer> {
+        let count = self.config.gossip_nodes;
+        let chosen = if is_retry {
+            self.select(now).any_alive(MAX_WITNESSES, |_| true)
+        } else {
+            self.select(now).gossip(count, |record| record.state() == NodeState::Alive)
+        };
+        chosen.into_iter().map(|position| self.peer_at(position)).collect()
     }
 
     /// Ends the work of a member.

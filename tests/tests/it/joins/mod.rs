@@ -1,6 +1,7 @@
 //! How nodes find their cluster: seeds, DNS, join bursts and merges.
 
 mod burst;
+mod leaves;
 mod other_transports;
 mod seeds;
 mod splits;
