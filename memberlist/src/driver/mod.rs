@@ -22,6 +22,7 @@ mod open;
 pub(crate) mod own_address;
 mod packets;
 mod push_pull_queue;
+mod send_errors;
 mod timers;
 
 use std::cell::Cell;
@@ -42,6 +43,7 @@ use tracing::Instrument;
 use self::input::Input;
 use self::packets::{send_within, take_packet};
 use self::push_pull_queue::PushPullQueue;
+use self::send_errors::SendErrors;
 use crate::command::{Answered, Cancelled, Command};
 use crate::exchange::large_packet::{self, paths::Route};
 use crate::exchange::reliable::inbox::Inbox;
@@ -108,6 +110,7 @@ pub(crate) struct Driver<T: Transport> {
     /// The source of [`input`] that is checked first in this turn.
     first_source: u8,
     log: RateLimitedLog,
+    send_errors: SendErrors,
     metered_at: Option<Instant>,
     /// Whether the transport has released the connections of the join.
     has_partners: bool,
@@ -148,6 +151,7 @@ impl<T: Transport> Driver<T> {
             receive_backoff: Backoff::default(),
             first_source: 0,
             log: RateLimitedLog::new(),
+            send_errors: SendErrors::default(),
             metered_at: None,
             has_partners: false,
             #[cfg(feature = "encryption")]
@@ -460,7 +464,9 @@ impl<T: Transport> Driver<T> {
                 Some(Ok(()) | Err(SendError::Closed)) => {}
                 Some(Err(error)) => {
                     self.machine.handle_send_error(&transmit.to, now());
-                    self.log.unsendable(&transmit.to, &error);
+                    if self.send_errors.note(&error, &transmit.to, &self.machine, now()) {
+                        self.log.unsendable(&transmit.to, &error);
+                    }
                 }
             }
         }

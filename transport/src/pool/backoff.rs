@@ -6,7 +6,8 @@ use tokio::time::Instant;
 
 use crate::Backoff;
 
-const MAX_DELAY: Duration = Duration::from_secs(5);
+/// The longest time for which packets fail after a failed dial.
+pub const MAX_DIAL_BACKOFF: Duration = Duration::from_secs(5);
 
 /// A failed dial. Until its delay has passed, packets to the address fail with its error.
 #[derive(Debug)]
@@ -19,7 +20,7 @@ pub struct DialBackoff<E> {
 impl<E> DialBackoff<E> {
     /// Starts a backoff of `first`, or of twice the previous delay, up to 5 s.
     pub fn after(previous: Option<&Self>, first: Duration, error: E) -> Self {
-        let mut delays = previous.map_or(Backoff::new(first, MAX_DELAY), |it| it.delays);
+        let mut delays = previous.map_or(Backoff::new(first, MAX_DIAL_BACKOFF), |it| it.delays);
         let until = Instant::now() + delays.next_delay();
         Self { error, delays, until }
     }
@@ -31,6 +32,6 @@ impl<E> DialBackoff<E> {
 
     /// Returns whether a further failure should still double the delay.
     pub fn is_recent(&self) -> bool {
-        Instant::now() < self.until + MAX_DELAY
+        Instant::now() < self.until + MAX_DIAL_BACKOFF
     }
 }

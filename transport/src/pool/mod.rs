@@ -8,7 +8,7 @@ mod backoff;
 mod pending;
 mod sources;
 
-pub use backoff::DialBackoff;
+pub use backoff::{DialBackoff, MAX_DIAL_BACKOFF};
 pub use pending::{MAX_PENDING_TIME, PendingPackets};
 pub use sources::SourceCounts;
 
