@@ -122,6 +122,9 @@ pub use handle::builder::Builder;
 #[cfg(feature = "encryption")]
 pub use handle::keys::Keys;
 pub use handle::weak::WeakMemberlist;
+#[cfg(all(feature = "encryption", any(test, feature = "fuzzing")))]
+#[doc(hidden)]
+pub use keys::fuzzing as key_fuzzing;
 #[cfg(feature = "encryption")]
 pub use keys::{HeldKey, KeyAnswer, KeyFailure, KeyReport, KeyUse, KeysError};
 pub use layers::LayerError;

@@ -20,6 +20,8 @@ pub struct Rules(Arc<Shared>);
 #[derive(Debug)]
 struct Shared {
     blocked: Mutex<HashSet<(SocketAddr, SocketAddr, Traffic)>>,
+    /// The hosts that can only dial.
+    firewalled: Mutex<HashSet<SocketAddr>>,
     changed: watch::Sender<()>,
     /// Larger packets are lost.
     max_packet_bytes: AtomicUsize,
@@ -32,6 +34,7 @@ impl Default for Rules {
     fn default() -> Self {
         Self(Arc::new(Shared {
             blocked: Mutex::default(),
+            firewalled: Mutex::default(),
             changed: watch::Sender::new(()),
             max_packet_bytes: AtomicUsize::new(usize::MAX),
             packets_lost: AtomicU64::new(0),
@@ -49,6 +52,11 @@ impl Rules {
     /// Blocks one direction for one kind of traffic.
     pub fn block(&self, from: SocketAddr, to: SocketAddr, traffic: Traffic) {
         self.blocked().insert((from, to, traffic));
+    }
+
+    /// Blocks the dials to a host, but not its own.
+    pub fn block_dials_to(&self, host: SocketAddr) {
+        lock(&self.0.firewalled).insert(host);
     }
 
     /// Blocks everything in one direction.
@@ -96,6 +104,7 @@ impl Rules {
     /// Removes all rules. The limit on packets stays.
     pub fn heal(&self) {
         self.blocked().clear();
+        lock(&self.0.firewalled).clear();
         self.0.changed.send_replace(());
     }
 
@@ -115,7 +124,8 @@ impl Rules {
 
     /// A stream needs both directions, as TCP needs its acknowledgements.
     fn stream_passes(&self, a: SocketAddr, b: SocketAddr) -> bool {
-        self.passes(a, b, Traffic::Streams) && self.passes(b, a, Traffic::Streams)
+        let is_open = !lock(&self.0.firewalled).contains(&b);
+        is_open && self.passes(a, b, Traffic::Streams) && self.passes(b, a, Traffic::Streams)
     }
 
     async fn wait_for_stream(&self, a: SocketAddr, b: SocketAddr) {

@@ -4,8 +4,9 @@ use std::fmt::Debug;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use memberlist::{Builder, Config, NodeState};
-use memberlist_tests::cluster::until_state;
+use memberlist::{Builder, Config, Encryption, NodeState};
+use memberlist_tests::cluster::{addr, until_state};
+use memberlist_tests::keys::key;
 use memberlist_tests::{Cluster, Setup, TestNode, agree};
 use tracing::field::{Field, Visit};
 use tracing::level_filters::LevelFilter;
@@ -177,6 +178,75 @@ async fn a_schedule_logs_the_new_key_and_the_members_that_it_locks_out() {
         has_line("primary key has changed", format!("key={}", cluster.primary(0))),
         "{lines:#?}"
     );
+}
+
+/// Starts three members with join key 1 and one seed, and rotates.
+async fn rotated_cluster() -> Cluster {
+    let configure = |config: &mut Config| {
+        config.encryption = Some(Encryption::from_join_key(key(1)));
+        config.seeds.truncate(1);
+    };
+    let cluster = Cluster::in_memory(1).with_keyring_files(configure).with_members(3).await;
+    cluster.keys(0).rotate().await.unwrap();
+    cluster
+}
+
+#[tokio::test(start_paused = true)]
+async fn restarts_after_a_rotation_cause_no_warning() {
+    let (log, _guard) = record_log();
+    let mut cluster = rotated_cluster().await;
+    for member in 0..3 {
+        cluster.stop(member).await;
+        cluster.start_member(member).await;
+        cluster.until_whole().await;
+        tokio::time::sleep(Duration::from_secs(20)).await;
+    }
+    let lines = log.take(Level::WARN);
+    assert!(lines.is_empty(), "{lines:#?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_join_with_a_wrong_key_is_reported_while_other_hosts_get_the_key() {
+    let (log, _guard) = record_log();
+    let mut cluster = rotated_cluster().await;
+    let mut config = Config::lan("wrong");
+    config.encryption = Some(Encryption::from_join_key(key(2)));
+    let wrong = cluster.start_at(addr(9), Builder::new(config)).await;
+    wrong.join(addr(0)).await.unwrap_err();
+    assert!(!wrong.health().await.unwrap().is_healthy());
+
+    cluster.start_member(3).await;
+    tokio::time::sleep(Duration::from_secs(6)).await;
+    let lines = log.take(Level::WARN);
+    assert_eq!(lines.len(), 1, "{lines:#?}");
+    assert!(lines[0].message.starts_with("rejected a stream: no key"), "{lines:#?}");
+    assert_eq!(lines[0].fields, [format!("from={}", addr(9))]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn refused_packets_are_reported_only_if_they_last_and_their_member_has_not_left() {
+    memberlist::transport::conformance::pace_paused_clock();
+    let (log, _guard) = record_log();
+    let cluster = Cluster::new(Setup::Tcp);
+    let unused = cluster.unused_addr().await;
+    let nodes = lan_cluster(&cluster, 2).await;
+    nodes[1].leave(Duration::from_secs(30)).await.unwrap();
+    until_state(&[&nodes[0]], "n1", NodeState::Left).await;
+    nodes[1].shutdown().await;
+
+    let began = tokio::time::Instant::now();
+    let warning = loop {
+        assert!(began.elapsed() < Duration::from_secs(60), "no warning");
+        for to in [nodes[1].addr(), unused] {
+            nodes[0].send_to(to, "hello").await.unwrap();
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+        if let Some(line) = log.take(Level::WARN).pop() {
+            break line;
+        }
+    };
+    assert!(began.elapsed() > Duration::from_secs(5), "{warning:?}");
+    assert!(warning.fields.contains(&format!("to={unused}")), "{warning:?}");
 }
 
 #[tokio::test]

@@ -85,7 +85,7 @@ pub(crate) fn take_packet(
                 // The sender or this node may have missed a rotation, which `keys::repair` checks.
                 keys.mismatches.push(crate::keys::mismatches::Mismatch::Packet(peer.addr));
             }
-            layers.warn(peer.addr, "rejected a packet", &error);
+            shared.warn_of_rejection(peer.addr, "rejected a packet", &error);
             false
         }
     }

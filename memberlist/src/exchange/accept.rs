@@ -233,11 +233,11 @@ async fn serve<T: Transport>(
             Err(Rejection::Malformed(error)) => Err(error.into()),
         },
         Opening::Message(item) | Opening::Protocol(item) if is_served => {
-            server.answer(&mut channel, &peer, item).await
+            server.answer(&*transport, &mut channel, &peer, item).await
         }
         // An ack costs no more than a busy answer. Without an ack, the peer may suspect this node.
         Opening::Protocol(item @ StreamItem::Ping { .. }) => {
-            server.answer(&mut channel, &peer, item).await
+            server.answer(&*transport, &mut channel, &peer, item).await
         }
         // The state machine chooses the retry delay, and other members that the peer can ask.
         Opening::Protocol(StreamItem::PushPull(state)) => {
@@ -250,7 +250,7 @@ async fn serve<T: Transport>(
             return commands.count_drop(DropReason::Replayed).await;
         }
         Opening::Failed(ChannelError::Layer(error)) => {
-            context.layers.warn(peer.addr, "rejected a stream", &error);
+            server.shared.warn_of_rejection(peer.addr, "rejected a stream", &error);
             commands.count_drop(error.reason()).await;
             explain_rejection(&mut channel, context, &error).await.and(Err(error.into()))
         }

@@ -89,6 +89,7 @@ impl Server {
     /// The caller counts the reason. If the content was malformed, it also sends the error to the peer.
     async fn answer(
         &self,
+        #[cfg_attr(not(feature = "encryption"), expect(unused_variables))] transport: &impl Transport,
         channel: &mut Channel<impl ReadWrite>,
         peer: &Peer,
         item: StreamItem,
@@ -131,6 +132,11 @@ impl Server {
                     crate::keys::exchange::history::serve(channel, shared.keys.as_ref(), &body)
                         .await?
                 }
+                #[cfg(feature = "encryption")]
+                topics::KEY_OFFER => match shared.offers(transport) {
+                    Some(offers) => offers.serve(channel, &body, false).await?,
+                    None => crate::keys::exchange::reject_plaintext(channel).await?,
+                },
                 _ => channel.send_error(&format!("{UNKNOWN_TOPIC}{topic}")).await?,
             },
             Err(_) => channel.send_error("a stream cannot begin with this message").await?,

@@ -78,6 +78,15 @@ impl ExpectedMembers {
         self.members.retain(|name, _| !names.contains(name));
     }
 
+    /// Records the members that have left while this node was down.
+    pub(super) fn note_leaves(&mut self, names: &[NodeId]) {
+        for name in names {
+            let Some(expected) = self.members.get_mut(name) else { continue };
+            expected.change_to(Presence::Expired, &self.former_keys);
+            expected.member.addr = None;
+        }
+    }
+
     /// Applies the member table at this Unix time. A member that the table lacks counts as failed
     /// for `timeout`.
     pub(super) fn update(

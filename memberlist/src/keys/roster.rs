@@ -40,6 +40,15 @@ impl Roster {
         self.commands.call(|machine, now| known_members(machine, now)).await.unwrap_or_default()
     }
 
+    /// Returns the members that have left before this run of the node could list them.
+    pub(super) async fn unlisted_leaves(&self) -> Vec<NodeId> {
+        self.commands.call(|machine, now| machine.unlisted_leaves(now)).await.unwrap_or_default()
+    }
+
+    pub(super) fn is_live(&self, name: &NodeId) -> bool {
+        self.hub.member(name).is_some_and(|member| member.state.is_live())
+    }
+
     pub(super) async fn reconnect_timeout(&self) -> Option<Duration> {
         self.commands.call(|machine, _| machine.config().reconnect_timeout).await.ok()
     }

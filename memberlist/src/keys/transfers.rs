@@ -1,6 +1,8 @@
 //! Lets a member finish sending its primary key to joiners before it removes their key.
 //!
-//! A node can join with the old key just before a rotation removes that key. No key is sent under a removed one, so the
+//! A node of a release up to 0.1.4 gets the key only after its join.
+//!
+//! Such a node can join with the old key just before a rotation removes that key. No key is sent under a removed one, so the
 //! joiner would be a member that is locked out. The removal therefore waits for the transfers that have begun. A later
 //! joiner waits for the removal, and is then rejected.
 

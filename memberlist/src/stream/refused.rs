@@ -39,6 +39,13 @@ impl Refused {
     }
 }
 
+/// Returns whether a peer has rejected a stream because it lacks the key.
+#[cfg(feature = "encryption")]
+pub(crate) fn is_wrong_key(error: &ExchangeError) -> bool {
+    let ExchangeError::Refused { message, .. } = error else { return false };
+    Refused::parse(message) == Refused::WrongKey
+}
+
 /// Returns the retry delay if the peer is at a limit. It has then not acted on the request.
 pub(crate) fn busy_delay(error: &ExchangeError) -> Option<Duration> {
     match error {

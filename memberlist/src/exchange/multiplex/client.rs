@@ -153,14 +153,17 @@ impl ClientStream {
         })
     }
 
-    /// Returns the stream that replaces this one. Without further calls, it closes when this one would have closed.
+    /// Returns the stream that replaces this one.
     pub(super) fn successor(&self, context: &StreamContext) -> Arc<Self> {
-        let successor = Self::new(Arc::clone(&self.to), self.is_extra, self.own_addr, context);
+        Self::new(Arc::clone(&self.to), self.is_extra, self.own_addr, context)
+    }
+
+    /// Retires this stream. Without further calls, its successor closes when this one would have closed.
+    pub(super) fn hand_over_to(&self, successor: &Self) {
+        self.retire();
         let state = lock(&self.state);
-        if state.calls.is_empty() {
-            lock(&successor.state).used_at = state.used_at;
-        }
-        successor
+        let used_at = if state.calls.is_empty() { state.used_at } else { Instant::now() };
+        lock(&successor.state).used_at = used_at;
     }
 
     /// Returns `None` if the stream takes no calls now.

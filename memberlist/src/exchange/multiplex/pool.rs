@@ -186,7 +186,7 @@ impl<T: Transport> Owner<T> {
         let opened = Box::pin(open(&*self.transport, context, stream)).await;
         // The predecessor also ends after a failure, since the cause may be an expired certificate.
         if let Some(predecessor) = predecessor {
-            predecessor.retire();
+            predecessor.hand_over_to(stream);
         }
         let channel = match opened {
             Ok(channel) => channel,

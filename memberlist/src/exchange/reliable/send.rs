@@ -58,6 +58,7 @@ impl<T: Transport> Caller<'_, T> {
         }
 
         let peer = Peer::of(&to);
+        let run = to.run_id();
         let message = Message {
             dialect: shared.dialect_for(&peer).await?,
             may_be_delivered: id.is_some(),
@@ -70,7 +71,10 @@ impl<T: Transport> Caller<'_, T> {
         let sent = match timeout(shared.context.timeout, &mut sending).await {
             Ok(sent) => sent,
             Err(_) => {
-                shared.reliable.report_delay(&peer, shared.context.timeout);
+                // If the process has gone, its application is not the cause.
+                if self.live_member(name).is_some_and(|member| member.run_id() == run) {
+                    shared.reliable.report_delay(&peer, shared.context.timeout);
+                }
                 sending.await
             }
         };

@@ -68,7 +68,8 @@ impl Receiver {
         let served = tokio::spawn(async move {
             let mut channel = Channel::accepted(near, server.shared.context.clone());
             let item = channel.receive().await?;
-            server.answer(&mut channel, &peer, item).await
+            let transport = MemoryNetwork::new(1).bind(([10, 0, 0, 2], 7946).into()).unwrap();
+            server.answer(&transport, &mut channel, &peer, item).await
         });
         (Channel::dialled(far, context("a"), Dialect::Native, None), served)
     }

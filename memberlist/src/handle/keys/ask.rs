@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::stream::{self, StreamExt};
-use memberlist_protocol::{ExchangeError, Member, NodeId, Peer, keys};
+use memberlist_protocol::{ExchangeError, Member, NodeId, Peer, RunId, keys};
 use memberlist_security::SecretKey;
 use memberlist_transport::Transport;
 use tokio::time::{Instant, sleep};
@@ -16,8 +16,8 @@ use crate::keys::exchange::{history, requests};
 use crate::keys::mismatches::Mismatch;
 use crate::keys::state::Origin;
 use crate::keys::state::summary::Summary;
-use crate::keys::{CONCURRENCY, KeyAnswer, KeyFailure, KeyReport, KeyRequest};
-use crate::stream::refused::Refused;
+use crate::keys::{CONCURRENCY, KeyAnswer, KeyFailure, KeyReport, KeyRequest, KeysError};
+use crate::stream::refused::is_wrong_key;
 
 /// The requests of one step, by member.
 pub(super) type Requests = keys::Requests<SecretKey>;
@@ -27,12 +27,6 @@ const ROUNDS: usize = 3;
 /// The number of probe intervals for which a request to a live member is retried.
 const RETRY_INTERVALS: u32 = 5;
 const RETRIES_PER_INTERVAL: u32 = 4;
-
-/// Returns whether a peer has rejected a stream because it lacks the key.
-fn is_wrong_key(error: &ExchangeError) -> bool {
-    let ExchangeError::Refused { message, .. } = error else { return false };
-    Refused::parse(message) == Refused::WrongKey
-}
 
 impl<T: Transport> Keys<'_, T> {
     /// Sends a request to all live members, and to those that join in the meantime.
@@ -86,6 +80,16 @@ impl<T: Transport> Keys<'_, T> {
         KeyReport { answers, absent: self.absent().await, ..KeyReport::default() }
     }
 
+    /// Works like [`ask`](Self::ask), but fails if a member has missed its request because of a restart.
+    pub(super) async fn ask_listed(&self, requests: Requests) -> Result<KeyReport, KeysError> {
+        let listed: Vec<_> = requests.keys().cloned().collect();
+        let report = self.ask(requests).await;
+
+        let live = self.live();
+        let has_missed = |name| live.contains_key(name) && !report.answers.contains_key(name);
+        if listed.iter().any(has_missed) { Err(KeysError::Unsettled) } else { Ok(report) }
+    }
+
     /// Exchanges histories with these members, and returns the summaries of those that have answered, and this node's.
     pub(super) async fn exchange_histories(
         &self,
@@ -121,10 +125,11 @@ impl<T: Transport> Keys<'_, T> {
             members.filter(|name| **name != self.shared.context.own).cloned().collect();
         let request = &request;
         let asking = stream::iter(members).map(|name| async move {
+            let run = self.shared.hub.member(&name)?.node.run_id();
             let answer = tokio::select! {
                 biased;
-                answer = self.ask_with_retries(&name, request) => answer,
-                () = self.until_gone(&name) => None,
+                answer = self.ask_with_retries(&name, run, request) => answer,
+                () = self.until_gone(&name, run) => None,
             };
             Some((name, answer?))
         });
@@ -134,11 +139,12 @@ impl<T: Transport> Keys<'_, T> {
     async fn ask_with_retries<R, F: Future<Output = Result<R, KeyFailure>>>(
         &self,
         name: &NodeId,
+        run: Option<RunId>,
         request: &impl Fn(NodeId, Peer) -> F,
     ) -> Option<(Peer, Result<R, KeyFailure>)> {
         let began = Instant::now();
         loop {
-            let peer = self.live_peer(name)?;
+            let peer = self.live_peer(name, run)?;
             let result = if self.local.roster.may_be_native(&peer).await {
                 request(name.clone(), peer.clone()).await
             } else {
@@ -158,23 +164,26 @@ impl<T: Transport> Keys<'_, T> {
                 || began.elapsed() >= self.pause * RETRY_INTERVALS;
             if is_last_attempt {
                 // A member that has gone during the request counts as absent, not as a failure.
-                let is_live = self.live_peer(name).is_some();
+                let is_live = self.live_peer(name, run).is_some();
                 return is_live.then_some((peer, result));
             }
             sleep(self.pause / RETRIES_PER_INTERVAL).await;
         }
     }
 
-    async fn until_gone(&self, name: &NodeId) {
-        while self.live_peer(name).is_some() {
+    async fn until_gone(&self, name: &NodeId, run: Option<RunId>) {
+        while self.live_peer(name, run).is_some() {
             sleep(self.pause / RETRIES_PER_INTERVAL).await;
         }
     }
 
-    fn live_peer(&self, name: &NodeId) -> Option<Peer> {
+    /// Returns a live member, unless it has restarted. A request names revisions that only the former process had.
+    fn live_peer(&self, name: &NodeId, run: Option<RunId>) -> Option<Peer> {
         let member =
             self.shared.hub.member(name.as_str()).filter(|member| member.state.is_live())?;
-        Some(Peer::of(&member.node))
+        let has_restarted =
+            run.zip(member.node.run_id()).is_some_and(|(before, now)| before != now);
+        (!has_restarted).then(|| Peer::of(&member.node))
     }
 
     pub(super) fn live(&self) -> BTreeMap<NodeId, Member> {

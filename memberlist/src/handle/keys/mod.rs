@@ -231,8 +231,8 @@ impl<'m, T: Transport> Keys<'m, T> {
     ///
     /// - [`KeysError::WouldCutOff`] if a live member does not have the key, has [retired](HeldKey::retired) it, or does
     ///   not answer. A [`forced`](Self::forced) activation skips this check.
-    /// - [`KeysError::Unsettled`] if the key is installed or removed at the same time. A forced activation skips this
-    ///   check.
+    /// - [`KeysError::Unsettled`] if the key is installed or removed at the same time, or a member restarts. A forced
+    ///   activation skips this check.
     /// - [`KeysError::JoinKey`] for a join key, unless the activation is forced.
     /// - [`KeysError::Left`] if this node has left the cluster.
     pub async fn activate(&self, key: Fingerprint) -> Result<KeyReport, KeysError> {
@@ -242,7 +242,7 @@ impl<'m, T: Transport> Keys<'m, T> {
         }
         self.reject_join_key(key)?;
         let report = self.agreed("activate", &key, |answer| answer.may_activate(&key)).await?;
-        Ok(self.ask(keys::activate(&key.to_bytes(), &report.table())).await)
+        self.ask_listed(keys::activate(&key.to_bytes(), &report.table())).await
     }
 
     /// Removes a key from the keyring of every live member.
@@ -293,7 +293,7 @@ impl<'m, T: Transport> Keys<'m, T> {
             return Err(KeysError::Unsettled);
         }
 
-        let removed = self.ask(keys::remove(&key.to_bytes(), &report.table())).await;
+        let removed = self.ask_listed(keys::remove(&key.to_bytes(), &report.table())).await?;
         Ok(self.surveyed(removed).await)
     }
 

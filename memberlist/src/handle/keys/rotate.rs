@@ -135,8 +135,10 @@ impl<T: Transport> Keys<'_, T> {
 
         for _ in 0..ROTATION_STEPS {
             self.check_present()?;
+            // A member may answer, and leave before the round ends. So its run is recorded before the round too.
+            let live_before = self.live();
             let report = self.ask_each(requests, &KeyRequest::List).await.complete(step)?;
-            for (member, record) in self.live() {
+            for (member, record) in live_before.into_iter().chain(self.live()) {
                 let run = record.node.run_id();
                 if runs.insert(member.clone(), run).is_some_and(|before| before != run) {
                     rotation.note_restart(&member);
@@ -212,12 +214,16 @@ impl<T: Transport> Keys<'_, T> {
 }
 
 /// Returns the keys that were installed or activated between two lists.
+///
+/// A member that switches to the primary key of another member only catches up, as a joiner does.
 fn introduced_keys(before: &KeyReport, after: &KeyReport) -> impl Iterator<Item = Fingerprint> {
     let known = before.keys();
-    let activated = after.answers.iter().filter_map(|(member, answer)| {
-        let former = before.answers.get(member)?.primary();
-        answer.primary().filter(|primary| Some(*primary) != former)
-    });
+    let was_in_use = |key: Fingerprint| before.answers.values().any(|it| it.primary() == Some(key));
+
+    let listed_twice =
+        after.answers.iter().filter(|(member, _)| before.answers.contains_key(*member));
+    let primaries = listed_twice.filter_map(|(_, answer)| answer.primary());
+    let activated = primaries.filter(move |key| !was_in_use(*key));
     after.keys().into_keys().filter(move |key| !known.contains_key(key)).chain(activated)
 }
 
@@ -239,5 +245,40 @@ fn warn_of_lockouts(report: &KeyReport) {
     if !report.failed.is_empty() {
         let members = report::names(&report.failed);
         warn!(members = %Shown(members), "these failed members may lack the new key; they need a copy of the keyring");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use memberlist_security::Keyring;
+
+    use super::*;
+    use crate::keys::{HeldKey, KeyAnswer};
+
+    fn key(number: u8) -> SecretKey {
+        SecretKey::from_bytes(&[number; 32]).unwrap()
+    }
+
+    /// Returns a list with these keys of two members, each with its primary key first.
+    fn list(members: [&[u8]; 2]) -> KeyReport {
+        let mut report = KeyReport::default();
+        for (name, numbers) in ["a", "b"].into_iter().zip(members) {
+            let others = numbers[1..].iter().copied().map(key);
+            let keyring = Keyring::with_keys(key(numbers[0]), others).unwrap();
+            let result = Ok(keyring.list().into_iter().map(HeldKey::from).collect());
+            let answer = KeyAnswer { addr: ([10, 0, 0, 1], 7946).into(), result };
+            report.answers.insert(name.parse().unwrap(), answer);
+        }
+        report
+    }
+
+    #[test]
+    fn a_member_that_catches_up_introduces_no_key() {
+        let before = list([&[2, 3], &[1]]);
+        let introduced = |after| Vec::from_iter(introduced_keys(&before, &list(after)));
+
+        assert_eq!(introduced([&[2, 3], &[2]]), []);
+        assert_eq!(introduced([&[3, 2], &[1]]), [key(3).fingerprint()]);
+        assert_eq!(introduced([&[2, 3], &[1, 4]]), [key(4).fingerprint()]);
     }
 }

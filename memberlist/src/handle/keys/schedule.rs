@@ -19,7 +19,7 @@ use super::needs::Needs;
 use crate::config::Config;
 use crate::exchange::shared::Shared;
 use crate::handle::Inner;
-use crate::keys::state::summary::Summary;
+use crate::keys::state::summary::{AbsentMember, Summary};
 use crate::keys::state::{MESSAGES_PER_KEY, Schedule};
 use crate::keys::{KeyReport, KeysError, report};
 use crate::log::macros::{info, warn};
@@ -98,6 +98,7 @@ impl<T: Transport> Keys<'_, T> {
         let mut retry_at = Instant::now();
         // If a host returns or is given up, a blocked step is retried at once.
         let mut blocked_by: Option<AbsentHosts> = None;
+        let mut has_met_rival = false;
         loop {
             sleep(CHECK_INTERVAL).await;
 
@@ -113,10 +114,15 @@ impl<T: Transport> Keys<'_, T> {
                     continue;
                 }
 
-                overdue = Box::pin(self.take_due_step()).await.err();
+                overdue = Box::pin(self.take_due_step(&mut has_met_rival)).await.err();
+                // If this node has left during the step, another member continues it.
+                if self.check_present().is_err() {
+                    overdue = None;
+                }
                 // `Ok` may mean that another member takes the step, which then stays due for a while.
                 retry_at = Instant::now() + backoff.next_delay();
             } else {
+                has_met_rival = false;
                 backoff.reset();
                 retry_at = Instant::now();
             }
@@ -165,7 +171,9 @@ impl<T: Transport> Keys<'_, T> {
     }
 
     /// Takes the due step, unless another member does. An error says why the step is blocked or has failed.
-    async fn take_due_step(&self) -> Result<(), String> {
+    ///
+    /// `has_met_rival` stores whether the last attempt has met the rotation of another member.
+    async fn take_due_step(&self, has_met_rival: &mut bool) -> Result<(), String> {
         if self.leaves_step_to_others().await {
             return Ok(());
         }
@@ -193,7 +201,15 @@ impl<T: Transport> Keys<'_, T> {
         }
 
         if let Some(key) = self.choose_key(&listed, !removable.is_empty()).await? {
-            self.change_keys(key, listed, &removable).await.map_err(describe)?;
+            let changed = self.change_keys(key, listed, &removable).await;
+            let had_met_rival =
+                std::mem::replace(has_met_rival, changed == Err(KeysError::Unsettled));
+            // If the member with the lowest name restarts, two members can take one step. The next
+            // attempt settles that.
+            if *has_met_rival && !had_met_rival {
+                return blocked;
+            }
+            changed.map_err(describe)?;
         }
         blocked
     }
@@ -244,10 +260,8 @@ impl<T: Transport> Keys<'_, T> {
         // can return with the common join key.
         let is_held = |key: &Fingerprint| self.local.keyring.contains(key);
         absent.retain(|member| !member.keys.is_empty() && !member.keys.iter().any(is_held));
-        if !absent.is_empty() && !has_join_key {
-            let names: Vec<_> = absent.into_iter().map(|member| member.name).collect();
-            warn!(members = %Shown(report::names(&names)), "a scheduled removal has locked out \
-                these absent members; they need a current keyring file to return");
+        if !has_join_key {
+            log_lockouts(&absent);
         }
 
         let members = ended?.answers.len();
@@ -349,6 +363,21 @@ impl<T: Transport> Keys<'_, T> {
             summaries.values().filter_map(|it| it.usage).filter(|it| it.key == own.key).collect();
         let total: u128 = counts.iter().map(|usage| u128::from(usage.messages)).sum();
         total >= u128::from(MESSAGES_PER_KEY) * counts.len() as u128
+    }
+}
+
+/// Logs the absent members whose last key a step has removed.
+fn log_lockouts(absent: &[AbsentMember]) {
+    const TEXT: &str = "a scheduled removal has locked out these absent members; they need a \
+        current keyring file to return";
+    let names: Vec<_> = absent.iter().map(|member| member.name.clone()).collect();
+    let members = Shown(report::names(&names));
+
+    // A member that has left, as in a scale-in, has no address. Its lockout needs no action.
+    if absent.iter().any(|member| member.addr.is_some()) {
+        warn!(%members, "{TEXT}");
+    } else if !absent.is_empty() {
+        info!(%members, "{TEXT}");
     }
 }
 

@@ -106,6 +106,8 @@ pub(crate) struct Summary {
     pub(crate) is_due: bool,
     /// Whether the sender's keyring file has a removed key.
     pub(crate) is_stale: bool,
+    /// Whether the sender's release takes [offers](super::offer).
+    pub(crate) takes_offers: bool,
     /// Why the sender's last attempt has failed.
     pub(crate) overdue: Option<String>,
 }
@@ -158,6 +160,7 @@ impl Summary {
             ["saved", time] => self.saved_at = time.parse().ok(),
             ["unknown", name] => self.unknown.push(name_from_hex(name)?),
             ["gone", name] => self.gone.push(name_from_hex(name)?),
+            ["offers"] => self.takes_offers = true,
             ["due"] => self.is_due = true,
             ["stale"] => self.is_stale = true,
             // The reason is free text, so it matches no pattern of words.
@@ -218,6 +221,7 @@ impl fmt::Display for Summary {
             ("stale", self.is_stale),
             ("unscheduled", self.is_unscheduled),
             ("absent?", self.asks_for_absent),
+            ("offers", self.takes_offers),
         ];
         for (word, is_set) in flags {
             if is_set {
@@ -252,7 +256,7 @@ mod tests {
     use super::*;
 
     const TEXT: &str = "saved 7\nprimary 0000000000000001 60 1000\nkey 0000000000000002 1 9 expiring 30\n\
-        unknown 6120\ngone 62\ndue\nstale\nunscheduled\nabsent?\noverdue b has failed\ndowntime 60\n\
+        unknown 6120\ngone 62\ndue\nstale\nunscheduled\nabsent?\noffers\noverdue b has failed\ndowntime 60\n\
         former 0000000000000002 90 5\njoin 0000000000000003\nretired-seed 63\n\
         absent 64 10.0.0.1:7946 0000000000000002\nabsent 65 -\n";
 

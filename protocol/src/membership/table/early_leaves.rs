@@ -26,6 +26,14 @@ struct EarlyLeave {
 pub(crate) struct EarlyLeaves(VecDeque<EarlyLeave>);
 
 impl Membership {
+    /// Returns the members that have recently left, and that this node has never listed.
+    #[doc(hidden)]
+    pub fn unlisted_leaves(&self, now: Instant) -> Vec<NodeId> {
+        let recent = self.members.early_leaves.0.iter().filter(|early| now < early.expires_at);
+        let unlisted = recent.filter(|early| self.members.known(&early.name).is_none());
+        unlisted.map(|early| early.name.clone()).collect()
+    }
+
     /// Stores a leave message if its member is unknown, for as long as gossip may repeat it.
     pub(super) fn note_early_leave(&mut self, leave: &Dead<'_>, now: Instant) {
         // A new process could not refute a higher incarnation.

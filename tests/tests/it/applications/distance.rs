@@ -203,6 +203,19 @@ async fn an_unused_stream_closes_without_a_replacement() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_call_during_a_replacement_keeps_the_new_stream_open() {
+    let distant = Distant::pair(Over::Memory).await;
+    let began = Instant::now();
+    distant.call(Kind::Message, "first").await;
+
+    // The replacement opens from 60 s on, and takes three round trips.
+    for at in [10 * SECOND, 60 * SECOND + ROUND_TRIP, 100 * SECOND] {
+        tokio::time::sleep_until(began + at).await;
+        assert_eq!(distant.call(Kind::Message, "warm").await, 1, "{at:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_thousand_calls_at_once_share_their_round_trips() {
     for (over, kind) in CASES {
         let distant = Distant::pair(over).await;

@@ -219,6 +219,22 @@ async fn a_member_that_left_while_another_was_down_blocks_no_rotation() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_missed_leave_is_recorded_even_if_no_history_reports_it() {
+    let mut cluster = cluster(3).await;
+    sleep(MINUTE).await;
+    cluster.stop(0).await;
+    cluster.stop(2).await;
+    cluster.start_member(0).await;
+
+    // The seed's member table has the leave, and no further stream reaches that seed.
+    cluster.members[&0].seed_results().await.unwrap();
+    cluster.rules().block(addr(0), addr(1), memberlist_tests::Traffic::Streams);
+    cluster.stop(1).await;
+    cluster.until_whole().await;
+    assert!(cluster.keys(0).list().await.failed.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
 async fn each_member_estimates_the_messages_and_the_age_for_the_whole_cluster() {
     let mut cluster = cluster(10).await;
     sleep(MINUTE * 25).await;

@@ -2,11 +2,12 @@
 
 mod absent_hosts;
 mod attacks;
-mod files_of_0_1_3;
 mod history;
 mod join_key;
+mod joiners;
 mod keyring_file;
 mod messages;
+mod released_files;
 mod replacement;
 mod rotations;
 mod schedule;

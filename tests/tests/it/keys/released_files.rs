@@ -1,6 +1,6 @@
-//! The keyring and the files beside it, as the agent of release 0.1.3 (commit df040a06) has written them.
+//! The keyring and the files beside it, as the agents of 0.1.3 (commit df040a06) and 0.1.4 (2a68290d) have written them.
 //!
-//! Its cluster of three members had rotated from key 1 to key 2. Member 2 then failed, and the others rotated to key 3
+//! Each cluster of three members had rotated from key 1 to key 2. Member 2 then failed, and the others rotated to key 3
 //! with a grace period of 100 years.
 
 use std::fs;
@@ -14,11 +14,21 @@ use memberlist_tests::keys::{fingerprint, key};
 const YEAR: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
 #[tokio::test(start_paused = true)]
-async fn each_file_keeps_its_meaning() {
+async fn each_file_of_0_1_3_keeps_its_meaning() {
+    check_files_of("0.1.3").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_file_of_0_1_4_keeps_its_meaning() {
+    check_files_of("0.1.4").await;
+}
+
+async fn check_files_of(release: &str) {
     // The absence of member 2 counts from the day on which the files were written.
     let mut cluster = Cluster::in_memory(1)
         .with_keyring_files(|config| config.protocol.reconnect_timeout = YEAR * 100);
-    let stored = Path::new(env!("CARGO_MANIFEST_DIR")).join("vectors/stored/0.1.3/keyring");
+    let stored =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("vectors/stored/{release}/keyring"));
     for suffix in ["", "history", "members", "rotation"] {
         fs::copy(stored.with_extension(suffix), cluster.keyring_file(0).with_extension(suffix))
             .unwrap();

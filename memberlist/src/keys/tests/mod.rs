@@ -1,5 +1,7 @@
 //! Key requests, and attacks by a third party that has recorded some.
 
+mod offers;
+
 use std::sync::Arc;
 
 use futures_util::FutureExt;
@@ -64,6 +66,34 @@ async fn answer(stream: DuplexStream, side: Side) {
     }
 }
 
+/// Copies one direction of a stream, and returns its bytes.
+async fn pass(
+    from: &mut (impl AsyncReadExt + Unpin),
+    to: &mut (impl AsyncWriteExt + Unpin),
+) -> Vec<u8> {
+    let (mut recorded, mut buf) = (Vec::new(), [0; 4096]);
+    while let Ok(len @ 1..) = from.read(&mut buf).await {
+        recorded.extend_from_slice(&buf[..len]);
+        if to.write_all(&buf[..len]).await.is_err() {
+            break;
+        }
+    }
+    let _ = to.shutdown().await;
+    recorded
+}
+
+/// Returns the two ends of a stream, and a future that connects them and returns the bytes of each end.
+fn tap() -> (DuplexStream, DuplexStream, impl Future<Output = [Vec<u8>; 2]>) {
+    let (near, tap_near) = duplex(1 << 16);
+    let (tap_far, far) = duplex(1 << 16);
+    let (mut near_in, mut near_out) = tokio::io::split(tap_near);
+    let (mut far_in, mut far_out) = tokio::io::split(tap_far);
+    let recording = async move {
+        tokio::join!(pass(&mut near_in, &mut far_out), pass(&mut far_in, &mut near_out)).into()
+    };
+    (near, far, recording)
+}
+
 /// Sends a key request and records the traffic. Returns the answer and the bytes of both sides.
 async fn tapped(
     asker: &Side,
@@ -71,33 +101,15 @@ async fn tapped(
     as_whom: &str,
     request: &KeyRequest,
 ) -> (Result<Vec<HeldKey>, KeyFailure>, [Vec<u8>; 2]) {
-    let ((near, tap_near), (tap_far, far)) = (duplex(1 << 16), duplex(1 << 16));
+    let (near, far, recording) = tap();
     tokio::spawn(answer(far, answerer.clone()));
-    let (mut near_in, mut near_out) = tokio::io::split(tap_near);
-    let (mut far_in, mut far_out) = tokio::io::split(tap_far);
-    async fn pass(
-        from: &mut (impl AsyncReadExt + Unpin),
-        to: &mut (impl AsyncWriteExt + Unpin),
-    ) -> Vec<u8> {
-        let (mut recorded, mut buf) = (Vec::new(), [0; 4096]);
-        while let Ok(len @ 1..) = from.read(&mut buf).await {
-            recorded.extend_from_slice(&buf[..len]);
-            if to.write_all(&buf[..len]).await.is_err() {
-                break;
-            }
-        }
-        let _ = to.shutdown().await;
-        recorded
-    }
     let asking = async {
         let mut channel = Channel::dialled(near, asker.context.clone(), Dialect::Native, None);
         let answer = requests::ask_over(&mut channel, &peer(as_whom), request).await;
         drop(channel);
         answer
     };
-    let (answer, asked, answered) =
-        tokio::join!(asking, pass(&mut near_in, &mut far_out), pass(&mut far_in, &mut near_out),);
-    (answer, [asked, answered])
+    tokio::join!(asking, recording)
 }
 
 #[tokio::test]
@@ -217,7 +229,7 @@ async fn only_an_unknown_topic_shows_an_earlier_release() {
         };
         let asking = async {
             let to = peer("member");
-            let status = status::ask(&near, &context, &to, name(1), false).await;
+            let status = status::ask(&near, &context, &to, name(1)).await;
             let history = history::ask(&near, &context, &keys, &to, None, Default::default()).await;
             [status.map(|it| it.is_none()), history.map(|it| it.is_none())]
         };
