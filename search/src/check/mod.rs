@@ -80,7 +80,7 @@ pub(crate) enum Promise {
     /// third of `stream_timeout`, unless a member is declared dead.
     CallSucceeds,
     /// Without faults and other load, a small call takes one round trip if its sender has called that member within the
-    /// last 50 s. That includes key rotations.
+    /// last 50 s. That includes key rotations. Over QUIC, the network must lose no packets.
     WarmCallIsFast,
     /// In the native format, a broadcast reaches all members that read their messages, while the members stay the same.
     /// The only faults may be cuts of up to five gossip intervals.

@@ -15,7 +15,7 @@ use crate::scenario::{CallKind, Handler};
 use crate::world::{Node, Process};
 
 /// The mean time between two rounds of work in the whole cluster.
-const WORK_INTERVAL: Duration = Duration::from_millis(400);
+const WORK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the applications keep working after the last step.
 pub(super) const OVERTIME: Duration = Duration::from_secs(45);
 const PAYLOAD_BYTES: usize = 16;
@@ -50,6 +50,7 @@ async fn join_and_call(world: Rc<World>, process: Rc<Process>, node: Node, own_s
     for member in node.members() {
         call(&world, &process, &member);
     }
+    broadcasts::send(world, process, PAYLOAD_BYTES).await;
 }
 
 /// Calls a member, broadcasts and writes state, at random times.

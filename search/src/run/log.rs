@@ -10,6 +10,9 @@ use tracing::subscriber::DefaultGuard;
 use crate::check::{World, daily};
 use crate::world::Detail;
 
+/// The in-memory network ends the tasks of quinn with this error, where a real process would exit.
+const END_OF_PROCESS: &str = "ERROR I/O error: the transport is closed";
+
 thread_local! {
     /// A subscriber must be `Send`, so it cannot hold the world itself.
     static WORLD: RefCell<Weak<World>> = const { RefCell::new(Weak::new()) };
@@ -20,7 +23,8 @@ pub(super) fn capture(world: &Rc<World>, printed: Detail) -> DefaultGuard {
     WORLD.set(Rc::downgrade(world));
     let level = if printed == Detail::Log { Level::DEBUG } else { Level::WARN };
     let format = tracing_subscriber::fmt().without_time().with_target(false).with_ansi(false);
-    tracing::subscriber::set_default(format.with_max_level(level).with_writer(|| Line).finish())
+    let filter = format!("warn,memberlist={level}");
+    tracing::subscriber::set_default(format.with_env_filter(filter).with_writer(|| Line).finish())
 }
 
 /// Receives one line in each write.
@@ -33,7 +37,8 @@ impl io::Write for Line {
         let line = line.trim();
 
         world.print_log_line(line);
-        if line.starts_with("WARN") || line.starts_with("ERROR") {
+        let is_warning = line.starts_with("WARN") || line.starts_with("ERROR");
+        if is_warning && line != END_OF_PROCESS {
             daily::note_warning(&world, line);
         }
         Ok(bytes.len())

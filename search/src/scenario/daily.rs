@@ -13,7 +13,7 @@ use super::draw::pick;
 use super::{Action, Address, Ending, KeyCommand, Restart, Scenario, Settings, Slots, Step};
 
 /// No operation begins after this time.
-const LATEST_START: Duration = Duration::from_secs(240);
+const LATEST_START: Duration = Duration::from_secs(200);
 const MAX_JOINERS: usize = 6;
 /// The least time between two rotations by hand. It covers the longest grace period, and the removal after it.
 const ROTATION_SPACING: Duration = Duration::from_secs(100);
@@ -87,30 +87,37 @@ impl Day<'_> {
     }
 
     fn restart_in_turn(&mut self) {
-        let gap_millis = pick(&mut self.rng, [3_000..=6_000, 5_000..=20_000]);
+        // A slow restart of a large cluster would cost much CPU time.
+        let is_fast = self.running.len() > 10 || self.rng.random_bool(0.5);
+        let gap_millis = if is_fast { 2_000..=6_000 } else { 5_000..=20_000 };
         let mut slots = self.running.clone();
         slots.shuffle(&mut self.rng);
 
         for slot in slots {
             let downtime = self.millis(200..=5_000);
-            self.restart(slot, downtime);
+            let keeps_name = self.rng.random_bool(0.5);
+            self.restart(slot, downtime, keeps_name);
             self.now += downtime;
             self.wait(gap_millis.clone());
         }
     }
 
     fn restart_all(&mut self) {
+        // No node runs that could record the last leaves. So a name that does not return looks like a
+        // member behind a partition, whose keys must stay.
+        let needs_all_names = self.settings.has_keyring_files && !self.settings.has_join_key;
         for slot in self.running.clone() {
             let downtime = self.millis(8_000..=12_000);
-            self.restart(slot, downtime);
+            let keeps_name = needs_all_names || self.rng.random_bool(0.5);
+            self.restart(slot, downtime, keeps_name);
         }
         self.now += Duration::from_secs(12);
     }
 
-    fn restart(&mut self, slot: usize, downtime: Duration) {
+    fn restart(&mut self, slot: usize, downtime: Duration, keeps_name: bool) {
         let mut restart = Restart { keeps_name: true, address: Address::Same };
         if slot >= self.settings.seeds {
-            restart.keeps_name = self.rng.random_bool(0.5);
+            restart.keeps_name = keeps_name;
             restart.address = pick(&mut self.rng, [Address::Same, Address::New, Address::Reused]);
         }
         let slots = Slots::one(slot);
