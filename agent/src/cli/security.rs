@@ -92,6 +92,11 @@ impl fmt::Debug for KeyText {
     }
 }
 
+fn has_only_join_keys(encryption: &Encryption) -> bool {
+    let join_keys: Vec<_> = encryption.join_keys.iter().map(|key| key.fingerprint()).collect();
+    encryption.keyring.list().iter().all(|held| join_keys.contains(&held.fingerprint))
+}
+
 impl Security {
     /// Checks that the flags fit each other. With a settings file, they may also depend on its contents. Opens no file.
     pub(crate) fn check(&self, has_file: bool) -> Result<(), String> {
@@ -169,11 +174,18 @@ impl Security {
 
     fn apply_join_key_file(&self, config: &mut Config) -> Result<(), String> {
         let Some(file) = &self.join_key_file else { return Ok(()) };
+        let replaces_keyring =
+            !self.has_key() && config.encryption.as_ref().is_some_and(has_only_join_keys);
         let loaded = match config.encryption.take() {
             Some(encryption) => encryption.with_join_key_file(file),
             None => Encryption::from_join_key_file(file),
         };
-        let encryption = loaded.map_err(|error| format!("--join-key-file: {error}"))?;
+
+        let mut encryption = loaded.map_err(|error| format!("--join-key-file: {error}"))?;
+        // Otherwise the node would encrypt with the join key that the flag overrides.
+        if replaces_keyring {
+            encryption.keyring = Encryption::from_join_key(encryption.join_keys[0].clone()).keyring;
+        }
         config.encryption = Some(encryption);
         Ok(())
     }

@@ -39,6 +39,17 @@ fn agents_with_only_the_join_key_join_after_a_forced_rotation() {
 }
 
 #[test]
+fn the_flag_replaces_the_join_key_of_the_settings() {
+    let dir = TempDir::new("join-key-flag");
+    let (path, key) = key_file(&dir);
+    let settings = dir.file("settings.toml");
+    fs::write(&settings, format!("[encryption]\njoin_keys = [{:?}]\n", keygen(&[]))).unwrap();
+
+    let mut agent = Agent::start("a", &["--config", &settings, "--join-key-file", &path]);
+    assert_eq!(agent.ask("info", "info")["key"], fingerprint(&key));
+}
+
+#[test]
 fn a_missing_keyring_file_beside_a_join_key_gets_the_first_rotated_key() {
     let dir = TempDir::new("join-key-keyring");
     let (path, key) = key_file(&dir);
