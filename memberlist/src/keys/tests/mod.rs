@@ -71,7 +71,8 @@ async fn pass(
     from: &mut (impl AsyncReadExt + Unpin),
     to: &mut (impl AsyncWriteExt + Unpin),
 ) -> Vec<u8> {
-    let (mut recorded, mut buf) = (Vec::new(), [0; 4096]);
+    let mut recorded = Vec::new();
+    let mut buf = [0; 4096];
     while let Ok(len @ 1..) = from.read(&mut buf).await {
         recorded.extend_from_slice(&buf[..len]);
         if to.write_all(&buf[..len]).await.is_err() {

@@ -269,3 +269,14 @@ async fn the_only_seed_returns_with_the_hosts_that_have_joined_it_meanwhile() {
     site.cluster.network().heal();
     site.assert_unnoticed().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_seed_that_a_member_joins_gets_the_key_of_a_running_rotation() {
+    let mut site = Site::rotated(1).await;
+    assert!(site.cluster.keys(0).install(key(3)).await.is_complete());
+
+    let current = Encryption::new(keyring(&[2]));
+    let seed = site.start(MEMBERS, current).await;
+    site.cluster.members[&1].join(addr(MEMBERS)).await.unwrap();
+    assert_eq!(held(&seed), [2, 3].map(fingerprint));
+}
