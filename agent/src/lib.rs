@@ -70,7 +70,7 @@ use crate::cli::args::{Args, Refusal, Settings};
 use crate::control::server::Socket;
 use crate::control::{Stop, stdin};
 use crate::http::{Http, Server};
-use crate::node::events::{report_events, report_messages};
+use crate::node::events::{report_early_key, report_events, report_messages};
 use crate::node::log::{LogLevel, start_logging};
 use crate::node::signals::Signals;
 use crate::node::tls::Reloader;
@@ -152,6 +152,7 @@ async fn run(args: &Args, settings: Settings, log: LogLevel) -> Result<ExitCode,
     let mut socket = Socket::open(args.socket.as_deref(), &config.name)?;
     let (output, writer) = Output::start(args.json).map_err(|error| error.to_string())?;
     let label = config.label.clone();
+    let first_key = config.encryption.as_ref().map(|encryption| encryption.keyring.primary());
     let Started { node, pool, messages, handlers } =
         start(args, config, transport, &output).await?;
     let reloader = node
@@ -170,10 +171,11 @@ async fn run(args: &Args, settings: Settings, log: LogLevel) -> Result<ExitCode,
     #[cfg(unix)]
     node::systemd::report_ready(node.clone());
     let page = http.map(|http| http.serve(node.clone())).transpose()?;
-    let reporters = [
-        tokio::spawn(report_events(node.subscribe(), node.name().to_owned(), output.clone())),
-        messages,
-    ];
+
+    let events = node.subscribe();
+    report_early_key(&node, first_key, &output).await;
+    let reporters =
+        [tokio::spawn(report_events(events, node.name().to_owned(), output.clone())), messages];
     if let Some(reloader) = &reloader {
         reloader.watch(output.clone());
     }

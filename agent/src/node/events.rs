@@ -1,5 +1,6 @@
 //! Reports the events, messages and application states that the node receives.
 
+use memberlist::security::Fingerprint;
 use memberlist::{
     AnyTransport, Bytes, Delegate, Event, Memberlist, Messages, NodeState, Subscription,
     TransportKind, UserMessage, WireFormat,
@@ -33,6 +34,20 @@ pub(crate) async fn report_events(mut events: Subscription, own: String, output:
         if let Some(report) = event_report(event) {
             output.send(report).await;
         }
+    }
+}
+
+/// Reports the primary key if it is no longer the first one. A join can change it before the agent has subscribed.
+pub(crate) async fn report_early_key(
+    node: &Memberlist<AnyTransport>,
+    first_key: Option<Fingerprint>,
+    output: &Output,
+) {
+    let Some(primary) = node.keys().and_then(|keys| keys.local().into_iter().next()) else {
+        return;
+    };
+    if Some(primary.fingerprint) != first_key {
+        output.send(Report::PrimaryKey { key: primary.fingerprint.to_string() }).await;
     }
 }
 
