@@ -88,11 +88,15 @@ impl Selector<'_> {
         Receivers { now: chosen, late }
     }
 
-    /// Returns the positions of the successors, in the own zone and in any zone.
+    /// Returns the positions of the successors that read the native format, in the own zone and in any zone.
     pub(crate) fn all_successors(&mut self) -> Vec<usize> {
         let names = self.successors();
         let mut positions = self.positions(&names);
         positions.extend(self.successors_in_any_zone(SUCCESSORS));
+        if self.config.wire_format != WireFormat::Native {
+            positions.retain(|at| self.members.at(*at).reads_native());
+        }
+
         positions.sort_unstable();
         positions.dedup();
         positions
