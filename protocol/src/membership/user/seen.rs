@@ -25,7 +25,7 @@ const WIDTH: u64 = 4096;
 const SKIPS_GAPS: u32 = WIDTH as u32 / 8;
 /// The maximum number of windows of an origin. It needs one for each of its last runs, and for numbers that are far
 /// apart.
-const MAX_WINDOWS: usize = 3;
+const MAX_WINDOWS: usize = 8;
 /// The highest accepted sequence number. Only forged numbers are higher, and calculations with them could overflow.
 const MAX_SEQUENCE: u64 = u64::MAX / 2;
 
@@ -140,11 +140,12 @@ impl Origin {
     /// Returns a new window for that number. If the origin has [`MAX_WINDOWS`] windows, one of them is removed.
     fn open(&mut self, epoch: u32, sequence: u64) -> Window {
         if self.windows.len() == MAX_WINDOWS {
-            // The largest window stays. A window with one number, which may be forged, goes first,
-            // and otherwise the least recently used one.
+            // The largest window stays. A window with one number far ahead, which may be forged,
+            // goes first, and otherwise the least recently used one.
             let largest = (0..MAX_WINDOWS).max_by_key(|at| self.windows[*at].arrived);
             let others = || (0..MAX_WINDOWS).filter(|at| Some(*at) != largest);
-            let single = others().find(|at| self.windows[*at].arrived == 1);
+            let is_outlier = |window: &Window| window.arrived == 1 && window.first > 0;
+            let single = others().find(|at| is_outlier(&self.windows[*at]));
             let replaced = single.or_else(|| others().next());
             self.windows.remove(replaced.unwrap_or(0));
         }
@@ -266,6 +267,18 @@ mod tests {
         assert!(insert(&mut seen, "b", 9, 5), "another origin");
         assert!(insert(&mut seen, "a", 10, 5), "another run");
         assert!(!insert(&mut seen, "a", 9, 5), "the run before is still known");
+    }
+
+    #[test]
+    fn the_broadcasts_of_the_last_runs_stay_known() {
+        let mut seen = SeenBroadcasts::new(1);
+        for run in 0..30 {
+            let broadcasts = if run < 10 { 3 } else { 1 };
+            assert!((1..=broadcasts).all(|n| insert(&mut seen, "a", run, n)));
+            for recent in run.saturating_sub(6)..=run {
+                assert!(!insert(&mut seen, "a", recent, 1), "run {recent} during run {run}");
+            }
+        }
     }
 
     #[test]
