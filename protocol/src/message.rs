@@ -361,6 +361,15 @@ impl<'a> Message<'a> {
         }
     }
 
+    /// Returns the leave message of another node, with its run id if the record has one.
+    pub(crate) fn leave_of(node: &'a Node, incarnation: u32) -> Self {
+        let leave = Dead { incarnation, node: node.id.as_str(), from: node.id.as_str() };
+        match node.run_id() {
+            Some(run) => Self::LeaveOfRun(LeaveOfRun { leave, run }),
+            None => Self::Dead(leave),
+        }
+    }
+
     /// Returns the announcement of a node with its extensions. It borrows from the record.
     pub(crate) fn announcing(node: &'a Node, incarnation: u32) -> Self {
         Self::announcement(Alive::of(node, incarnation), node.extensions.as_bytes())

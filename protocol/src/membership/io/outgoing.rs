@@ -72,6 +72,12 @@ pub(crate) enum Outgoing {
         node: Arc<Node>,
         incarnation: u32,
     },
+    /// The leave of another member, for a joiner. See `join::recent`.
+    Leave {
+        to: Peer,
+        node: Arc<Node>,
+        incarnation: u32,
+    },
     /// Queued updates. A packet of an eager round has new updates only.
     Gossip {
         to: Peer,
@@ -140,6 +146,7 @@ impl Outgoing {
             | Self::Suspicion { to, .. }
             | Self::OwnAlive { to, .. }
             | Self::Record { to, .. }
+            | Self::Leave { to, .. }
             | Self::Gossip { to, .. }
             | Self::Broadcasts { to, .. }
             | Self::User { to, .. }
@@ -161,6 +168,7 @@ impl Outgoing {
             Self::Suspicion { .. }
             | Self::OwnAlive { .. }
             | Self::Record { .. }
+            | Self::Leave { .. }
             | Self::Broadcasts { .. }
             | Self::Gossip { .. } => PacketKind::Gossip,
             Self::User { .. } => PacketKind::User,
@@ -401,6 +409,9 @@ impl Membership {
             Outgoing::OwnAlive { to, .. } => self.write_own_alive(writer, to),
             Outgoing::Record { node, incarnation, .. } => {
                 self.write(writer, &Message::announcing(node, *incarnation))
+            }
+            Outgoing::Leave { node, incarnation, .. } => {
+                self.write(writer, &Message::leave_of(node, *incarnation))
             }
             Outgoing::View { ask, .. } => {
                 self.write(writer, &Message::View(self.own_view(own.id.as_str(), *ask)))

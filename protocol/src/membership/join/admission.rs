@@ -77,6 +77,7 @@ impl Membership {
         })?;
         // Updates from the node are accepted from now on, even if its own record is not accepted at once.
         self.accept_source(record.node.addr);
+        self.note_joiner(&record.node.id, self.clock);
         Ok(())
     }
 

@@ -8,6 +8,7 @@
 //! | `start` | the join of this node |
 //! | `admission` | checks of a joining node, and names that move to another address |
 //! | `backoff` | retry delays in a join burst |
+//! | `recent` | the leaves that a joiner would miss |
 //! | `sources` | senders whose updates are accepted |
 //! | `rediscover` | the return after a restart without a join |
 //! | `reconnect` | the return of failed members |
@@ -15,6 +16,7 @@
 
 mod admission;
 pub(crate) mod backoff;
+mod recent;
 mod reconnect;
 mod rediscover;
 pub(crate) mod seeds;
@@ -24,6 +26,7 @@ mod start;
 use std::collections::{BTreeMap, VecDeque};
 
 use self::backoff::{DeferredJoin, JoinBurst};
+use self::recent::RecentJoiners;
 use self::rediscover::Rediscovery;
 use self::sources::Sources;
 use super::OperationId;
@@ -37,6 +40,7 @@ pub(crate) struct Joins {
     admitted: VecDeque<Node>,
     deferred: BTreeMap<OperationId, DeferredJoin>,
     burst: Option<JoinBurst>,
+    recent: RecentJoiners,
     sources: Sources,
     rediscovery: Rediscovery,
     reconnect_timer: Option<TimerKey>,

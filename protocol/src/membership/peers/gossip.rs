@@ -106,7 +106,7 @@ impl Selector<'_> {
     /// the member table, so they would omit a new member.
     ///
     /// The search reads the whole member table. While members change, it runs at most once per gossip interval.
-    fn successors(&mut self) -> Vec<NodeId> {
+    pub(super) fn successors(&mut self) -> Vec<NodeId> {
         let view = self.members.view();
         if let Some(known) = &self.topology.successors {
             let is_recent = self.now < known.found_at + self.config.gossip_interval;

@@ -169,6 +169,19 @@ impl Selector<'_> {
         chosen
     }
 
+    /// Returns the successors that have joined since the partners were computed. Little gossip reaches them until then.
+    pub(crate) fn future_partners(&mut self) -> Vec<usize> {
+        let Some((_, computed_at)) = self.topology.mesh.computed else { return Vec::new() };
+        if !self.has_mesh() {
+            return Vec::new();
+        }
+
+        let names = self.successors();
+        let mut positions = self.positions(&names);
+        positions.retain(|at| self.members.at(*at).since > computed_at);
+        positions
+    }
+
     /// Returns the position of a random partner that `wanted` accepts.
     pub(super) fn partner_that(&mut self, wanted: impl Fn(&Record) -> bool) -> Option<usize> {
         let mut partners = self.partner_positions();

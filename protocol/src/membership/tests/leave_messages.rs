@@ -3,6 +3,7 @@
 use super::*;
 use crate::MAX_INCARNATION_JUMP;
 use crate::membership::StreamResponse;
+use crate::wire::stream::{RemoteRecord, RemoteState};
 
 /// A process restarts, and leaves before it has received its earlier incarnation.
 #[test]
@@ -294,4 +295,30 @@ fn suspicions_do_not_delay_leaving_for_ever() {
     }
     let events = one.events();
     assert!(events.contains(&Event::BroadcastDone(done)), "not reported in 60 s: {events:?}");
+}
+
+/// Gossip about a leave can be over before the members list a joiner.
+#[test]
+fn a_seed_sends_a_leave_to_its_recent_joiner() {
+    for leaves_first in [true, false] {
+        let mut seed = SingleNode::with_members(quiet(), 3);
+        let node = alive("n9", 9, 1).to_node().unwrap();
+        let record = RemoteRecord { node, incarnation: 1, state: NodeState::Alive };
+        let state = RemoteState { join: true, nodes: vec![record], ..RemoteState::default() };
+        seed.machine.check_newcomer(&addr(9).into(), &state).unwrap();
+
+        let mut updates = [dead("n1", 1, "n1"), Message::Alive(alive("n9", 9, 1))];
+        if !leaves_first {
+            updates.reverse();
+        }
+        seed.receive(2, &updates);
+        let sent = seed.sent();
+        assert_eq!(Vec::from_iter(sent.iter().map(Sent::to_name)), ["n9"]);
+        assert_eq!(sent[0].messages(), [dead("n1", 1, "n1")]);
+
+        seed.advance(secs(60));
+        seed.sent();
+        seed.receive(2, &[dead("n3", 1, "n3")]);
+        assert_eq!(seed.sent(), []);
+    }
 }

@@ -1,0 +1,97 @@
+//! The leaves that a joiner would miss.
+//!
+//! A joiner gets the seed's table, but no gossip until the members list it. A member that leaves in between would stay in
+//! its table, and the joiner would declare that member dead. So the seed sends such leaves to the joiner itself.
+//!
+//! In a mesh, the gap lasts until the partners are computed again. So the predecessors of a new member send it each leave too.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Instant;
+
+use crate::membership::Membership;
+use crate::membership::io::outgoing::Outgoing;
+use crate::membership::scale::gossip_time;
+use crate::node::{NodeId, NodeState};
+use crate::wire::Dialect;
+
+/// The limits of joiners, and of leaves for each of them. Delta sync repairs the rest.
+const MAX_JOINERS: usize = 32;
+const MAX_LEAVES: usize = 16;
+/// How long a joiner gets the leaves, in multiples of the time that gossip may take.
+const GOSSIP_TIMES: u32 = 6;
+
+#[derive(Debug)]
+struct Joiner {
+    name: NodeId,
+    admitted_at: Instant,
+    until: Instant,
+    sent_leaves: usize,
+}
+
+/// The nodes that have recently joined this one, the oldest first.
+#[derive(Debug, Default)]
+pub(super) struct RecentJoiners(VecDeque<Joiner>);
+
+impl Membership {
+    /// Records that a joiner gets the table as it is now.
+    pub(super) fn note_joiner(&mut self, name: &NodeId, now: Instant) {
+        // A listed member gets the gossip already.
+        if self.members.get(name).is_some_and(|record| record.state().is_live()) {
+            return;
+        }
+
+        let until = now + gossip_time(&self.config, self.members.len()) * GOSSIP_TIMES;
+        let joiners = &mut self.joins.recent.0;
+        joiners.retain(|joiner| now < joiner.until && joiner.name != *name);
+        if joiners.len() == MAX_JOINERS {
+            joiners.pop_front();
+        }
+        joiners.push_back(Joiner { name: name.clone(), admitted_at: now, until, sent_leaves: 0 });
+    }
+
+    /// Sends a new member the leaves since its admission, if it has joined this node.
+    pub(crate) fn send_missed_leaves(&mut self, member: &NodeId, now: Instant) {
+        let joiners = &self.joins.recent.0;
+        let Some(index) = joiners.iter().position(|joiner| joiner.name == *member) else { return };
+        let admitted_at = joiners[index].admitted_at;
+        for position in 0..self.members.len() {
+            let record = self.members.at(position);
+            if record.state() == NodeState::Left && record.since >= admitted_at {
+                self.send_leave_to_joiner(index, position, now);
+            }
+        }
+    }
+
+    /// Sends the leave of the member at this position to the recent joiners that are listed already.
+    pub(crate) fn send_leave_to_joiners(&mut self, position: usize, now: Instant) {
+        for index in 0..self.joins.recent.0.len() {
+            self.send_leave_to_joiner(index, position, now);
+        }
+        for successor in self.select(now).future_partners() {
+            self.send_leave(successor, position);
+        }
+    }
+
+    fn send_leave_to_joiner(&mut self, index: usize, left: usize, now: Instant) {
+        let joiner = &mut self.joins.recent.0[index];
+        let Some(position) = self.members.position(&joiner.name) else { return };
+        let is_listed = self.members.at(position).state().is_live();
+        if is_listed && now < joiner.until && joiner.sent_leaves < MAX_LEAVES {
+            joiner.sent_leaves += 1;
+            self.send_leave(position, left);
+        }
+    }
+
+    fn send_leave(&mut self, receiver: usize, left: usize) {
+        let to = self.peer_at(receiver);
+        // Go's format has no run id, which keeps the message from applying to a new process.
+        if self.local.has_left() || self.dialect_for(&to) != Dialect::Native {
+            return;
+        }
+
+        let record = self.members.at(left);
+        let node = Arc::clone(&record.node);
+        self.send_later(Outgoing::Leave { to, node, incarnation: record.incarnation() });
+    }
+}
