@@ -112,11 +112,18 @@ pub(crate) async fn open(
         channel
             .request(&peer, topics::IDLE, Bytes::copy_from_slice(context.own.as_bytes()))
             .await?;
+        // The acceptor sends nothing but its goodbye, which can arrive together with the response.
+        if channel.has_unread_bytes() {
+            return Ok(None);
+        }
+
         let idle = transport.make_idle(channel.into_stream(), Some(&destination(&peer))).await;
-        idle.map_err(|error| ChannelError::Io(error).into_exchange_error(peer))
+        idle.map(Some).map_err(|error| ChannelError::Io(error).into_exchange_error(peer))
     };
     // The exchange needs much more memory than the idle stream. The box frees it before the long wait.
-    let stream = Box::pin(opening).await?;
+    let Some(stream) = Box::pin(opening).await? else {
+        return Ok(StreamResponse::Ended(StreamEnd::Goodbye));
+    };
     Ok(StreamResponse::Ended(keep_open(stream, Side::Opener, stop.map(drop)).await))
 }
 

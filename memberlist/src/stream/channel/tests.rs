@@ -58,3 +58,28 @@ async fn a_failed_request_reports_the_alert_of_the_peer() {
     let error = channel.ask(MessageFrames::user(Dialect::Native, "hello".into())).await;
     assert_eq!(error.unwrap_err().to_string(), "certificate rejected");
 }
+
+/// The goodbye of an idle stream is such a byte.
+#[tokio::test(start_paused = true)]
+async fn a_byte_that_arrives_with_a_response_stays_unread() {
+    use memberlist_security::{Keyring, SecretKey, Version};
+
+    let encryption = crate::Encryption::new(Keyring::new(SecretKey::from_bytes(&[1; 32]).unwrap()));
+    for encryption in [None, Some(&encryption)] {
+        for extra in [&[][..], &[1]] {
+            let sealing = crate::layers::Sealing::new(encryption, Version::V1);
+            let context = StreamContext::testing("a", sealing);
+            let (near, far) = duplex(1024);
+            let mut opener = Channel::dialled(near, context.clone(), Dialect::Native, None);
+            opener.ask(MessageFrames::request(topics::IDLE, "a".into())).await.unwrap();
+
+            let mut acceptor = Channel::accepted(far, context);
+            acceptor.receive().await.unwrap();
+            acceptor.respond(0, "").await.unwrap();
+            acceptor.into_stream().write_all(extra).await.unwrap();
+
+            opener.receive().await.unwrap();
+            assert_eq!(opener.has_unread_bytes(), !extra.is_empty());
+        }
+    }
+}
