@@ -57,6 +57,10 @@ pub(super) struct Pulls {
     pub(super) compared_at: Option<Instant>,
     /// No comparison starts before this time, because the last ones had no effect.
     pub(super) backoff_until: Option<Instant>,
+    /// While maps keep changing, no pull lists all versions before this time.
+    pub(super) full_list_at: Option<Instant>,
+    /// When a map last changed.
+    pub(super) changed_at: Option<Instant>,
     /// The number of comparisons since a map last changed.
     ineffective: u32,
     /// No pull for large changes starts beside another one before this time. Slow answers make it later.
@@ -102,6 +106,7 @@ impl Membership {
 
         let pulls = &mut self.member_states.pulls;
         pulls.end_backoff();
+        pulls.changed_at = Some(now);
         let Some(want) = pulls.wants.get_mut(&map) else { return };
         if want.awaited > 0 {
             self.member_states.loading.progress_at = Some(now);
@@ -233,11 +238,16 @@ impl Membership {
 
         // If several members have changes, this one may have further ones too. A pull that starts
         // beside a large one asks only for its own maps, so that its answer stays small.
-        let wants_all = reason == Reason::Digest
-            || reason == Reason::Notice && allows_large && has_other_sources;
+        let may_have_more = reason == Reason::Notice && allows_large && has_other_sources;
+        let may_list_all = self.member_states.pulls.next_full_list(gossip_time, now) <= now;
+        let wants_all = reason == Reason::Digest || may_have_more && may_list_all;
         let large = if allows_large { LargeChanges::IfNoSmall } else { LargeChanges::Never };
         let pull = Pull { wants_all, delivers: false, large, server: &source };
         let body = self.encode_pull(pull, listed.into_iter().map(|(map, _)| map), now);
+        if wants_all {
+            self.member_states.pulls.note_full_list(body.len(), now);
+        }
+
         // The caller has just chosen a member as the source, so it has a position.
         if let Some(position) = self.members.position(&source) {
             let kind = StreamRequestKind::MemberState { body: body.into() };

@@ -10,9 +10,12 @@
 //! - On a slow link or a busy host, all large pulls take longer than `w`. So after an answer, no large pull starts
 //!   beside another one for twice the time that the answer took.
 //! - While no map changes, the time between comparisons doubles. Notices have no backoff.
+//! - While maps keep changing, digests differ although no change is lost. A comparison lists all versions, so its size
+//!   then decides the time until the next one.
 
 use std::time::{Duration, Instant};
 
+use super::hints::Comparison;
 use super::pull::{Pulls, Reason, Running};
 use super::wants::{Size, Want};
 use crate::membership::Membership;
@@ -28,6 +31,13 @@ const MAX_LARGE: usize = 4;
 const BURST: u32 = 8;
 /// How long a hint or a want waits for the records of its members, in multiples of `w`. Pushes can overtake records.
 const RECORD_GOSSIP_TIMES: u32 = 4;
+
+/// The size of a list of all versions that delays no further one. It has room for 35 to 70 members.
+const FREE_LIST_BYTES: usize = 1000;
+/// The delay for each further byte, which limits these lists to about 200 B/s.
+const DELAY_PER_LIST_BYTE: Duration = Duration::from_millis(5);
+/// After this time without a change, in multiples of `w`, a different digest shows that a change is lost.
+const QUIET_GOSSIP_TIMES: u32 = 10;
 
 /// A pull that can start.
 #[derive(Debug)]
@@ -77,6 +87,20 @@ impl Pulls {
         let last = self.running.iter().rfind(|running| running.reason != Reason::Large);
         let beside = last.map_or(now, |running| running.began + w / 10);
         paid_at(1).min(paid_at(2).max(urgent_at)).max(beside)
+    }
+
+    /// Records that a pull has listed all versions, in this number of bytes.
+    pub(super) fn note_full_list(&mut self, bytes: usize, now: Instant) {
+        let charged = u32::try_from(bytes.saturating_sub(FREE_LIST_BYTES)).unwrap_or(u32::MAX);
+        self.full_list_at = Some(now + DELAY_PER_LIST_BYTE * charged);
+    }
+
+    /// Returns the earliest time for a pull that lists all versions.
+    pub(super) fn next_full_list(&self, w: Duration, now: Instant) -> Instant {
+        match self.full_list_at.zip(self.changed_at) {
+            Some((paid_at, changed_at)) => paid_at.min(changed_at + w * QUIET_GOSSIP_TIMES),
+            None => now,
+        }
     }
 
     /// Returns whether a pull that is not for large changes may bring them too.
@@ -181,8 +205,16 @@ impl Membership {
             // at most once in that time.
             let urgent_at = pulls.compared_at.map_or(due, |at| at.max(due)) + w;
             let is_seed = self.member_states.loading.seed.as_ref() == Some(&hint.source);
+            let mut at = pulls.next_start(urgent_at, w, now).max(due).max(compare_at?);
+
+            // A joiner, and a node without packets, get their maps only by comparisons.
+            let loading = &self.member_states.loading;
+            let is_loading = loading.awaits(&hint.source) && !loading.has_expired(now);
+            if !is_loading && hint.comparison != Comparison::Rest {
+                at = at.max(pulls.next_full_list(w, now));
+            }
             Some(Plan {
-                at: pulls.next_start(urgent_at, w, now).max(due).max(compare_at?),
+                at,
                 urgent_at: (!is_seed).then_some(urgent_at),
                 reason: Reason::Digest,
                 source: &hint.source,

@@ -312,3 +312,44 @@ async fn a_lost_member_and_further_writes_do_not_make_a_leave_miss_its_timeout()
         nodes[0].shutdown().await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn large_comparisons_run_less_often_while_members_write() {
+    let cluster = Cluster::in_memory(1);
+    cluster.network().set_default_link(link(75));
+    let mut nodes = Vec::new();
+    for number in 0..30 {
+        // With these names, a comparison is as large as among 300 members.
+        let config = Config::wan(format!("{number:0>250}"));
+        let node = cluster.start_and_join(number, Builder::new(config)).await;
+        node.set_state("ready", "yes").await.unwrap();
+        nodes.push(node);
+    }
+    keep_writing(&nodes[0], 8, SECOND / 5);
+    sleep(40 * SECOND).await;
+
+    let pulls = async || {
+        let stats = join_all(nodes.iter().map(TestNode::stats)).await;
+        stats.into_iter().map(|stats| stats.unwrap().member_state_pulls).sum::<u64>()
+    };
+    let before = pulls().await;
+    sleep(30 * SECOND).await;
+    let count = pulls().await - before;
+    assert!(count <= 45, "30 nodes have pulled {count} times");
+
+    // A missed change is still repaired: later during the writes, and soon after their end.
+    let others: Vec<_> = (0..29).map(addr).collect();
+    for (value, seconds) in [("busy", 60), ("quiet", 20)] {
+        cluster.network().partition(&others, &[addr(29)]);
+        nodes[1].set_state("ready", value).await.unwrap();
+        sleep(3 * SECOND).await;
+        cluster.network().heal();
+        if value == "quiet" {
+            nodes[0].shutdown().await;
+        }
+
+        sleep(seconds * SECOND).await;
+        let name = nodes[1].name();
+        assert_eq!(nodes[29].member_state(name), nodes[1].member_state(name), "{value}");
+    }
+}
