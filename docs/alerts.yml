@@ -234,6 +234,14 @@ groups:
           summary: '{{ $labels.node }} cannot finish the scheduled key rotation'
           description: Run `keys list`, which names the members that block it.
 
+      - alert: MemberlistNoCommonJoinKey
+        expr: max by (cluster) (memberlist_keyring_join_key_mismatches) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: 'some members of cluster "{{ $labels.cluster }}" share no join key'
+          description: An excluded host may be back. Run `keys list`, and repeat the exclusion or update the outdated file.
+
       # A key is safe for 2^32 messages of all members. The mean of the members' estimates is that count.
       - alert: MemberlistKeyIsWornOut
         expr: >-

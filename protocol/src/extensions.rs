@@ -11,6 +11,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use crate::field_error::BodyError;
+use crate::keys::KeyId;
 use crate::replay::SessionId;
 use crate::run_id::RunId;
 
@@ -40,6 +41,9 @@ pub(crate) const MAX_FORMER_ADDRS: usize = 3;
 const ZONE: u8 = 3;
 /// The type whose value begins with the node's run id. With replay protection, its last five bytes are the session.
 const RUN: u8 = 4;
+/// The type whose value has the first [`JOIN_KEY_BYTES`] of the fingerprint of each join key.
+const JOIN_KEYS: u8 = 5;
+pub(crate) const JOIN_KEY_BYTES: usize = 4;
 /// The longest name of a zone in bytes.
 pub(crate) const MAX_ZONE_BYTES: usize = 32;
 
@@ -162,6 +166,23 @@ impl Extensions {
             *set |= u8::from(is_unsteady) << UNSTEADY_BIT;
         }
         Self::from_bytes(&bytes).unwrap_or(self)
+    }
+
+    /// Returns the extensions of [`own`](Self::own) with these join keys, if there is room for all of them.
+    pub(crate) fn with_join_keys(self, keys: &[KeyId]) -> Self {
+        if keys.is_empty() {
+            return self;
+        }
+
+        // Another order of the same keys needs no announcement.
+        let mut starts: Vec<_> = keys.iter().map(|key| &key[..JOIN_KEY_BYTES]).collect();
+        starts.sort_unstable();
+        let value = starts.concat();
+        Self::new(self.iter().chain([(JOIN_KEYS, value.as_slice())])).unwrap_or(self)
+    }
+
+    pub(crate) fn join_keys(&self) -> impl Iterator<Item = &[u8]> {
+        self.get(JOIN_KEYS).unwrap_or_default().chunks_exact(JOIN_KEY_BYTES)
     }
 
     /// Returns these extensions with another zone, or without one if the name is invalid.
@@ -456,6 +477,17 @@ mod tests {
             assert_eq!(extensions.session(), Some(session));
             assert_eq!(extensions.has_capability(Capability::MultiplexesMessages), has_room);
         }
+    }
+
+    #[test]
+    fn join_keys_are_announced_only_if_all_of_them_fit() {
+        let zone = "z".repeat(MAX_ZONE_BYTES);
+        let plain = Extensions::own(&[], true, &zone, RUN_ID, Some(SessionId::first(RUN_ID, 5)));
+        assert_eq!(plain.clone().with_join_keys(&[[1; 8]; 4]).join_keys().count(), 4);
+        assert_eq!(plain.clone().with_join_keys(&[[1; 8]; 5]), plain);
+
+        let truncated = Extensions::new([(JOIN_KEYS, [1, 2, 3].as_slice())]).unwrap();
+        assert_eq!(truncated.join_keys().count(), 0);
     }
 
     #[test]

@@ -4,10 +4,13 @@ use std::fmt::Debug;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use memberlist::memory::LinkConfig;
+use memberlist::security::Fingerprint;
 use memberlist::{Builder, Config, Encryption, NodeState};
 use memberlist_tests::cluster::{addr, until_state};
 use memberlist_tests::keys::key;
 use memberlist_tests::{Cluster, Setup, TestNode, agree};
+use tokio::time::Instant;
 use tracing::field::{Field, Visit};
 use tracing::level_filters::LevelFilter;
 use tracing::{Event, Level, Subscriber};
@@ -268,4 +271,60 @@ fn an_address_that_only_the_agent_would_use_is_a_warning() {
 
     let fields: Vec<_> = log.take(Level::WARN).into_iter().map(|line| line.fields).collect();
     assert_eq!(fields, [[r#"flag="bind""#]]);
+}
+
+/// Returns whether any member has this key.
+fn is_held(cluster: &Cluster, key: Fingerprint) -> bool {
+    cluster.members.keys().any(|i| cluster.held(*i).contains(&key))
+}
+
+/// Replaces a member every 2 s until the condition holds, which it must within a minute after this time.
+async fn replace_members_until(
+    cluster: &mut Cluster,
+    due: Instant,
+    holds: impl Fn(&Cluster) -> bool,
+) {
+    while !holds(cluster) {
+        let oldest = *cluster.members.keys().nth(2).unwrap();
+        let newest = *cluster.members.keys().last().unwrap();
+        cluster.replace(oldest, newest + 1).await;
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        assert!(due.elapsed() <= Duration::from_secs(60), "a step is late");
+    }
+    println!("a step has ended {} s after its due time", due.elapsed().as_secs());
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "takes minutes: .ci/full keys"]
+async fn three_hundred_members_rotate_on_time_under_turnover_without_a_warning() {
+    let configure = |config: &mut Config| {
+        let mut encryption = Encryption::from_join_key(key(1));
+        encryption.rotate_every = Some(Duration::from_secs(90));
+        encryption.grace_period = Some(Duration::from_secs(20));
+        config.encryption = Some(encryption);
+        config.protocol = memberlist::protocol::Config::wan();
+    };
+    let log = Log::default();
+    let subscriber = tracing_subscriber::registry().with(LevelFilter::WARN).with(log.clone());
+    let _guard = tracing::subscriber::set_default(subscriber);
+
+    let cluster = Cluster::in_memory(1).with_keyring_files(configure);
+    let link = LinkConfig { delay: Duration::from_millis(75), ..LinkConfig::default() };
+    cluster.network().set_default_link(link);
+    let mut cluster = cluster.with_members(300).await;
+    let has_traffic_key = || cluster.primary(0) != key(1).fingerprint();
+    cluster.until("the join key is replaced", 90, has_traffic_key).await;
+
+    let next_due = |it: &Cluster| Instant::now() + it.keys(0).status().next_step_in.unwrap();
+    for _ in 0..3 {
+        let old = cluster.primary(0);
+        let due = next_due(&cluster);
+        let is_replaced = |it: &Cluster| it.members.keys().all(|i| it.primary(*i) != old);
+        replace_members_until(&mut cluster, due, is_replaced).await;
+
+        let due = Instant::now() + Duration::from_secs(20);
+        replace_members_until(&mut cluster, due, |it| !is_held(it, old)).await;
+    }
+    let warnings = log.take(Level::WARN);
+    assert!(warnings.is_empty(), "{warnings:#?}");
 }

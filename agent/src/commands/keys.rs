@@ -163,7 +163,9 @@ impl KeysCommand {
         };
         let is_meant_to_exclude =
             matches!(self, Self::GiveUp(_) | Self::Rotate { force: true, .. });
-        let has_join_key = !keys.join_keys().is_empty();
+        let join_keys = keys.join_keys();
+        let is_exclusion =
+            matches!(&self, Self::Activate { key, force: true } if join_keys.contains(key));
         let (step, key, report) = match self {
             Self::List => ("list", None, keys.list().await),
             Self::Install(key) => ("install", Some(key.fingerprint()), keys.install(key).await),
@@ -191,12 +193,16 @@ impl KeysCommand {
             }
             Self::Here(step) => return Ok(step.execute(keys).await?),
         };
-        if is_meant_to_exclude && has_join_key {
+        if is_meant_to_exclude && !join_keys.is_empty() {
             note = Some("the join key stays, and still admits each host that has it");
         }
-        let mut report = KeysReport::new(step, key, &report);
-        report.note = note;
-        Ok(report)
+
+        let mut output = KeysReport::new(step, key, &report);
+        output.note = note;
+        if is_exclusion {
+            output.note_exclusion(&report);
+        }
+        Ok(output)
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use memberlist::security::{Fingerprint, SecretKey};
-use memberlist::{HeldKey, KeyReport, NodeId};
+use memberlist::{HeldKey, KeyFailure, KeyReport, NodeId};
 use memberlist_serf::KeyCommand;
 use serde::Serialize;
 
@@ -26,6 +26,9 @@ pub(crate) struct KeysReport {
     pub(super) failures: BTreeMap<String, String>,
     /// The members that have failed or left. They receive no request.
     pub(super) absent: Vec<String>,
+    /// The members that an exclusion has not reached. The command must be repeated after their return.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) missed_exclusion: Vec<String>,
     /// The failed members that keep old keys from being removed.
     pub(super) blocking: Vec<String>,
     /// The failed members that a forced removal has locked out.
@@ -67,6 +70,8 @@ pub(super) struct JoinKeyRow {
     pub(super) fingerprint: String,
     /// The number of members that have the key.
     pub(super) held_by: usize,
+    /// The members that have answered, and lack the key.
+    pub(super) missing_at: Vec<String>,
 }
 
 impl KeysReport {
@@ -86,6 +91,7 @@ impl KeysReport {
         let join_key_row = |(fingerprint, holders): (&Fingerprint, &Vec<NodeId>)| JoinKeyRow {
             fingerprint: fingerprint.to_string(),
             held_by: holders.len(),
+            missing_at: answering_except(report, holders),
         };
         // With a join key, an absent member neither delays a removal nor is locked out by it.
         let at_risk = |members: &[NodeId]| {
@@ -103,6 +109,7 @@ impl KeysReport {
             join_keys: report.join_keys.iter().map(join_key_row).collect(),
             failures,
             absent: names(&report.absent),
+            missed_exclusion: Vec::new(),
             blocking: if has_removed { Vec::new() } else { at_risk(&report.failed) },
             locked_out: if has_removed { at_risk(&report.failed) } else { Vec::new() },
             unsaved: names(&report.unsaved),
@@ -112,6 +119,13 @@ impl KeysReport {
             resumed: report.resumed,
             note: None,
         }
+    }
+
+    /// Adds the members that have missed the forced activation of a join key.
+    pub(crate) fn note_exclusion(&mut self, report: &KeyReport) {
+        let silent = report.failures().filter(|(_, why)| matches!(why, KeyFailure::Exchange(_)));
+        let missed = report.absent.iter().chain(silent.map(|(name, _)| name));
+        self.missed_exclusion = missed.map(ToString::to_string).collect();
     }
 
     /// Reports a step with `--here`.
@@ -169,4 +183,10 @@ impl KeysReport {
     pub(crate) fn is_complete(&self) -> bool {
         self.done == self.members && self.failures.is_empty()
     }
+}
+
+fn answering_except(report: &KeyReport, excepted: &[NodeId]) -> Vec<String> {
+    let answering = report.answers.iter().filter(|(_, answer)| answer.result.is_ok());
+    let others = answering.filter(|(name, _)| !excepted.contains(name));
+    others.map(|(name, _)| name.to_string()).collect()
 }

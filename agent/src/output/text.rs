@@ -188,8 +188,11 @@ impl KeysReport {
                 None => {}
             }
         }
-        for JoinKeyRow { fingerprint, held_by } in &self.join_keys {
+        for JoinKeyRow { fingerprint, held_by, missing_at } in &self.join_keys {
             let _ = write!(text, "\n  join key {fingerprint}, held by {held_by}");
+            if !missing_at.is_empty() {
+                let _ = write!(text, "; missing at {}", clean(&missing_at.join(", ")));
+            }
         }
         if self.resumed {
             text.push_str("\n  note    this finished an earlier rotation, and made no new key; `keys rotate` now makes one");
@@ -210,7 +213,17 @@ impl KeysReport {
         for name in &self.absent {
             let _ = write!(text, "\n  away    {}: not asked", clean(name));
         }
+        text + &self.warnings()
+    }
+
+    /// Returns the lines that ask for an action, each after a line break.
+    fn warnings(&self) -> String {
+        let mut text = String::new();
         let warnings = [
+            (
+                &self.missed_exclusion,
+                "has missed this command, and can bring an excluded host back; repeat the command after its return",
+            ),
             (
                 &self.blocking,
                 "has failed, and keeps old keys from being removed; see `keys give-up`",

@@ -23,7 +23,9 @@ impl<T: Transport> Memberlist<T> {
     /// # Errors
     /// Fails after shutdown.
     pub async fn health(&self) -> Result<Health, Closed> {
-        let (mut health, is_outside) = self.commands().call(health_and_side).await?;
+        let others = self.max_hosts_with_other_keys();
+        let (mut health, is_outside) =
+            self.commands().call(move |machine, now| health_and_side(machine, others, now)).await?;
         let cause = self.own_certificate().or_else(|| {
             let lockout = self.lockout(None);
             if is_outside { lockout } else { None }
@@ -141,6 +143,21 @@ impl<T: Transport> Memberlist<T> {
         seeds.rejection.as_ref().map(|error| Finding::JoinRejected(error.to_string().into()))
     }
 
+    /// Returns the largest possible size of the other side of a lockout.
+    ///
+    /// With a join key, no absence causes a lockout. So failed members do not count, but only the hosts that have shown
+    /// other keys, such as an excluded one.
+    fn max_hosts_with_other_keys(&self) -> usize {
+        #[cfg(feature = "encryption")]
+        if let Some(keys) = &self.inner.shared.keys {
+            let hosts = keys.mismatches.lasting().len();
+            if hosts > 0 && !keys.state().join_keys().is_empty() {
+                return hosts;
+            }
+        }
+        usize::MAX
+    }
+
     fn own_certificate(&self) -> Option<Finding> {
         self.transport().certificate_status()?.problem.map(|text| Finding::Certificate(text.into()))
     }
@@ -162,7 +179,7 @@ impl<T: Transport> Memberlist<T> {
 /// Returns the health of the state machine, and whether a lockout counts against this node.
 ///
 /// It counts against the smaller side, so that one outdated member does not make all others unhealthy.
-fn health_and_side(machine: &mut Membership, now: Instant) -> (Health, bool) {
+fn health_and_side(machine: &mut Membership, max_others: usize, now: Instant) -> (Health, bool) {
     let health = machine.health(now);
     let count = |state| {
         let members = machine.members().map(|it| it.state);
@@ -170,7 +187,7 @@ fn health_and_side(machine: &mut Membership, now: Instant) -> (Health, bool) {
         members.chain(reaped).filter(|it| *it == state).count()
     };
     let failed = count(NodeState::Suspect) + count(NodeState::Dead);
-    let is_outside = count(NodeState::Alive) <= failed.max(1)
+    let is_outside = count(NodeState::Alive) <= failed.clamp(1, max_others)
         || health.findings.iter().any(Finding::blames_network);
     (health, is_outside)
 }

@@ -16,11 +16,15 @@ use memberlist_security::Fingerprint;
 use super::roster::KnownMember;
 use super::state::names::{name_from_hex, name_to_hex};
 use super::state::summary::{AbsentMember, MAX_NAMES};
+use super::store::members_file::Lines;
+
+/// The maximum number of records of members that have left. They keep no key, and only let the log name a lockout.
+const MAX_LEFT: usize = 256;
 
 /// The members that are not live.
 pub(crate) struct Absent {
-    /// The members that may return.
-    pub(crate) failed: BTreeSet<NodeId>,
+    /// The members that may return. The first [`MAX_NAMES`] of them need all keys that any of them needs.
+    pub(crate) failed: Vec<NodeId>,
     /// Those of them that only the file lists. They may have left while this node was down.
     pub(crate) unknown: Vec<NodeId>,
     /// The members that have left, or that the operator has given up.
@@ -131,7 +135,18 @@ impl ExpectedMembers {
             expected.member.keys.retain(|key| keys.held.contains(key));
             expected.presence != Presence::Expired || !expected.member.keys.is_empty()
         });
+        self.limit_left();
         self.former_keys = keys.current;
+    }
+
+    fn limit_left(&mut self) {
+        let has_left =
+            |it: &&Expected| it.presence == Presence::Expired && it.member.addr.is_none();
+        let excess = self.members.values().filter(has_left).skip(MAX_LEFT);
+        let names: Vec<_> = excess.map(|expected| expected.member.name.clone()).collect();
+        for name in names {
+            self.members.remove(&name);
+        }
     }
 
     /// Takes note of the keys that a peer's history has shown to be replaced.
@@ -154,14 +169,14 @@ impl ExpectedMembers {
             wanted.map(|expected| expected.member.clone())
         };
         let mut needs: Vec<_> = members_where(|it| matches!(it, Presence::Failed(_))).collect();
-        let failed: BTreeSet<_> = needs.iter().map(|member| member.name.clone()).collect();
-        needs.extend(members_where(|it| it == Presence::Expired));
-        if failed.len() > MAX_NAMES {
-            // A peer would get only some of them. Without any, it keeps all keys.
-            needs.clear();
+        if needs.len() > MAX_NAMES {
+            // A peer gets only the first ones.
+            needs = interleave_by_key(needs);
         }
+        let failed: Vec<_> = needs.iter().map(|member| member.name.clone()).collect();
+        needs.extend(members_where(|it| it == Presence::Expired));
 
-        let mut unknown = failed.clone();
+        let mut unknown: BTreeSet<_> = failed.iter().cloned().collect();
         for member in known {
             unknown.remove(&member.name);
         }
@@ -189,7 +204,13 @@ impl ExpectedMembers {
             Some((name, Expected { presence, member }))
         };
 
-        let members = text.lines().filter_map(entry).collect();
+        let (complete, last) = text.rsplit_once('\n').unwrap_or(("", text));
+        // A crash may have cut the last line short, so any other line about its member replaces it.
+        // A single word may be half of a name, except in a file of a release that never appends.
+        let has_addresses = complete.lines().any(|line| line.split_whitespace().count() > 2);
+        let last = if has_addresses && !last.contains(' ') { "" } else { last };
+        let mut members = BTreeMap::new();
+        members.extend([last].into_iter().chain(complete.lines()).filter_map(entry));
         Self {
             members,
             given_up: BTreeMap::new(),
@@ -198,7 +219,7 @@ impl ExpectedMembers {
         }
     }
 
-    pub(super) fn render(&self) -> String {
+    pub(super) fn lines(&self) -> Lines {
         let line = |Expected { presence, member }: &Expected| {
             let since = match presence {
                 Presence::Alive | Presence::Suspect => "-".to_owned(),
@@ -207,8 +228,26 @@ impl ExpectedMembers {
             };
             format!("{} {since} {}\n", name_to_hex(&member.name), member.render_place())
         };
-        self.members.values().map(line).collect()
+        self.members.iter().map(|(name, expected)| (name.clone(), line(expected))).collect()
     }
+}
+
+/// Puts the first holder of each key first, then the second ones, and so on.
+fn interleave_by_key(members: Vec<AbsentMember>) -> Vec<AbsentMember> {
+    let mut holders = BTreeMap::<Fingerprint, usize>::new();
+    let mut ranked = Vec::new();
+    for member in members {
+        let mut rank = usize::MAX;
+        for key in &member.keys {
+            let count = holders.entry(*key).or_default();
+            *count += 1;
+            rank = rank.min(*count);
+        }
+        ranked.push((rank, member));
+    }
+
+    ranked.sort_by_key(|(rank, _)| *rank);
+    ranked.into_iter().map(|(_, member)| member).collect()
 }
 
 impl Expected {
@@ -260,6 +299,10 @@ mod tests {
         ExpectedMembers::parse(text, keys_up_to(1))
     }
 
+    fn text_of(expected: &ExpectedMembers) -> String {
+        expected.lines().into_values().collect()
+    }
+
     fn known(name: &str, state: NodeState) -> KnownMember {
         let name = NodeId::new(name).unwrap();
         KnownMember {
@@ -284,7 +327,7 @@ mod tests {
         for (current, state) in (1..).zip(states) {
             expected.update(&[known("a", state)], keys_up_to(current), 1000, TIMEOUT);
         }
-        let restarted = ExpectedMembers::parse(&expected.render(), keys_up_to(4));
+        let restarted = ExpectedMembers::parse(&text_of(&expected), keys_up_to(4));
         assert_eq!(restarted.absent(&[]).needs[0].keys, [key(2), key(3)].into());
     }
 
@@ -298,7 +341,7 @@ mod tests {
             known("back", NodeState::Alive),
         ];
         assert_eq!(absent_at(&mut before, &table, 1000), ["dead"]);
-        let mut after = parse(&before.render());
+        let mut after = parse(&text_of(&before));
         assert_eq!(absent_at(&mut after, &[], 1050), ["back", "dead", "live"]);
         assert_eq!(absent_at(&mut after, &table[3..], 1100), ["live"]);
         assert_eq!(absent_at(&mut after, &table[3..], 1150), [""; 0]);
@@ -315,11 +358,31 @@ mod tests {
     }
 
     #[test]
+    fn later_lines_replace_earlier_ones_unless_a_crash_has_cut_them_short() {
+        let mut expected = parse("61 - -\n62 - -\n63 - -\n62 0 -\n63 1");
+        assert_eq!(absent_at(&mut expected, &[], 1000), ["a", "c"]);
+        assert_eq!(absent_at(&mut parse("61 - -\n62 - -"), &[], 1000), ["a", "b"]);
+        assert_eq!(absent_at(&mut parse("61\n62"), &[], 1000), ["a", "b"]);
+        assert_eq!(absent_at(&mut parse("6162 - -\n61"), &[], 1000), ["ab"]);
+    }
+
+    #[test]
+    fn the_records_of_members_that_have_left_are_limited() {
+        let mut expected = parse("");
+        for state in [NodeState::Alive, NodeState::Left] {
+            let mut table = Vec::from_iter((0..1000).map(|n| known(&format!("n{n}"), state)));
+            table.push(known("z", NodeState::Dead));
+            assert_eq!(absent_at(&mut expected, &table, 1000), ["z"]);
+        }
+        assert_eq!(expected.lines().len(), MAX_LEFT + 1);
+    }
+
+    #[test]
     fn an_edited_file_is_read() {
         let directory = tempfile::tempdir().unwrap();
         let text = "\u{feff}6E31 7\r\n\r\nzz\r\n6\r\n\u{e4}\u{e4}\r\n6e32\r\n";
         std::fs::write(directory.path().join("ring.members"), text).unwrap();
         let read = parse(&side_file::MEMBERS.read(&directory.path().join("ring")));
-        assert_eq!(read.render(), format!("6e31 7 - {0}\n6e32 - - {0}\n", key(1)));
+        assert_eq!(text_of(&read), format!("6e31 7 - {0}\n6e32 - - {0}\n", key(1)));
     }
 }

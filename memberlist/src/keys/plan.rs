@@ -61,13 +61,15 @@ impl Plan {
         time.mul_f64(lock(&self.state).rng.random())
     }
 
-    /// Records an exchange. An update about this node's keys is forwarded.
-    pub(super) fn note_exchange(&self, had_update: bool) {
+    /// Records that the history of another node has arrived.
+    pub(super) fn note_exchange(&self) {
         lock(&self.state).has_exchanged = true;
-        if had_update {
-            lock(&self.state).forwards = FANOUT;
-            self.hasten(MIN_DELAY);
-        }
+    }
+
+    /// Plans the forwarding of an update about this node's keys.
+    pub(super) fn note_update(&self) {
+        lock(&self.state).forwards = FANOUT;
+        self.hasten(MIN_DELAY);
     }
 
     pub(crate) fn has_exchanged(&self) -> bool {

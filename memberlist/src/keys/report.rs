@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use memberlist_protocol::keys::{self, KeyTable};
-use memberlist_protocol::{ExchangeError, NodeId, Shown};
+use memberlist_protocol::{ExchangeError, NodeId, RunId, Shown};
 use memberlist_security::{Fingerprint, KeyInfo, KeySize, RandomnessError};
 
 /// A key in the keyring of a member.
@@ -82,6 +82,8 @@ pub struct KeyAnswer {
     pub addr: SocketAddr,
     /// The keys of the member after the request, the primary first, or the reason of the failure.
     pub result: Result<Vec<HeldKey>, KeyFailure>,
+    /// The process of the member, for which the revisions of the keys hold.
+    pub(crate) run: Option<RunId>,
 }
 
 impl KeyAnswer {
@@ -387,7 +389,7 @@ mod tests {
     fn the_error_suggests_a_retry_only_if_that_can_help() {
         let addr = SocketAddr::from(([10, 0, 0, 1], 7946));
         let error_text = |failure| {
-            let answer = KeyAnswer { addr, result: Err(failure) };
+            let answer = KeyAnswer { addr, result: Err(failure), run: None };
             let answers = [(NodeId::new("a").unwrap(), answer)].into();
             let report = Box::new(KeyReport { answers, ..KeyReport::default() });
             KeysError::Incomplete { step: "list", report }.to_string()
@@ -418,7 +420,8 @@ mod tests {
             ("f", held(false, false)),
         ];
         let addr = SocketAddr::from(([10, 0, 0, 1], 7946));
-        let answer = |(name, result)| (NodeId::new(name).unwrap(), KeyAnswer { addr, result });
+        let answer =
+            |(name, result)| (NodeId::new(name).unwrap(), KeyAnswer { addr, result, run: None });
         let answers = answers.map(answer).into();
         let report = KeyReport { answers, ..KeyReport::default() };
         let error_text = |step, fits: fn(&KeyAnswer) -> bool| {

@@ -261,7 +261,11 @@ pub(super) const ROWS: &[Row] = &[
     gauge("memberlist.keyring.primary_messages", |s| s.keyring.primary_messages as f64)
         .help("estimated messages of all members under the primary key; the limit is 2^32"),
     gauge("memberlist.keyring.overdue", |s| f64::from(s.keyring.overdue.is_some()))
-        .help("1 if members block a scheduled step of a key rotation that this node tries"),
+        .help("1 if a scheduled step of a key rotation that this node tries is blocked or late"),
+    gauge("memberlist.keyring.join_key_mismatches", |s| {
+        s.gauges.members_with_other_join_keys as f64
+    })
+    .help("live members that have join keys, but none in common with this node"),
     gauge("memberlist.keyring.unsaved", |s| f64::from(s.keyring.is_unsaved))
         .help("1 if a restart would undo a change of the keys"),
     gauges(

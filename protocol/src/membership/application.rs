@@ -81,6 +81,11 @@ pub trait Application {
         false
     }
 
+    /// Returns the fingerprints of the keys that admit hosts. The state machine calls this once, and announces them.
+    fn join_keys(&self) -> Vec<crate::keys::KeyId> {
+        Vec::new()
+    }
+
     /// Returns whether only nodes of this cluster can answer, because the caller enforces a label, a key or certificates.
     ///
     /// Then [`check_seeds`](crate::Membership::check_seeds) also joins a seed that was replaced under another name.

@@ -307,6 +307,7 @@ impl Membership {
         findings.extend(self.blocked_findings(now));
         findings.extend(self.map_findings(now));
         findings.extend(self.zone_finding(now));
+        findings.extend(self.join_key_finding());
         Health {
             asked_at: now,
             score: self.prober.health_score(),

@@ -140,9 +140,16 @@ pub enum Finding {
     },
     /// This node is alone, and a seed has rejected its last join. The text names the seed and the reason.
     JoinRejected(Box<str>),
-    /// An automatic step of the key rotation is blocked. The text names the cause. The node stays
+    /// An automatic step of the key rotation is blocked or late. The text names the cause. The node stays
     /// healthy.
     RotationOverdue(Box<str>),
+    /// Live members have join keys, but none in common with this node. The node stays healthy.
+    NoCommonJoinKey {
+        /// One of these members.
+        node: NodeId,
+        /// Their number.
+        count: usize,
+    },
 }
 
 impl Finding {
@@ -172,6 +179,16 @@ impl fmt::Display for Finding {
         match self {
             Self::WrongKey(text) | Self::Certificate(text) => Shown(text).fmt(f),
             Self::RotationOverdue(text) => write!(f, "the key rotation is overdue: {}", Shown(text)),
+            Self::NoCommonJoinKey { node, count } => {
+                match count {
+                    1 => write!(f, "{} shares", Shown(node.as_str()))?,
+                    _ => write!(f, "{count} members (such as {}) share", Shown(node.as_str()))?,
+                }
+                f.write_str(
+                    " no join key with this node: see `keys list`. To exclude a host, run `keys activate NEW \
+                     --force` with the new join key. Otherwise, update the outdated file",
+                )
+            }
             Self::JoinRejected(text) => {
                 write!(f, "a seed runs, but this node could not join it: {}", Shown(text))
             }

@@ -28,6 +28,8 @@ pub struct Gauges {
     pub members: [usize; NodeState::ALL.len()],
     /// Live members that are not [steady](crate::Member::is_steady), this node included.
     pub unsteady_members: usize,
+    /// Live members that have join keys, but none in common with this node.
+    pub members_with_other_join_keys: usize,
     /// The health score: 0 is healthy.
     pub health_score: u32,
     /// Updates about members that still have transmissions left.
@@ -47,10 +49,12 @@ impl Membership {
     pub fn gauges(&self, now: Instant) -> Gauges {
         let mut members = [0; NodeState::ALL.len()];
         let mut unsteady_members = 0;
+        let mut members_with_other_join_keys = 0;
         for record in self.members.iter() {
             members[record.state() as usize] += 1;
             unsteady_members +=
                 usize::from(record.state().is_live() && record.node.extensions.is_unsteady());
+            members_with_other_join_keys += usize::from(self.has_other_join_keys(record));
         }
         let age = |oldest: Option<Instant>| {
             oldest.map_or(Duration::ZERO, |at| now.saturating_duration_since(at))
@@ -59,6 +63,7 @@ impl Membership {
         Gauges {
             members,
             unsteady_members,
+            members_with_other_join_keys,
             health_score: self.health_score(),
             news: QueueGauge {
                 items: self.gossip.updates().len(),

@@ -77,6 +77,16 @@ impl Cluster {
         self.crash(i).await;
     }
 
+    /// Starts a member while another one leaves, and waits for neither.
+    pub async fn replace(&mut self, old: usize, new: usize) {
+        let leaving = self.members.remove(&old).unwrap();
+        tokio::spawn(async move {
+            leaving.leave(Duration::from_secs(30)).await.unwrap();
+            leaving.shutdown().await;
+        });
+        self.start_member(new).await;
+    }
+
     /// Returns the handle for the keys at a member.
     pub fn keys(&self, i: usize) -> Keys<'_, TestTransport> {
         keys(&self.members[&i])

@@ -43,10 +43,38 @@ fn the_flag_replaces_the_join_key_of_the_settings() {
     let dir = TempDir::new("join-key-flag");
     let (path, key) = key_file(&dir);
     let settings = dir.file("settings.toml");
-    fs::write(&settings, format!("[encryption]\njoin_keys = [{:?}]\n", keygen(&[]))).unwrap();
+    let old_dir = TempDir::new("join-key-flag-old");
+    let (old_path, old) = key_file(&old_dir);
 
-    let mut agent = Agent::start("a", &["--config", &settings, "--join-key-file", &path]);
-    assert_eq!(agent.ask("info", "info")["key"], fingerprint(&key));
+    for entry in [format!("join_keys = [{old:?}]"), format!("join_key_file = {old_path:?}")] {
+        fs::write(&settings, format!("[encryption]\n{entry}\n")).unwrap();
+        let mut agent = Agent::start("a", &["--config", &settings, "--join-key-file", &path]);
+        let listed = agent.ask("keys list", "keys").to_string();
+        assert!(listed.contains(&fingerprint(&key)), "{listed}");
+        assert!(!listed.contains(&fingerprint(&old)), "{listed}");
+    }
+}
+
+#[test]
+fn a_list_names_members_without_a_join_key_and_an_exclusion_names_absent_ones() {
+    let dir = TempDir::new("join-key-exclusion");
+    let (old_path, old) = key_file(&dir);
+    let new = keygen(&[]);
+    let both = dir.file("both.json");
+    fs::write(&both, format!("[{old:?}, {new:?}]")).unwrap();
+    let mut a = Agent::start("a", &["--join-key-file", &both]);
+    let mut b = Agent::start("b", &["--join-key-file", &old_path, "--join", &a.addr]);
+    a.event_of("join", "b");
+
+    let listed = a.ask("keys list", "keys");
+    let rows = listed["join_keys"].as_array().unwrap();
+    let row = rows.iter().find(|row| row["fingerprint"] == fingerprint(&new)).unwrap();
+    assert_eq!(row["missing_at"], serde_json::json!(["b"]));
+
+    b.ask("leave", "left");
+    a.event_of("leave", "b");
+    let excluded = a.ask(&format!("keys activate {} --force", fingerprint(&new)), "keys");
+    assert_eq!(excluded["missed_exclusion"], serde_json::json!(["b"]));
 }
 
 #[test]

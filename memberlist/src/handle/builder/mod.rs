@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::task::ready;
 
 use bytes::Bytes;
+use memberlist_protocol::keys::KeyId;
 use memberlist_protocol::wire::stream::RemoteRecord;
 use memberlist_protocol::{Application, Membership, Node, Peer, Refusal};
 use memberlist_transport::memory::MemoryProcess;
@@ -233,7 +234,7 @@ fn new_machine(
         meta.unwrap_or_else(|| config.meta.clone()),
         rng.random(),
         now(),
-        Box::new(Decisions::new(Arc::clone(delegate), transport, &checked.layers)),
+        Box::new(Decisions::new(Arc::clone(delegate), transport, &checked.layers, config)),
     )?;
     machine.set_assured_packet_bytes(checked.assured_packet_bytes);
     machine.set_safe_packet_bytes(transport.safe_packet_bytes().unwrap_or(usize::MAX));
@@ -344,6 +345,7 @@ struct Decisions {
     /// Whether each peer costs a connection.
     needs_connections: bool,
     layers: Arc<Layers>,
+    join_keys: Vec<KeyId>,
     has_certificates: bool,
     /// Whether the seed of an in-memory network decides the node's random choices.
     is_repeatable: bool,
@@ -351,12 +353,18 @@ struct Decisions {
 }
 
 impl Decisions {
-    fn new(delegate: Arc<dyn Delegate>, transport: &impl Transport, layers: &Arc<Layers>) -> Self {
+    fn new(
+        delegate: Arc<dyn Delegate>,
+        transport: &impl Transport,
+        layers: &Arc<Layers>,
+        config: &Config,
+    ) -> Self {
         Self {
             delegate,
             idle_streams: transport.shows_crashes(),
             needs_connections: transport.needs_connections(),
             layers: Arc::clone(layers),
+            join_keys: join_key_ids(config),
             has_certificates: transport.certificate_status().is_some(),
             is_repeatable: transport.memory_process().is_some(),
             panics: RateLimit::default(),
@@ -378,6 +386,17 @@ fn panicked() -> Refusal {
     Refusal("the application panicked in its decision".to_owned())
 }
 
+#[cfg(feature = "encryption")]
+fn join_key_ids(config: &Config) -> Vec<KeyId> {
+    let keys = config.encryption.iter().flat_map(|encryption| &encryption.join_keys);
+    keys.map(|key| key.fingerprint().to_bytes()).collect()
+}
+
+#[cfg(not(feature = "encryption"))]
+fn join_key_ids(_: &Config) -> Vec<KeyId> {
+    Vec::new()
+}
+
 impl Application for Decisions {
     fn supports_idle_streams(&self) -> bool {
         self.idle_streams
@@ -387,6 +406,9 @@ impl Application for Decisions {
     }
     fn has_keys(&self) -> bool {
         self.layers.sealing.has_keys()
+    }
+    fn join_keys(&self) -> Vec<KeyId> {
+        self.join_keys.clone()
     }
     fn identifies_cluster(&self) -> bool {
         self.has_certificates || self.layers.identify_cluster()

@@ -1,12 +1,13 @@
 //! Sends requests about keys to many members, while members join and leave.
 //!
 //! A member that leaves or fails during its request counts as absent, as if it had done so before the step. The update
-//! about that may arrive after the error of the request, so a request is retried for a while.
+//! about that may arrive after the error of the request, so a request is retried for a while. In a large cluster, a suspicion
+//! lasts longer than that, so the request also waits for its end.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::stream::{self, StreamExt};
-use memberlist_protocol::{ExchangeError, Member, NodeId, Peer, RunId, keys};
+use memberlist_protocol::{ExchangeError, Member, NodeId, NodeState, Peer, RunId, keys};
 use memberlist_security::SecretKey;
 use memberlist_transport::Transport;
 use tokio::time::{Instant, sleep};
@@ -65,19 +66,26 @@ impl<T: Transport> Keys<'_, T> {
         let ask_one = |name: NodeId, peer: Peer| async move {
             requests::ask(self.transport, context, &peer, None, &requests[&name]).await
         };
-        let answers = self.ask_others(requests.keys(), ask_one).await.into_iter();
-        let mut answers: BTreeMap<_, _> = answers
-            .map(|(name, (peer, result))| (name, KeyAnswer { addr: peer.addr, result }))
-            .collect();
+        let live = self.live();
+        let mut answers = BTreeMap::new();
+        for (name, (peer, result)) in self.ask_others(requests.keys(), ask_one).await {
+            let run = live.get(&name).and_then(Member::run_id);
+            answers.insert(name, KeyAnswer { addr: peer.addr, result, run });
+        }
 
         if let Some(request) = requests.get(&context.own) {
             let result = self.local.apply(request, Origin::Network).await;
-            answers.insert(
-                context.own.clone(),
-                KeyAnswer { addr: self.transport.advertise_addr(), result },
-            );
+            let addr = self.transport.advertise_addr();
+            answers.insert(context.own.clone(), KeyAnswer { addr, result, run: None });
         }
         KeyReport { answers, absent: self.absent().await, ..KeyReport::default() }
+    }
+
+    /// Drops the requests to members that have restarted since the list from which the requests derive.
+    pub(super) fn unless_restarted(&self, mut requests: Requests, list: &KeyReport) -> Requests {
+        let listed_run = |name: &NodeId| list.answers.get(name)?.run;
+        requests.retain(|name, _| self.live_peer(name, listed_run(name)).is_some());
+        requests
     }
 
     /// Works like [`ask`](Self::ask), but fails if a member has missed its request because of a restart.
@@ -121,11 +129,11 @@ impl<T: Transport> Keys<'_, T> {
         members: impl Iterator<Item = &NodeId>,
         request: impl Fn(NodeId, Peer) -> F,
     ) -> BTreeMap<NodeId, (Peer, Result<R, KeyFailure>)> {
-        let members: Vec<_> =
-            members.filter(|name| **name != self.shared.context.own).cloned().collect();
+        let others = members.filter(|name| **name != self.shared.context.own);
+        let with_run = |name: &NodeId| Some((name.clone(), self.shared.hub.member(name)?.run_id()));
+        let members: Vec<_> = others.filter_map(with_run).collect();
         let request = &request;
-        let asking = stream::iter(members).map(|name| async move {
-            let run = self.shared.hub.member(&name)?.node.run_id();
+        let asking = stream::iter(members).map(|(name, run)| async move {
             let answer = tokio::select! {
                 biased;
                 answer = self.ask_with_retries(&name, run, request) => answer,
@@ -143,6 +151,7 @@ impl<T: Transport> Keys<'_, T> {
         request: &impl Fn(NodeId, Peer) -> F,
     ) -> Option<(Peer, Result<R, KeyFailure>)> {
         let began = Instant::now();
+        let mut may_wait = self.waits_for_suspects;
         loop {
             let peer = self.live_peer(name, run)?;
             let result = if self.local.roster.may_be_native(&peer).await {
@@ -160,12 +169,34 @@ impl<T: Transport> Keys<'_, T> {
             }
 
             // `Cancelled` means that this node's transport is closed, so no retry can succeed.
-            let is_last_attempt = *error == ExchangeError::Cancelled
-                || began.elapsed() >= self.pause * RETRY_INTERVALS;
-            if is_last_attempt {
+            let is_closed = *error == ExchangeError::Cancelled;
+            let is_last_attempt = is_closed || began.elapsed() >= self.pause * RETRY_INTERVALS;
+            may_wait &= !is_closed;
+            if is_last_attempt && may_wait && self.suspicion_of(name).is_some() {
+                // A member may be suspected again and again, so only one suspicion delays a request.
+                may_wait = false;
+                self.until_suspicion_ends(name).await;
+            } else if is_last_attempt {
                 // A member that has gone during the request counts as absent, not as a failure.
                 let is_live = self.live_peer(name, run).is_some();
                 return is_live.then_some((peer, result));
+            }
+            sleep(self.pause / RETRIES_PER_INTERVAL).await;
+        }
+    }
+
+    /// Returns the incarnation at which a member is suspect.
+    fn suspicion_of(&self, name: &NodeId) -> Option<u32> {
+        let member = self.shared.hub.member(name)?;
+        (member.state == NodeState::Suspect).then_some(member.incarnation)
+    }
+
+    async fn until_suspicion_ends(&self, name: &NodeId) {
+        let suspicion = self.suspicion_of(name);
+        while suspicion.is_some() && self.suspicion_of(name) == suspicion {
+            // After a leave or a shutdown, no update changes the list of members.
+            if self.shared.commands.call(|machine, _| machine.has_left()).await != Ok(false) {
+                return;
             }
             sleep(self.pause / RETRIES_PER_INTERVAL).await;
         }

@@ -49,9 +49,20 @@ impl Joiners {
         }
     }
 
+    /// Makes a member that has restarted a joiner.
+    pub(super) fn note_restart(&mut self, member: &NodeId) {
+        self.members.remove(member);
+    }
+
     pub(super) fn use_new_key(&self) -> bool {
         let new = self.new.fingerprint().to_bytes();
         self.table.values().all(|keys| keys.iter().any(|held| held.primary && held.id == new))
+    }
+
+    /// Returns the requests that remove a key from the joiners that have it.
+    pub(super) fn removals(&self, old: KeyId) -> Requests {
+        let holders = self.table.iter().filter(|(_, keys)| keys.iter().any(|held| held.id == old));
+        holders.map(|(member, _)| (member.clone(), KeyRequest::Remove(old, None))).collect()
     }
 
     /// Returns the joiners' requests for a step of the others. `is_activated` says whether this node uses the new key.

@@ -54,6 +54,8 @@ pub struct Keys<'m, T: Transport> {
     pause: Duration,
     forced: bool,
     grace: Duration,
+    /// Whether a failed request to a suspect is repeated after the suspicion.
+    waits_for_suspects: bool,
 }
 
 /// # Keys
@@ -93,7 +95,13 @@ impl<'m, T: Transport> Keys<'m, T> {
             pause,
             forced: false,
             grace: Duration::ZERO,
+            waits_for_suspects: true,
         })
+    }
+
+    /// Returns a handle for calls that report a silent member, and do not depend on it.
+    fn without_waiting(&self) -> Self {
+        Self { node: self.node.clone(), waits_for_suspects: false, ..*self }
     }
 
     /// Disables the checks of [`activate`](Self::activate) and [`remove`](Self::remove) that keep members
@@ -143,7 +151,7 @@ impl<'m, T: Transport> Keys<'m, T> {
         others: impl IntoIterator<Item = SecretKey>,
     ) -> Result<(), KeyringError> {
         let keys: Vec<_> = [first].into_iter().chain(others).collect();
-        self.local.change(|state| state.set_join_keys(&keys))
+        self.local.set_join_keys(&keys)
     }
 
     /// Returns whether this node encrypts what it sends.
@@ -224,7 +232,8 @@ impl<'m, T: Transport> Keys<'m, T> {
     /// Makes an installed key the primary key of every live member. The members then encrypt with the key.
     ///
     /// The [`forced`](Self::forced) activation of a join key also removes all keys that are no join
-    /// keys. It [excludes the hosts](crate::guide::rotation#exclude-a-host) that lack this one.
+    /// keys. It [excludes the hosts](crate::guide::rotation#exclude-a-host) that lack this one. A member in
+    /// [`KeyReport::absent`] or [`KeyReport::failures`] can bring them back, so repeat the call after its return.
     ///
     /// # Errors
     /// In these cases nothing changes:
@@ -238,11 +247,28 @@ impl<'m, T: Transport> Keys<'m, T> {
     pub async fn activate(&self, key: Fingerprint) -> Result<KeyReport, KeysError> {
         self.check_present()?;
         if self.forced {
-            return Ok(self.ask_all(&KeyRequest::Activate(key.to_bytes(), None)).await);
+            return Ok(self.without_waiting().force_activation(key).await);
         }
         self.reject_join_key(key)?;
         let report = self.agreed("activate", &key, |answer| answer.may_activate(&key)).await?;
         self.ask_listed(keys::activate(&key.to_bytes(), &report.table())).await
+    }
+
+    async fn force_activation(&self, key: Fingerprint) -> KeyReport {
+        let mut report = self.ask_all(&KeyRequest::Activate(key.to_bytes(), None)).await;
+        if self.local.state().is_join_key(&key) {
+            // A member may have joined or returned during the last round.
+            let mut unasked = self.live();
+            unasked.retain(|name, _| !report.answers.contains_key(name));
+            report.absent.extend(unasked.into_keys());
+
+            // Each absent member matters for an exclusion, and a new node lacks some of them.
+            let failed = self.surveyed(report.clone()).await.failed;
+            report.absent.extend(failed);
+            report.absent.sort();
+            report.absent.dedup();
+        }
+        report
     }
 
     /// Removes a key from the keyring of every live member.
@@ -269,8 +295,9 @@ impl<'m, T: Transport> Keys<'m, T> {
         self.check_present()?;
         self.reject_join_key(key)?;
         if self.forced {
-            let report = self.ask_all(&KeyRequest::Remove(key.to_bytes(), None)).await;
-            return Ok(self.surveyed(report).await);
+            let keys = self.without_waiting();
+            let report = keys.ask_all(&KeyRequest::Remove(key.to_bytes(), None)).await;
+            return Ok(keys.surveyed(report).await);
         }
 
         // These checks come before the first change, so a rejected call leaves the key usable.
@@ -293,7 +320,10 @@ impl<'m, T: Transport> Keys<'m, T> {
             return Err(KeysError::Unsettled);
         }
 
-        let removed = self.ask_listed(keys::remove(&key.to_bytes(), &report.table())).await?;
+        // The list has no revision for a member that has joined or restarted since.
+        let requests =
+            self.unless_restarted(keys::remove(&key.to_bytes(), &report.table()), &report);
+        let removed = self.ask_each(requests, &KeyRequest::Remove(key.to_bytes(), None)).await;
         Ok(self.surveyed(removed).await)
     }
 
@@ -309,8 +339,9 @@ impl<'m, T: Transport> Keys<'m, T> {
         for _ in 0..MAX_LISTS {
             let report = self.list_saved().await.check(step, *key, &fits)?;
             let revisions = report.revisions(key);
-            // A member that has left since the first list does not matter.
-            if revisions.iter().all(|(name, revision)| seen.get(name) == Some(revision)) {
+            // Only the members of both lists count, since a large cluster always has joiners.
+            let is_unchanged = |(name, now)| seen.get(name).is_none_or(|before| before == now);
+            if !seen.is_empty() && revisions.iter().all(is_unchanged) {
                 return Ok(report);
             }
             seen = revisions;

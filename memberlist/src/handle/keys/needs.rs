@@ -5,9 +5,10 @@
 //! theirs, and seeds must answer too.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 
 use futures_util::stream::{self, StreamExt};
-use memberlist_protocol::{NodeId, Peer};
+use memberlist_protocol::{Member, NodeId, Peer};
 use memberlist_security::Fingerprint;
 use memberlist_transport::Transport;
 
@@ -60,6 +61,14 @@ impl Needs {
 
         let report = Box::new(KeyReport { failed, ..report.clone() });
         Err(KeysError::WouldLockOut { key, seeds, report })
+    }
+
+    fn includes(&self, member: &Member) -> bool {
+        self.members.contains_key(member.id()) || self.has_seed_at(Some(member.addr()))
+    }
+
+    fn has_seed_at(&self, addr: Option<SocketAddr>) -> bool {
+        addr.is_some_and(|addr| self.seeds.iter().any(|seed| seed.label == addr.to_string()))
     }
 
     /// Returns the names of all these hosts.
@@ -134,8 +143,8 @@ impl<T: Transport> Keys<'_, T> {
 
     /// Checks that the removal of a key locks out no absent host.
     ///
-    /// Returns `false` if a member has joined or returned since the report, so that the keys must
-    /// be listed again.
+    /// Returns `false` if a member that has joined or returned since the report changes the result, so that
+    /// the keys must be listed again.
     pub(super) async fn may_remove(
         &self,
         key: Fingerprint,
@@ -146,11 +155,51 @@ impl<T: Transport> Keys<'_, T> {
         }
 
         let (report, needs) = self.survey_needs(report.clone(), "remove").await?;
-        if self.live().keys().any(|name| !report.answers.contains_key(name)) {
-            return Ok(false);
+
+        // Hosts that return after this moment were absent during the survey, so they are counted.
+        let mut newcomers = self.live();
+        newcomers.retain(|name, _| !report.answers.contains_key(name));
+        if let Err(blocked) = needs.check(key, &report) {
+            let has_returned = newcomers.values().any(|member| needs.includes(member));
+            return if has_returned { Ok(false) } else { Err(blocked) };
         }
-        needs.check(key, &report)?;
-        Ok(true)
+
+        let names: Vec<_> = newcomers.into_keys().collect();
+        Ok(names.is_empty() || self.newcomers_release(key, &names, &report, &needs).await)
+    }
+
+    /// Returns whether neither these members nor the absent hosts in their records need a key.
+    async fn newcomers_release(
+        &self,
+        key: Fingerprint,
+        newcomers: &[NodeId],
+        report: &KeyReport,
+        needs: &Needs,
+    ) -> bool {
+        let extend = |own: &mut Summary| own.asks_for_absent = true;
+        let (statuses, summaries) = tokio::join!(
+            self.statuses_of(newcomers.iter()),
+            self.exchange_extended_histories(newcomers.iter(), extend)
+        );
+
+        let primary = self.local.keyring.primary();
+        let most_holders = report.join_keys.values().map(Vec::len).max();
+        let is_common = |key| report.join_keys.get(key).map(Vec::len) == most_holders;
+        newcomers.iter().all(|name| {
+            let Some(Ok(Some(status))) = statuses.get(name) else { return false };
+            let Some(summary) = summaries.get(name) else { return false };
+            if summary.usage.is_none_or(|usage| usage.key != primary) {
+                return false;
+            }
+            if report.has_common_join_key {
+                return summary.join_keys.iter().any(is_common);
+            }
+
+            let needs_key =
+                |failed| recorded_keys(summary, failed).is_none_or(|it| it.contains(&key));
+            let mut seeds = summary.absent.iter().filter(|it| needs.has_seed_at(it.addr));
+            !status.failed.iter().any(needs_key) && !seeds.any(|it| it.keys.contains(&key))
+        })
     }
 
     /// Surveys the members of a report, all of which must answer.
@@ -194,6 +243,13 @@ impl<T: Transport> Keys<'_, T> {
         records.retain(|it| !own.gone.contains(&it.name) && !answered.contains(&it.name));
         let mut silent = self.silent_seeds(seeds, &records, report).await;
         silent.extend(unresolved.into_iter().filter_map(|name| self.unknown_seed(name, report)));
+
+        // Failed members may have displaced the record of a seed, which may then need any key.
+        if statuses.values().flatten().flatten().any(|status| status.failed.len() >= MAX_NAMES) {
+            for seed in silent.iter_mut().filter(|seed| seed.members.is_empty()) {
+                seed.keys.extend(report.keys().into_keys());
+            }
+        }
         Needs { members: keys_of_failed(report, statuses, &summaries), seeds: silent }
     }
 
@@ -278,13 +334,25 @@ fn keys_of_failed(
     let all_keys: KeySet = report.keys().into_keys().collect();
     let mut needs = BTreeMap::<_, KeySet>::new();
     for status in statuses.values().flatten().flatten() {
-        let records = summaries.get(&status.name).map_or(&[][..], |summary| &summary.absent);
-        for name in status.failed.iter().filter(|name| report.failed.contains(name)) {
-            // An earlier release has no records of keys.
-            let record = records.iter().find(|record| record.name == *name);
-            let keys = record.map_or(&all_keys, |record| &record.keys);
-            needs.entry(name.clone()).or_default().extend(keys);
+        let summary = summaries.get(&status.name);
+        // The members of a full list stand for further ones, so they count even after their return.
+        let is_full = status.failed.len() == MAX_NAMES;
+        for name in status.failed.iter().filter(|name| is_full || report.failed.contains(name)) {
+            let keys = summary.and_then(|summary| recorded_keys(summary, name));
+            needs.entry(name.clone()).or_default().extend(keys.as_ref().unwrap_or(&all_keys));
         }
     }
     needs
+}
+
+/// Returns the keys that a failed member needs. An earlier release has no such records, so any key may be needed.
+fn recorded_keys(summary: &Summary, member: &NodeId) -> Option<KeySet> {
+    match summary.absent.iter().find(|record| record.name == *member) {
+        Some(record) => Some(record.keys.clone()),
+        // A later failure has displaced the record, but a full list covers the keys of all failed members.
+        None if summary.absent.len() == MAX_NAMES => {
+            Some(summary.absent.iter().flat_map(|record| record.keys.clone()).collect())
+        }
+        None => None,
+    }
 }

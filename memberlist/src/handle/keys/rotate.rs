@@ -135,13 +135,12 @@ impl<T: Transport> Keys<'_, T> {
 
         for _ in 0..ROTATION_STEPS {
             self.check_present()?;
-            // A member may answer, and leave before the round ends. So its run is recorded before the round too.
-            let live_before = self.live();
             let report = self.ask_each(requests, &KeyRequest::List).await.complete(step)?;
-            for (member, record) in live_before.into_iter().chain(self.live()) {
-                let run = record.node.run_id();
-                if runs.insert(member.clone(), run).is_some_and(|before| before != run) {
-                    rotation.note_restart(&member);
+            for (member, answer) in &report.answers {
+                let former_run = runs.insert(member.clone(), answer.run);
+                if former_run.is_some_and(|run| run != answer.run) {
+                    rotation.note_restart(member);
+                    joiners.note_restart(member);
                 }
             }
 
@@ -167,14 +166,14 @@ impl<T: Transport> Keys<'_, T> {
             requests = Requests::new();
             match rotation.next(&table).map_err(|_| KeysError::Unsettled)? {
                 // The rotation does not see the joiners, so it may be done before they are.
-                Step::Done if joiners.use_new_key() => return Ok(report),
+                Step::Done if joiners.use_new_key() => return self.finish(report, &joiners).await,
                 Step::Done | Step::Look => {}
                 Step::Pause(times) => tokio::time::sleep(self.pause.saturating_mul(times)).await,
                 Step::Ask(step) => requests = step,
             }
 
             // A removal waits for the next list if a joiner still encrypts with an old key, or if a
-            // member has appeared since this list.
+            // member that has appeared since this list may need the key.
             if let Some(KeyRequest::Remove(key, _)) = requests.values().next() {
                 if !joiners.use_new_key()
                     || !self.may_remove(Fingerprint::from_bytes(*key), &report).await?
@@ -187,9 +186,26 @@ impl<T: Transport> Keys<'_, T> {
             // These requests come first, so that a joiner has the new key before the others encrypt with it.
             let is_activated = self.local.keyring.primary() == name;
             let for_joiners = joiners.requests(requests.values().next(), is_activated);
-            self.ask(for_joiners).await.complete(step)?;
+            self.ask(self.unless_restarted(for_joiners, &report)).await.complete(step)?;
+            requests = self.unless_restarted(requests, &report);
         }
         Err(KeysError::Unsettled)
+    }
+
+    /// Removes the old keys of the joiners that have missed a removal. Release 0.1.2 has no history that would do that.
+    async fn finish(
+        &self,
+        mut report: KeyReport,
+        joiners: &Joiners,
+    ) -> Result<KeyReport, KeysError> {
+        for key in report.keys().into_keys() {
+            if self.local.state().is_removed(&key) {
+                let removed =
+                    self.ask(joiners.removals(key.to_bytes())).await.complete("remove")?;
+                report.answers.extend(removed.answers);
+            }
+        }
+        Ok(report)
     }
 
     /// Begins the grace period of all keys in the report but the new one, and sends that to the members.
@@ -266,7 +282,7 @@ mod tests {
             let others = numbers[1..].iter().copied().map(key);
             let keyring = Keyring::with_keys(key(numbers[0]), others).unwrap();
             let result = Ok(keyring.list().into_iter().map(HeldKey::from).collect());
-            let answer = KeyAnswer { addr: ([10, 0, 0, 1], 7946).into(), result };
+            let answer = KeyAnswer { addr: ([10, 0, 0, 1], 7946).into(), result, run: None };
             report.answers.insert(name.parse().unwrap(), answer);
         }
         report

@@ -8,11 +8,11 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use memberlist_protocol::{NodeId, Shown};
+use memberlist_protocol::{NodeId, NodeState, Shown};
 use memberlist_security::{Fingerprint, NONCE_WARNING, SecretKey};
 use memberlist_transport::{Backoff, Transport};
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::Keys;
 use super::needs::Needs;
@@ -21,7 +21,7 @@ use crate::exchange::shared::Shared;
 use crate::handle::Inner;
 use crate::keys::state::summary::{AbsentMember, Summary};
 use crate::keys::state::{MESSAGES_PER_KEY, Schedule};
-use crate::keys::{KeyReport, KeysError, report};
+use crate::keys::{CONCURRENCY, KeyReport, KeysError, report};
 use crate::log::macros::{info, warn};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -30,6 +30,9 @@ const SLOW_INTERVAL: Duration = Duration::from_secs(600);
 const WARNING_INTERVAL: Duration = Duration::from_secs(3600);
 /// A blocked step is retried at least this often in the interval of a schedule.
 const RETRIES_PER_INTERVAL: u32 = 20;
+/// A step is late after this time for each [`MEMBERS_PER_STEP_TIME`] members.
+const STEP_TIME: Duration = Duration::from_secs(60);
+const MEMBERS_PER_STEP_TIME: usize = 3 * CONCURRENCY;
 
 /// What this node has recorded about the hosts that may block a step.
 struct AbsentHosts {
@@ -137,7 +140,7 @@ impl<T: Transport> Keys<'_, T> {
     }
 
     async fn absent_hosts(&self) -> AbsentHosts {
-        let failed = Box::pin(self.local.absent_members(&[])).await.failed;
+        let failed = Box::pin(self.local.absent_members(&[])).await.failed.into_iter().collect();
         AbsentHosts { failed, retired_seeds: self.local.state().retired_seeds().clone() }
     }
 
@@ -147,37 +150,75 @@ impl<T: Transport> Keys<'_, T> {
 
     /// Returns whether another member takes the step, or the step is no longer due.
     ///
-    /// Usually the nearest member with a lower name is due too, so it is asked alone.
+    /// Usually the nearest member with a lower name is due too, so it is asked alone. Each further round asks twice as
+    /// many members. So all nodes together send at most two requests for each member.
     async fn leaves_step_to_others(&self) -> bool {
         let own = &self.shared.context.own;
-        // This node's wall clock may be wrong, so all members must confirm that the time has passed.
-        if self.local.state().has_downtime() {
-            self.exchange_histories(self.live().keys()).await;
-        }
-
         // A member without a schedule may wait for a removal for long, and makes no new key.
         let needs_schedule = self.local.state().scheduled_in() == Some(Duration::ZERO);
         let takes_step = |it: &Summary| it.is_due && !(it.is_unscheduled && needs_schedule);
-        let lower: Vec<_> = self.live().into_keys().filter(|name| name < own).collect();
-        let (others, nearest) = lower.split_at(lower.len().saturating_sub(1));
-        for members in [nearest, others] {
+        let mut lower: Vec<_> = self.live().into_keys().filter(|name| name < own).collect();
+        let mut count = 1;
+        loop {
+            let members = lower.split_off(lower.len().saturating_sub(count));
             let summaries = self.exchange_histories(members.iter()).await;
             // The exchange may have shown that the step is over.
             if !self.is_due() || summaries.iter().any(|(name, it)| name != own && takes_step(it)) {
                 return true;
             }
+            if lower.is_empty() {
+                break;
+            }
+            count *= 2;
         }
-        false
+
+        // This node's wall clock may be wrong, so all members must confirm that the time has passed.
+        if self.local.state().has_downtime() {
+            self.exchange_histories(self.live().keys()).await;
+        }
+        !self.is_due()
     }
 
     /// Takes the due step, unless another member does. An error says why the step is blocked or has failed.
     ///
     /// `has_met_rival` stores whether the last attempt has met the rotation of another member.
     async fn take_due_step(&self, has_met_rival: &mut bool) -> Result<(), String> {
-        if self.leaves_step_to_others().await {
+        if self.without_waiting().leaves_step_to_others().await {
             return Ok(());
         }
 
+        let late_after = STEP_TIME * self.live().len().div_ceil(MEMBERS_PER_STEP_TIME) as u32;
+        let mut step = std::pin::pin!(self.take_step(has_met_rival));
+        if let Ok(result) = timeout(late_after, &mut step).await {
+            return result;
+        }
+        self.note_late(late_after);
+        step.await
+    }
+
+    /// Reports a running step as overdue, unless the last attempt has left a reason.
+    fn note_late(&self, late_after: Duration) {
+        let mut suspects = self.live();
+        suspects.retain(|_, member| member.state == NodeState::Suspect);
+        let cause = if suspects.is_empty() {
+            "members answer slowly or keep changing".to_owned()
+        } else {
+            format!(
+                "it waits for the suspects {}",
+                report::names(&Vec::from_iter(suspects.into_keys()))
+            )
+        };
+
+        let mut state = self.local.state();
+        if state.overdue().is_none() {
+            let seconds = late_after.as_secs();
+            state.set_overdue(Some(format!(
+                "a step has been running for over {seconds} s; {cause}"
+            )));
+        }
+    }
+
+    async fn take_step(&self, has_met_rival: &mut bool) -> Result<(), String> {
         let listed = self.list_saved().await;
         let (listed, needs) = self.survey_needs(listed, "list").await.map_err(describe)?;
         self.check_reached(&listed, &needs)?;
@@ -304,15 +345,17 @@ impl<T: Transport> Keys<'_, T> {
 
         // The primary key expires, and this node has no successor for it.
         if is_replaced {
-            let ahead =
-                Vec::from_iter(listed.members_where(|answer| answer.primary() != Some(name)));
+            let is_current = |key| !listed.expiring.contains_key(&key);
+            let ahead = Vec::from_iter(
+                listed.members_where(|answer| answer.primary().is_some_and(is_current)),
+            );
             if !ahead.is_empty() {
                 return Err(format!(
                     "this node lacks the primary key of {}",
                     report::names(&ahead)
                 ));
             }
-            // Concurrent rotations have left all members with a key that expires.
+            // Concurrent rotations have left all members with keys that expire.
             self.local.state().keep(name);
             self.exchange_histories(listed.answers.keys()).await;
             return Ok(None);

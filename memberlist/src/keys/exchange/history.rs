@@ -37,6 +37,7 @@ pub(crate) async fn ask<T: Transport>(
     };
 
     drop(channel);
+    keys.plan.note_exchange();
     keys.merge(&theirs, key).await;
     Ok(Some(theirs))
 }
@@ -52,6 +53,7 @@ pub(crate) async fn serve(
     };
 
     let theirs = Summary::parse(&String::from_utf8_lossy(body));
+    keys.plan.note_exchange();
     keys.merge(&theirs, key).await;
     // Only the operator's command puts `gone` into a request. `merge` cannot record these members
     // as given up, since in an answer they may just have left.

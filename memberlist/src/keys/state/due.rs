@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use memberlist_security::{Fingerprint, KeyInfo, NONCE_WARNING, RandomnessError, SecretKey};
+use tokio::time::Instant;
 
 use super::KeyState;
 use crate::config::Encryption;
@@ -52,7 +53,8 @@ impl KeyState {
         graces.chain(scheduled).min().unwrap_or(Duration::MAX)
     }
 
-    /// Returns the time until the schedule makes a new key, or finishes an abandoned rotation.
+    /// Returns the time until the schedule makes a new key, finishes an abandoned rotation, or gives merged
+    /// groups one primary key.
     pub(crate) fn scheduled_in(&mut self) -> Option<Duration> {
         let schedule = self.schedule?;
         let usage = self.usage();
@@ -62,7 +64,26 @@ impl KeyState {
 
         let is_unfinished = self.keyring.list().iter().any(|old| self.awaits_removal(old));
         let due_at = if is_unfinished { schedule.soon() } else { self.max_age()? };
-        Some(due_at.saturating_sub(usage.age))
+        let by_age = due_at.saturating_sub(usage.age);
+        if !self.is_behind() {
+            self.behind_since = None;
+            return Some(by_age);
+        }
+
+        // The delay lets a running activation reach this node, and a merge end.
+        let behind_for = self.behind_since.get_or_insert_with(Instant::now).elapsed();
+        Some(by_age.min((schedule.soon() / 2).saturating_sub(behind_for)))
+    }
+
+    /// Returns whether other members have replaced the primary key. Keys that were installed by hand do not count.
+    fn is_behind(&self) -> bool {
+        let is_replaced = |key| self.grace_left(&key).is_some();
+        let is_used_instead = |other: &KeyInfo| {
+            let is_newer =
+                self.succeeds_primary(other.fingerprint) && !is_replaced(other.fingerprint);
+            is_newer && other.opened > 0
+        };
+        is_replaced(self.keyring.primary()) || self.keyring.list()[1..].iter().any(is_used_instead)
     }
 
     /// Returns the age at which the schedule replaces the primary key.

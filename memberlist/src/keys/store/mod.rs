@@ -1,5 +1,6 @@
 //! Reads and writes the keyring file and the files beside it.
 
+pub(super) mod members_file;
 pub(crate) mod side_file;
 
 use std::path::{Path, PathBuf};
@@ -9,6 +10,7 @@ use std::time::UNIX_EPOCH;
 use memberlist_security::{KeyringFile, KeyringFileError};
 use memberlist_transport::{RateLimit, lock};
 
+use self::members_file::{Lines, MembersFile};
 use super::KeyFailure;
 use super::state::file_sync::fingerprints;
 use super::state::summary::{Summary, whole_minutes_since};
@@ -21,6 +23,7 @@ pub(crate) struct Store {
     pub(crate) path: PathBuf,
     /// This lock is held while the files of the keyring and the history are written.
     pub(super) writing: Arc<tokio::sync::Mutex<()>>,
+    members: Arc<tokio::sync::Mutex<MembersFile>>,
     log_limit: Arc<RateLimit>,
 }
 
@@ -30,6 +33,7 @@ impl Store {
         Self {
             path: std::path::absolute(path).unwrap_or_else(|_| path.to_owned()),
             writing: Arc::default(),
+            members: Arc::default(),
             log_limit: Arc::new(log_limit),
         }
     }
@@ -48,13 +52,26 @@ impl Store {
         side_file::MEMBERS.read(&self.path)
     }
 
-    /// Writes the text of the members. `turn` is kept until then, even if the caller stops waiting.
-    pub(super) async fn save_members(&self, text: String, turn: impl Send + 'static) {
+    pub(super) fn note_loaded_members(&mut self, lines: Lines) {
+        self.members = Arc::new(MembersFile::new(lines).into());
+    }
+
+    /// Waits until the file of the members has these lines.
+    pub(super) async fn save_members(&self, lines: Lines) {
+        // The lock is held until the file is written, even if the caller stops waiting.
+        let mut file = Arc::clone(&self.members).lock_owned().await;
+        let changes = file.update(lines);
+        if changes.is_empty() {
+            return;
+        }
+
         let path = self.path.clone();
         let log_limit = Arc::clone(&self.log_limit);
         let write = move || {
-            let _turn = turn;
-            side_file::MEMBERS.write(&path, &text, &log_limit);
+            // After an error, the file is rewritten, and that logs a lasting cause.
+            let append = |text: &str| side_file::MEMBERS.append(&path, text).is_ok();
+            let rewrite = |text: &str| side_file::MEMBERS.write(&path, text, &log_limit);
+            file.save(&changes, append, rewrite);
         };
         // The call fails only if the runtime shuts down.
         let _ = file_call(write).await;

@@ -4,6 +4,7 @@
 //! them beside the link, so that place is read too.
 
 use std::io::ErrorKind::{NotFound, PermissionDenied, ReadOnlyFilesystem};
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
@@ -71,8 +72,10 @@ impl SideFile {
     }
 
     /// Replaces the file, or removes it if the text is empty. Logs an error, since the keys work without the file.
-    pub(super) fn write(&self, keyring_file: &Path, text: &str, log_limit: &RateLimit) {
-        let Err(error) = self.replace(keyring_file, text) else { return };
+    ///
+    /// Returns whether it has succeeded.
+    pub(super) fn write(&self, keyring_file: &Path, text: &str, log_limit: &RateLimit) -> bool {
+        let Err(error) = self.replace(keyring_file, text) else { return true };
         let path = self.beside(&KeyringFile::target(keyring_file));
         // The keys come from a secret store, so no rotation depends on the file.
         if matches!(error.kind(), ReadOnlyFilesystem | PermissionDenied) {
@@ -80,6 +83,15 @@ impl SideFile {
         } else if let Some(more) = log_limit.allow() {
             warn!(path = %path.display(), %error, more, "could not write a file; after a restart, {}", self.loss);
         }
+        false
+    }
+
+    /// Adds text to an existing file, and syncs it.
+    pub(super) fn append(&self, keyring_file: &Path, text: &str) -> io::Result<()> {
+        let path = self.beside(&KeyringFile::target(keyring_file));
+        let mut file = fs::OpenOptions::new().append(true).open(path)?;
+        file.write_all(text.as_bytes())?;
+        file.sync_data()
     }
 
     fn replace(&self, keyring_file: &Path, text: &str) -> io::Result<()> {

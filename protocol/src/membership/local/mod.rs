@@ -10,12 +10,14 @@
 //! | `leave` | the leave message |
 //! | `relocate` | a new address of this node |
 //! | `steady` | the mark of a node that is often suspected |
+//! | `join_keys` | the join keys in records, and the members that share none with this node |
 //! | `twin` | another process with this node's name |
 //! | `new_run` | a new run id after the return to a memory snapshot |
 //! | `confirm` | the confirmation that other members have received an update of this node |
 
 mod announce;
 mod confirm;
+mod join_keys;
 mod leave;
 mod new_run;
 mod refute;
@@ -31,6 +33,7 @@ use self::relocate::Relocation;
 use self::steady::Steadiness;
 use self::twin::Twin;
 use super::OperationId;
+use crate::keys::KeyId;
 use crate::node::NodeId;
 use crate::run_id::RunId;
 
@@ -42,6 +45,7 @@ pub(crate) struct LocalNode {
     incarnation: u32,
     refutations: RefutationState,
     steadiness: Steadiness,
+    pub(super) join_keys: Vec<KeyId>,
     twin: Option<Twin>,
     /// When a member last pinged this node by its name.
     pinged_at: Option<Instant>,
@@ -66,6 +70,7 @@ impl LocalNode {
             incarnation: 0,
             refutations: RefutationState::new(now),
             steadiness: Steadiness::default(),
+            join_keys: Vec::new(),
             twin: None,
             pinged_at: None,
             restored_at: None,

@@ -132,6 +132,7 @@ impl Membership {
             self.io.own_session(),
         )
         .marked(!self.local.steadiness.is_steady())
+        .with_join_keys(&self.local.join_keys)
     }
 
     /// Announces a move directly to members that do not accept moves.

@@ -2,6 +2,8 @@
 
 mod absent_hosts;
 mod attacks;
+mod exclusion;
+mod growth;
 mod history;
 mod join_key;
 mod joiners;

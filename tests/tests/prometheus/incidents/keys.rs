@@ -114,3 +114,14 @@ pub(super) async fn a_rotation_that_a_member_blocks_is_overdue() -> Scraper {
     scraper.run(18).await;
     scraper
 }
+
+pub(super) async fn a_member_with_another_join_key_is_reported_within_a_minute() -> Scraper {
+    let mut scraper = Scraper::new(Clock::Virtual);
+    let cluster = Cluster::new(Setup::Memory);
+    let change = |config: &mut Config| config.encryption = Some(Encryption::from_join_key(key(1)));
+    let nodes = scraper.joined_with(&cluster, 3, change).await;
+    keys(&nodes[0]).rotate().await.unwrap();
+    keys(&nodes[2]).set_join_keys(key(2), []).unwrap();
+    scraper.run(1).await;
+    scraper
+}

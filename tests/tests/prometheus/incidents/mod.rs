@@ -93,6 +93,7 @@ incidents! {
     keys::a_rotation_without_a_keyring_file_is_unsaved => [KeyringUnsaved at "n1"];
     keys::a_key_with_half_of_its_messages_is_worn_out => [KeyIsWornOut];
     keys::a_rotation_that_a_member_blocks_is_overdue => [RotationOverdue at "n0"];
+    keys::a_member_with_another_join_key_is_reported_within_a_minute => [NoCommonJoinKey];
     keys::a_key_of_100_days_is_old => [KeyIsOld];
     keys::a_key_is_old_while_two_processes_have_one_name => [KeyIsOld];
 

@@ -1,0 +1,113 @@
+//! The exclusion of a host, in virtual time. Join key 2 replaces join key 1.
+
+use std::time::Duration;
+
+use memberlist::security::KeyringFile;
+use memberlist::{Config, KeyReport, NodeId};
+use memberlist_tests::Cluster;
+use memberlist_tests::cluster::addr;
+use memberlist_tests::keys::{fingerprint, key};
+use tokio::time::sleep;
+
+const SECOND: Duration = Duration::from_secs(1);
+const EXCLUDED: usize = 5;
+const TRAFFIC_KEY: u8 = 3;
+
+/// Starts members with keyring files, and replaces the join key of all but the excluded one.
+async fn prepare() -> Cluster {
+    let configure = |config: &mut Config| {
+        config.encryption.as_mut().unwrap().join_keys = vec![key(1)];
+    };
+    let cluster = Cluster::in_memory(1).with_keyring_files(configure).with_members(6).await;
+    cluster.keys(0).rotate_to(key(TRAFFIC_KEY)).await.unwrap();
+
+    for (first, second) in [(1, Some(2)), (2, Some(1)), (2, None)] {
+        assert_eq!(findings_about_join_keys(&cluster, 0).await, "");
+        for member in 0..EXCLUDED {
+            cluster.keys(member).set_join_keys(key(first), second.map(key)).unwrap();
+        }
+        sleep(5 * SECOND).await;
+    }
+    cluster
+}
+
+async fn exclude(cluster: &Cluster) -> KeyReport {
+    cluster.keys(0).forced().activate(fingerprint(2)).await.unwrap()
+}
+
+async fn findings_about_join_keys(cluster: &Cluster, member: usize) -> String {
+    let findings = cluster.members[&member].health().await.unwrap().findings;
+    findings.iter().map(ToString::to_string).filter(|text| text.contains("join key")).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn all_members_report_a_host_that_an_absent_member_has_brought_back() {
+    let cluster = prepare().await;
+    cluster.network().partition(&[0, 2, 3, 4].map(addr), &[1, EXCLUDED].map(addr));
+    sleep(120 * SECOND).await;
+    let absent = exclude(&cluster).await.absent;
+    assert_eq!(Vec::from_iter(absent.iter().map(NodeId::as_str)), ["n001", "n005"]);
+    assert_eq!(findings_about_join_keys(&cluster, 0).await, "");
+
+    // The other side makes a key that the exclusion has not removed.
+    cluster.keys(1).forced().rotate().await.unwrap();
+    cluster.network().heal();
+    cluster.until_whole().await;
+    sleep(30 * SECOND).await;
+    for member in 0..EXCLUDED {
+        assert!(findings_about_join_keys(&cluster, member).await.contains("n005"), "{member}");
+    }
+    assert!(cluster.members[&0].health().await.unwrap().is_healthy());
+
+    exclude(&cluster).await;
+    sleep(120 * SECOND).await;
+    assert_eq!(cluster.members[&0].member_count(), EXCLUDED);
+    assert_eq!(findings_about_join_keys(&cluster, 0).await, "");
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_exclusion_names_the_failed_members_that_only_others_list() {
+    let mut cluster = prepare().await;
+    cluster.crash(4).await;
+    sleep(300 * SECOND).await;
+    cluster.start_member(6).await;
+    cluster.keys(6).set_join_keys(key(2), []).unwrap();
+    cluster.until_whole().await;
+
+    let report = cluster.keys(6).forced().activate(fingerprint(2)).await.unwrap();
+    assert!(report.absent.iter().any(|name| name.as_str() == "n004"), "{:?}", report.absent);
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_node_advises_installing_the_exposed_key_again() {
+    let cluster = prepare().await;
+    exclude(&cluster).await;
+    sleep(60 * SECOND).await;
+    assert_eq!(cluster.keys(1).status().reload_error, None);
+    assert!(cluster.keys(0).list().await.stale.is_empty());
+
+    // A restored backup is still reported.
+    cluster.keys(0).rotate().await.unwrap();
+    KeyringFile::save(cluster.keyring_file(1), &[key(TRAFFIC_KEY)]).unwrap();
+    sleep(5 * SECOND).await;
+    let error = cluster.keys(1).status().reload_error.unwrap();
+    assert!(error.contains("stale") && !error.contains("install"), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_excluded_host_makes_no_member_unhealthy_after_many_failures() {
+    let mut cluster = prepare().await;
+    for member in [3, 4] {
+        cluster.crash(member).await;
+    }
+    sleep(60 * SECOND).await;
+    exclude(&cluster).await;
+    sleep(60 * SECOND).await;
+
+    for _ in 0..20 {
+        let health = cluster.members[&0].health().await.unwrap();
+        assert!(health.is_healthy(), "{health}");
+        sleep(10 * SECOND).await;
+    }
+    assert!(!cluster.members[&EXCLUDED].health().await.unwrap().is_healthy());
+}
