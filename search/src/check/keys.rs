@@ -140,14 +140,19 @@ fn check_failure(world: &World, command: &Command, error: &KeysError) {
     let is_running = |name: &NodeId| running.iter().any(|it| it.name == name.as_str());
     let is_blocked = matches!(error, KeysError::WouldLockOut { report, .. } if !report.failed.iter().any(is_running));
     let since = command.began.saturating_sub(MINUTE);
-    let is_undisturbed = command.began_in_whole_cluster
+    let is_undisturbed = (command.began_in_whole_cluster || world.scenario.settings.is_daily)
         && command.by.is_running()
         && !world.scenario.has_faults(&(since..=world.now()))
         && world.stopped_since(since).iter().all(|it| it.has_left())
         && !running.iter().any(|it| world.has_twin(it, since));
     // The command may meet a step of the schedule, or the end of a grace period.
-    let has_met_step = world.scenario.settings.generates_keys && *error == KeysError::Unsettled;
-    if is_undisturbed && !is_blocked && !has_met_step {
+    let has_met_step =
+        *error == KeysError::Unsettled && world.checks.steps.may_have_run_since(command.began);
+    // All running processes have started from copies of a keyring that has missed a rotation.
+    let is_locked_out =
+        matches!(error, KeysError::StaleKeyring { .. }) && !command.by.is_established.get();
+    let is_excused = is_blocked || has_met_step || is_locked_out;
+    if is_undisturbed && !is_excused {
         let by = &*command.by;
         let detail = format!("the rotation of {by} failed: {error}");
         report(world, Promise::RotationSucceeds, command.began, &detail);

@@ -10,6 +10,7 @@ mod broadcasts;
 pub(crate) mod calls;
 pub(crate) mod cost;
 pub(crate) mod daily;
+pub(crate) mod exclusion;
 pub(crate) mod health;
 pub(crate) mod keys;
 mod limits;
@@ -93,7 +94,7 @@ pub(crate) enum Promise {
     RemovedKeyStaysAway,
     /// Each key command ends.
     KeyCommandEnds,
-    /// Without faults, only absent hosts or an automatic step may stop a rotation.
+    /// Without faults, only absent hosts or an automatic step at the same time may stop a rotation.
     RotationSucceeds,
     /// A rotation after `give_up` ends with a key that did not exist before.
     GivenUpLacksNewKey,
@@ -101,6 +102,12 @@ pub(crate) enum Promise {
     KeyIsReplacedOnTime,
     /// An old key goes after its grace period, if no host is absent or the cluster has a join key.
     DueStepIsTaken,
+    /// With a schedule, the members of a whole cluster soon encrypt with one key.
+    OnePrimaryKey,
+    /// `health` names a member that shares no join key with the node.
+    OtherJoinKeyIsReported,
+    /// After an exclusion that has reached all members, the excluded host shares no key with any of them.
+    ExcludedStaysOut,
     /// A node whose list or maps stay wrong for a minute is not healthy. Where the protocol may take longer than a
     /// minute, as with the backoff of seeds, the check waits for that limit instead.
     WrongViewIsUnhealthy,
@@ -159,6 +166,7 @@ pub(crate) struct Checks {
     pub(crate) broadcasts: broadcasts::Ledger,
     pub(crate) keys: keys::Commands,
     primaries: schedule::Primaries,
+    pub(crate) steps: schedule::Steps,
 }
 
 impl Checks {
@@ -173,6 +181,7 @@ impl Checks {
             broadcasts: broadcasts::Ledger::default(),
             keys: keys::Commands::default(),
             primaries: schedule::Primaries::default(),
+            steps: schedule::Steps::default(),
         }
     }
 

@@ -35,11 +35,18 @@ impl World {
 
         let mut encryption = match (settings.has_join_key, settings.has_keyring_files) {
             (true, true) => self.join_key_and_file(slot, name),
-            (true, false) => Encryption::from_join_key(key(0)),
+            (true, false) => self.only_join_keys(),
             (false, true) => self.keyring_file(slot, name, earlier),
             (false, false) => Encryption::new(Keyring::new(key(0))),
         };
         encryption.rotate_every = settings.rotate_every;
+        encryption
+    }
+
+    fn only_join_keys(&self) -> Encryption {
+        let numbers = self.join_keys.borrow();
+        let mut encryption = Encryption::from_join_key(key(numbers[0]));
+        encryption.join_keys = numbers.iter().copied().map(key).collect();
         encryption
     }
 
@@ -52,12 +59,12 @@ impl World {
         let path = self.keyring_path(slot, name);
         let mut encryption = match Encryption::from_file(&path, Vec::new()) {
             Err(KeyringFileError::Missing { .. } | KeyringFileError::Empty { .. }) => {
-                Encryption::new(Keyring::new(key(0)))
+                self.only_join_keys()
             }
             stored => stored.expect("the keyring file is valid"),
         };
         encryption.keyring_file = Some(path);
-        encryption.join_keys = vec![key(0)];
+        encryption.join_keys = self.only_join_keys().join_keys;
         encryption
     }
 
@@ -177,6 +184,9 @@ async fn rotate(
         new = key(0).fingerprint();
     }
     crate::check::keys::check_new_key(world, process, new, &exposed);
+    for (old, grace) in &report.expiring {
+        world.checks.steps.note_grace(process, *old, world.now() + *grace);
+    }
     Ok(report)
 }
 

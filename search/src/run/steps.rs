@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 
-use super::{application, broadcasts, calls, keys};
+use super::{application, broadcasts, calls, join_keys, keys};
 use crate::check::World;
 use crate::scenario::{Action, Effect, Ending, LinkFault, Restart, Settings, Step};
 
@@ -49,6 +49,7 @@ pub(super) async fn perform(world: Rc<World>, step: Step) {
                 }
             }
         }
+        Action::ReplaceJoinKey { excluded } => join_keys::replace(&world, &step, excluded).await,
         Action::Keys { slot, command, key, is_forced } => {
             if let Some(process) = world.in_slot(slot) {
                 process.spawn(keys::command(

@@ -2,7 +2,7 @@
 //!
 //! The operator performs one operation after the other. Rotations also happen during them.
 
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 use std::time::Duration;
 
 use rand::rngs::StdRng;
@@ -10,11 +10,14 @@ use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
 
 use super::draw::pick;
-use super::{Action, Address, Ending, KeyCommand, Restart, Scenario, Settings, Slots, Step};
+use super::{
+    Action, Address, Ending, KeyCommand, REPLACEMENT_TIME, Restart, Scenario, Settings, Slots, Step,
+};
 
 /// No operation begins after this time.
 const LATEST_START: Duration = Duration::from_secs(200);
 const MAX_JOINERS: usize = 6;
+const TURNOVER_TIME: Duration = Duration::from_secs(130);
 /// The least time between two rotations by hand. It covers the longest grace period, and the removal after it.
 const ROTATION_SPACING: Duration = Duration::from_secs(100);
 
@@ -25,11 +28,13 @@ enum Operation {
     ColdStart,
     ScaleOut,
     ScaleIn,
+    /// Members are replaced without a break, for longer than the interval of a schedule.
+    Turnover,
 }
 
 impl Scenario {
     pub(crate) fn draw_daily(seed: u64) -> Self {
-        use Operation::{ColdStart, RollingRestart, ScaleIn, ScaleOut};
+        use Operation::{ColdStart, RollingRestart, ScaleIn, ScaleOut, Turnover};
         let mut rng = StdRng::seed_from_u64(seed);
         let settings = Settings::draw_daily(&mut rng);
         let mut day = Day {
@@ -43,17 +48,29 @@ impl Scenario {
 
         while day.now < LATEST_START {
             day.wait(15_000..=45_000);
-            let operations =
-                [RollingRestart, RollingRestart, RollingRestart, ColdStart, ScaleOut, ScaleIn];
+            let operations = [
+                RollingRestart,
+                RollingRestart,
+                RollingRestart,
+                ColdStart,
+                ScaleOut,
+                ScaleIn,
+                Turnover,
+            ];
             match pick(&mut day.rng, operations) {
                 RollingRestart => day.restart_in_turn(),
                 ColdStart => day.restart_all(),
                 ScaleOut => day.scale_out(),
                 ScaleIn => day.scale_in(),
+                Turnover => day.keep_replacing(),
             }
         }
         if settings.generates_keys && settings.rotate_every.is_none() {
             day.add_rotations();
+        }
+        if settings.has_join_key && day.rng.random_bool(0.3) {
+            day.now = day.millis(10_000..=200_000);
+            day.add(REPLACEMENT_TIME, Action::ReplaceJoinKey { excluded: None });
         }
 
         let steps = day.steps;
@@ -102,6 +119,23 @@ impl Day<'_> {
         }
     }
 
+    /// Adds members, and replaces these in turn. A replacement does not wait for the one before.
+    fn keep_replacing(&mut self) {
+        let slots = self.add_members(MAX_JOINERS);
+        self.wait(5_000..=10_000);
+
+        let end = self.now + TURNOVER_TIME;
+        for slot in slots.cycle() {
+            if self.now > end {
+                break;
+            }
+            let downtime = self.millis(200..=2_000);
+            let keeps_name = self.rng.random_bool(0.3);
+            self.restart(slot, downtime, keeps_name);
+            self.wait(800..=2_500);
+        }
+    }
+
     fn restart_all(&mut self) {
         // No node runs that could record the last leaves. So a name that does not return looks like a
         // member behind a partition, whose keys must stay.
@@ -126,10 +160,15 @@ impl Day<'_> {
 
     fn scale_out(&mut self) {
         let count = pick(&mut self.rng, [1, 2, MAX_JOINERS]);
+        self.add_members(count);
+    }
+
+    fn add_members(&mut self, count: usize) -> Range<usize> {
         let slots = self.next_slot..(self.next_slot + count).min(Slots::MAX - 1);
         self.next_slot = slots.end;
         self.running.extend(slots.clone());
-        self.add(Duration::ZERO, Action::Join { slots: slots.collect() });
+        self.add(Duration::ZERO, Action::Join { slots: slots.clone().collect() });
+        slots
     }
 
     /// Removes the newest members. The seeds stay, and so do enough members for each zone.

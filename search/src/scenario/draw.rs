@@ -9,13 +9,15 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::{
-    Action, Address, CallKind, Calls, Effect, Ending, Handler, KeyCommand, LinkFault, Restart,
-    Scenario, Settings, Slots, Step,
+    Action, Address, CallKind, Calls, Effect, Ending, Handler, KeyCommand, LinkFault,
+    REPLACEMENT_TIME, Restart, Scenario, Settings, Slots, Step,
 };
 
 const MAX_STEPS: usize = 24;
 const MAX_JOINERS: usize = 4;
 const LATEST_START: Duration = Duration::from_secs(180);
+/// An excluded host keeps running until a schedule has made the next key.
+const EXCLUSION_TIME: Duration = Duration::from_secs(200);
 /// The limits of one step keep a run at about a second of CPU time. A write counts once for each member.
 const MAX_WRITES: usize = 75_000;
 const MAX_WRITTEN_BYTES: usize = 50 << 20;
@@ -94,6 +96,12 @@ impl Scenario {
         for _ in 0..draw.rng.random_range(8..=MAX_STEPS) {
             let class = classes[draw.rng.random_range(0..classes.len())];
             draw.add(class);
+        }
+        if settings.has_join_key && draw.rng.random_bool(0.6) {
+            draw.add_join_key_replacement();
+        }
+        if settings.generates_keys && settings.has_keyring_files && draw.rng.random_bool(0.3) {
+            draw.add_rotation_after_outage();
         }
         let steps = draw.steps;
         Self::with_steps(seed, settings, steps)
@@ -187,6 +195,38 @@ impl Draw<'_> {
         );
         let lasts = if is_instant { Duration::ZERO } else { lasts };
         self.steps.push(Step { number: 0, at, lasts, action });
+    }
+
+    /// All members fail, and the last one returns only after a rotation. Only the files of the others list it then.
+    fn add_rotation_after_outage(&mut self) {
+        let at = self.start();
+        let last = self.settings.members - 1;
+        let restart = Some(Restart { keeps_name: true, address: Address::Same });
+        let fail = |slots| Action::Stop { slots, how: Ending::Vanish, restart };
+        let rotate =
+            Action::Keys { slot: 0, command: KeyCommand::Rotate, key: 0, is_forced: false };
+
+        let steps = [
+            (at, self.millis(40_000..=90_000), fail(Slots::one(last))),
+            (at, self.millis(100..=5_000), fail(Slots::one(last).others())),
+            (at + self.millis(10_000..=30_000), Duration::ZERO, rotate),
+        ];
+        for (at, lasts, action) in steps {
+            self.steps.push(Step { number: 0, at, lasts, action });
+        }
+    }
+
+    fn add_join_key_replacement(&mut self) {
+        let mut at = self.start();
+        // Most exclusions during other steps would miss a member.
+        if self.rng.random_bool(0.5) {
+            at = self.steps.iter().map(Step::end).max().unwrap_or(at) + self.millis(0..=90_000);
+        }
+
+        let slot = self.slot();
+        let exclusion = (Some(slot), EXCLUSION_TIME);
+        let (excluded, lasts) = self.pick([(None, REPLACEMENT_TIME), exclusion, exclusion]);
+        self.steps.push(Step { number: 0, at, lasts, action: Action::ReplaceJoinKey { excluded } });
     }
 
     fn add_busy_cut(&mut self, at: Duration) {

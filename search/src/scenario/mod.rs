@@ -25,6 +25,9 @@ pub(crate) const SMALL_BYTES: usize = 2_000;
 /// A writer with shorter intervals may delay its own changes.
 const HEAVY_WRITE_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The time of the three edits that replace a join key.
+pub(crate) const REPLACEMENT_TIME: Duration = Duration::from_secs(15);
+
 /// The input of one run.
 #[derive(Clone, Debug)]
 pub(crate) struct Scenario {
@@ -92,6 +95,10 @@ pub(crate) enum Action {
         command: KeyCommand,
         key: u8,
         is_forced: bool,
+    },
+    /// Replaces the join key in three edits, and then excludes the process of a slot that has got none of them.
+    ReplaceJoinKey {
+        excluded: Option<usize>,
     },
 }
 

@@ -37,6 +37,8 @@ pub(crate) struct World<C> {
     pub(crate) plant: Option<Plant>,
     /// The directory of the keyring files.
     pub(crate) keyrings: TempDir,
+    /// The numbers of the join keys with which a process starts.
+    pub(crate) join_keys: RefCell<Vec<u8>>,
     began: Instant,
     journal: RefCell<Journal>,
     /// All processes so far, including the stopped ones.
@@ -68,6 +70,7 @@ impl<C> World<C> {
             network,
             plant,
             keyrings: tempfile::tempdir().expect("no temporary directory could be created"),
+            join_keys: RefCell::new(vec![0]),
             began: Instant::now(),
             journal: RefCell::new(journal),
             processes: RefCell::default(),

@@ -31,6 +31,10 @@ pub(crate) enum Plant {
     NoKeyringFile,
     /// A rotation ends with a key of a member that was given up.
     ReusedKey,
+    /// A member encrypts with another key than the others, which all of them have.
+    SecondPrimary,
+    /// The excluded host gets the new join key.
+    LeakedJoinKey,
     /// The same as `ForeignKey`, at the seed of an ordinary day.
     BadDay,
 }
