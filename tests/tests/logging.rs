@@ -291,7 +291,6 @@ async fn replace_members_until(
         tokio::time::sleep(Duration::from_secs(2)).await;
         assert!(due.elapsed() <= Duration::from_secs(60), "a step is late");
     }
-    println!("a step has ended {} s after its due time", due.elapsed().as_secs());
 }
 
 #[tokio::test(start_paused = true)]

@@ -222,7 +222,7 @@ impl KeysReport {
         let warnings = [
             (
                 &self.missed_exclusion,
-                "has missed this command, and can bring an excluded host back; repeat the command after its return",
+                "has missed this command; unless it is the excluded host, give it only this join key, and repeat the command after its return",
             ),
             (
                 &self.blocking,

@@ -185,8 +185,8 @@ impl fmt::Display for Finding {
                     _ => write!(f, "{count} members (such as {}) share", Shown(node.as_str()))?,
                 }
                 f.write_str(
-                    " no join key with this node: see `keys list`. To exclude a host, run `keys activate NEW \
-                     --force` with the new join key. Otherwise, update the outdated file",
+                    " no join key with this node: see `keys list`. Update the file of each host that should \
+                     stay. To exclude the others, then run `keys activate FINGERPRINT --force` with the new join key",
                 )
             }
             Self::JoinRejected(text) => {
