@@ -39,7 +39,7 @@ pub(crate) async fn file_call<R: Send + 'static>(
     if is_clock_paused() { Ok(call()) } else { spawn_blocking(call).await }
 }
 
-/// Runs calls of the application, one after the other.
+/// Runs calls of the application.
 ///
 /// Such a call may wait for a task, so it always needs a thread of its own, and the runtime cannot wait without a limit.
 pub(crate) struct ApplicationCalls {

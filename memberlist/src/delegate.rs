@@ -46,13 +46,13 @@ impl UserMessage {
 /// [`ack_payload`](Self::ack_payload), [`broadcasts`](Self::broadcasts),
 /// [`has_broadcasts`](Self::has_broadcasts) and [`allows_stream_ping`](Self::allows_stream_ping).
 ///
-/// - They run on the node's own task, which cannot answer pings until they return. Keep them short.
+/// - They run on the node's own task, which cannot answer pings until they return. They must not block.
 /// - They may call methods that return at once, such as [`members`](crate::Memberlist::members). They must not wait for
 ///   the node, because its task waits for them.
 /// - A panic is logged. It counts as a rejection, or as an empty result.
 ///
-/// **State** is [`local_state`](Self::local_state). It runs on the task of the stream that needs the state.
-/// Several calls may run at the same time.
+/// **State** is [`local_state`](Self::local_state). It runs on tokio's threads for blocking work, so it may block.
+/// Only its exchange waits, for at most `stream_timeout`. Several calls may run at the same time.
 ///
 /// **Notifications** are the `notify_…` methods and [`merge_remote_state`](Self::merge_remote_state).
 ///
@@ -80,7 +80,7 @@ pub trait Delegate: Send + Sync + 'static {
     /// Returns the initial meta, at most `limit` bytes. With `None`, [`Config::meta`](crate::Config::meta)
     /// applies.
     ///
-    /// The node calls this once, when it starts.
+    /// The node calls this once, on the task that starts the node. So it must not block.
     fn node_meta(&self, limit: usize) -> Option<Bytes> {
         let _ = limit;
         None
@@ -88,7 +88,7 @@ pub trait Delegate: Send + Sync + 'static {
 
     // ---- decisions
 
-    /// Decides whether a node may be a member.
+    /// Decides whether a node may be a member. Must not block.
     ///
     /// See [`Application::admit_alive`](memberlist_protocol::Application::admit_alive).
     ///
@@ -99,7 +99,7 @@ pub trait Delegate: Send + Sync + 'static {
         Ok(())
     }
 
-    /// Decides whether to merge with the cluster of a peer, when either side joins the other.
+    /// Decides whether to merge with the cluster of a peer, when either side joins the other. Must not block.
     ///
     /// # Errors
     /// Returns the reason for the rejection.
@@ -108,12 +108,12 @@ pub trait Delegate: Send + Sync + 'static {
         Ok(())
     }
 
-    /// Returns the bytes to send with the ack to a member's ping.
+    /// Returns the bytes to send with the ack to a member's ping. Must not block.
     fn ack_payload(&self) -> Bytes {
         Bytes::new()
     }
 
-    /// Returns whether [`broadcasts`](Self::broadcasts) may return something.
+    /// Returns whether [`broadcasts`](Self::broadcasts) may return something. Must not block.
     ///
     /// The node calls this method at the start and at each gossip tick. After the method has returned `false`, the node
     /// calls it again only after [`broadcasts_available`](crate::Memberlist::broadcasts_available).
@@ -121,7 +121,7 @@ pub trait Delegate: Send + Sync + 'static {
         false
     }
 
-    /// Returns broadcasts for one packet.
+    /// Returns broadcasts for one packet. Must not block.
     ///
     /// Each broadcast uses its length plus `overhead` of the `limit`, in bytes. Broadcasts above the limit
     /// are dropped and counted.
@@ -130,7 +130,7 @@ pub trait Delegate: Send + Sync + 'static {
         Vec::new()
     }
 
-    /// Decides whether this node may ping a member over a stream when its packets are lost.
+    /// Decides whether this node may ping a member over a stream when its packets are lost. Must not block.
     fn allows_stream_ping(&self, node: &Node) -> bool {
         let _ = node;
         true
@@ -138,7 +138,7 @@ pub trait Delegate: Send + Sync + 'static {
 
     // ---- state
 
-    /// Returns the application's state, at most 20 MiB. The default is an empty state, which is not sent.
+    /// Returns the application's state, at most 20 MiB. The default is an empty state, which is not sent. May block.
     ///
     /// `join` is true at the first contact with a peer. If this method panics, the exchange fails on both
     /// sides.
@@ -192,14 +192,14 @@ pub trait Delegate: Send + Sync + 'static {
 
     // ---- notifications
 
-    /// Called for each user message or broadcast.
+    /// Called for each user message or broadcast. May block.
     ///
     /// The node does not call this method if messages go to a [channel](crate::Builder::messages).
     fn notify_message(&self, message: UserMessage) {
         let _ = message;
     }
 
-    /// Called for each event. The default calls the method for its kind.
+    /// Called for each event. The default calls the method for its kind. May block.
     fn notify_event(&self, event: &Event) {
         match event {
             Event::Snapshot { members, missed } => self.notify_snapshot(members, *missed),
@@ -216,52 +216,52 @@ pub trait Delegate: Send + Sync + 'static {
         }
     }
 
-    /// Called with all known members, at the start and after missed events.
+    /// Called with all known members, at the start and after missed events. May block.
     ///
     /// `missed` is the number of missed events, 0 at the start.
     fn notify_snapshot(&self, members: &Arc<[Member]>, missed: u64) {
         let _ = (members, missed);
     }
 
-    /// Called when a member joins or returns.
+    /// Called when a member joins or returns. May block.
     fn notify_join(&self, member: &Member) {
         let _ = member;
     }
 
-    /// Called when a member leaves or is declared dead, and when this node itself leaves.
+    /// Called when a member leaves or is declared dead, and when this node itself leaves. May block.
     ///
     /// The member's [`death`](Member::death) has the reason.
     fn notify_leave(&self, member: &Member) {
         let _ = member;
     }
 
-    /// Called when a live member announces other meta, other versions or another address.
+    /// Called when a live member announces other meta, other versions or another address. May block.
     fn notify_update(&self, member: &Member) {
         let _ = member;
     }
 
-    /// Called when a member becomes suspect, or is no longer suspect.
+    /// Called when a member becomes suspect, or is no longer suspect. May block.
     fn notify_state(&self, member: &Member) {
         let _ = member;
     }
 
-    /// Called when a node at another address claims the name of a live member. The member keeps the name.
+    /// Called when a node at another address claims the name of a live member. The member keeps the name. May block.
     fn notify_conflict(&self, existing: &Arc<Node>, other: &Node) {
         let _ = (existing, other);
     }
 
-    /// Called when a dead member, or one that left, is removed from the list of known members.
+    /// Called when a dead member, or one that left, is removed from the list of known members. May block.
     fn notify_forgotten(&self, id: &NodeId) {
         let _ = id;
     }
 
-    /// Called when a member answers a probe directly, with the round-trip time and the payload of the ack.
+    /// Called when a member answers a probe directly, with the round-trip time and the payload of the ack. May block.
     fn notify_ping_complete(&self, node: &Arc<Node>, rtt: Duration, payload: &Bytes) {
         let _ = (node, rtt, payload);
     }
 
     /// Called with the state of another node's application, after the members from the same exchange were
-    /// merged.
+    /// merged. May block.
     ///
     /// The state is never empty. An unchanged state may arrive again. After a join, this may be called moments after
     /// [`join`](crate::Memberlist::join) has returned.
@@ -269,7 +269,7 @@ pub trait Delegate: Send + Sync + 'static {
         let _ = (state, join);
     }
 
-    /// Called instead of [`merge_remote_state`](Self::merge_remote_state) if this node has started the join.
+    /// Called instead of [`merge_remote_state`](Self::merge_remote_state) if this node has started the join. May block.
     ///
     /// By default, it calls that method. Implement it to distinguish a seed from a node that joins this one.
     fn merge_seed_state(&self, state: Bytes) {

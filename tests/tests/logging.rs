@@ -327,3 +327,17 @@ async fn three_hundred_members_rotate_on_time_under_turnover_without_a_warning()
     let warnings = log.take(Level::WARN);
     assert!(warnings.is_empty(), "{warnings:#?}");
 }
+
+#[tokio::test]
+async fn a_stream_timeout_that_interrupts_requests_is_reported() {
+    let (log, _guard) = record_log();
+    for (seconds, warnings) in [(30, 1), (120, 0)] {
+        let mut config = memberlist_tests::cluster::localhost();
+        config.stream_timeout = Some(Duration::from_secs(seconds));
+        memberlist_tests::cluster::start_net(config, Builder::new(Config::lan("a"))).await;
+
+        let mut lines = log.take(Level::WARN);
+        lines.retain(|line| line.message.contains("interrupts requests"));
+        assert_eq!(lines.len(), warnings, "{seconds} s");
+    }
+}

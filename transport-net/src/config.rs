@@ -90,6 +90,8 @@ pub struct NetConfig {
     ///
     /// If lower, transfers of large states may be cut off. If higher, a peer that sends single bytes holds a stream
     /// for that long.
+    ///
+    /// Requests share a stream for a minute, and its end interrupts them. So a value below 2 minutes causes a warning.
     pub stream_timeout: Option<Duration>,
 
     /// The networks from which packets and streams are accepted. Packets and streams from other networks are dropped

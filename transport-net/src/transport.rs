@@ -57,6 +57,7 @@ impl NetTransport {
     /// Returns [`BindError`] if the configuration is invalid or the system refuses a socket.
     pub fn bind(config: NetConfig) -> Result<Self, BindError> {
         config.validate()?;
+        memberlist_transport::StreamTimeouts::warn_if_too_short(config.stream_timeout);
         // Without a runtime, tokio would panic when it registers the sockets.
         if tokio::runtime::Handle::try_current().is_err() {
             return Err(BindError::NoRuntime);

@@ -56,6 +56,7 @@ impl TcpTransport {
     /// Returns [`BindError`] if the configuration is invalid or the system refuses the socket.
     pub fn bind(config: TcpConfig) -> Result<Self, BindError> {
         config.validate()?;
+        memberlist_transport::StreamTimeouts::warn_if_too_short(config.stream_timeout);
         let runtime = Handle::try_current().map_err(|_| BindError::NoRuntime)?;
 
         let addr = canonical_addr(config.bind_addr);

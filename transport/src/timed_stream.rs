@@ -22,6 +22,19 @@ pub struct StreamTimeouts {
     pub total: Option<Duration>,
 }
 
+impl StreamTimeouts {
+    /// Warns of a [`total`](Self::total) below two minutes.
+    ///
+    /// A node adds requests to a stream for one minute, and the last of them needs time for its answer.
+    pub fn warn_if_too_short(total: Option<Duration>) {
+        if let Some(stream_timeout) = total.filter(|total| *total < Duration::from_secs(120)) {
+            tracing::warn!(target: "memberlist", ?stream_timeout,
+                "the transport's `stream_timeout` interrupts requests, which share a stream for a minute; \
+                set it to at least 2 minutes, and to a minute more than the longest request");
+        }
+    }
+}
+
 /// A stream whose reads and writes fail with [`io::ErrorKind::TimedOut`] when they wait too long, or when the stream
 /// exists for too long.
 ///

@@ -87,12 +87,12 @@ pub struct Config {
     ///
     /// The streams of reliable messages and requests have a limit of the same size for themselves, since they can wait for
     /// the application. Each carries many calls of one member. Streams with one call, from Go nodes and older releases, have
-    /// a third such limit.
+    /// a third such limit. At the limit, the oldest stream that has only waiting messages gives its place to a new one.
     pub max_inbound_streams: usize,
     /// The bytes of stream messages that are held at the same time, over all streams. Default: 64 MiB.
     ///
     /// The limit applies once to the protocol, and once to the application's messages and requests. So an application
-    /// that does not read its queue cannot stop the protocol.
+    /// that does not read its queue cannot stop the protocol. Messages leave 20 MiB of their limit to requests.
     ///
     /// Must be at least the size of the largest message, 40 MiB. A message counts while it is read, while it waits for
     /// the application, and while its members wait to be merged. Each member counts 200 bytes more than its size on the

@@ -11,7 +11,6 @@ use super::now;
 use crate::command::Answered;
 use crate::delegate::UserMessage;
 use crate::events::StateSource;
-use crate::exchange::reliable::inbox::Delivery;
 use crate::log::macros::{debug, error, warn};
 
 /// The capacity that the list of events keeps between two turns.
@@ -57,11 +56,7 @@ impl<T: Transport> Driver<T> {
         match event {
             MembershipEvent::UserMessage { from, origin, payload } => {
                 let message = UserMessage { payload, from, origin, reliable: false };
-                let delivery = Delivery { message, _share: Default::default() }.into();
-                // The driver must not wait for a slow application.
-                if self.inbox.try_send(delivery).is_err() {
-                    self.shared.context.drops.messages.add_one();
-                }
+                self.deliveries.push(message, &self.shared.context.drops);
             }
             MembershipEvent::Converged { after } => self.shared.context.meter.converged(after),
             MembershipEvent::PingCompleted { rtt, .. } => self.shared.context.meter.round_trip(rtt),

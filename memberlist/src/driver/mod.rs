@@ -13,6 +13,7 @@
 //! | two that notify the `Delegate`: one of messages, one of everything else | [`notify`] |
 //! | one that follows changes of the node's address | [`own_address`] |
 
+mod deliveries;
 mod events;
 mod input;
 #[cfg(feature = "encryption")]
@@ -40,6 +41,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::{JoinHandle, JoinSet};
 use tracing::Instrument;
 
+use self::deliveries::Deliveries;
 use self::input::Input;
 use self::packets::{send_within, take_packet};
 use self::push_pull_queue::PushPullQueue;
@@ -90,7 +92,7 @@ pub(crate) struct Driver<T: Transport> {
     transport: Arc<T>,
     shared: Arc<Shared>,
     commands: mpsc::Receiver<Box<Command>>,
-    inbox: Inbox,
+    deliveries: Deliveries,
     /// The task that accepts streams.
     accepting: JoinHandle<()>,
     /// The tasks of the streams that this node opens, and other short tasks.
@@ -139,7 +141,7 @@ impl<T: Transport> Driver<T> {
             transport,
             shared,
             commands,
-            inbox,
+            deliveries: Deliveries::new(inbox),
             accepting,
             streams: JoinSet::new(),
             idle_streams: BTreeMap::new(),
@@ -227,7 +229,6 @@ impl<T: Transport> Driver<T> {
         }
         self.metered_at = Some(now);
 
-        let messages = self.inbox.max_capacity() - self.inbox.capacity();
         let mut sample = Sample {
             stats: self.machine.stats(),
             gauges: self.machine.gauges(now),
@@ -235,7 +236,7 @@ impl<T: Transport> Driver<T> {
             drops: self.shared.context.drops.snapshot(),
             messages_delayed: self.shared.reliable.delayed(),
             commands: self.commands.len(),
-            messages,
+            messages: self.deliveries.queued(),
             events: self.shared.hub.waiting_events(),
             streams: self.shared.context.meter.stream_counts(),
             keys: self.shared.context.layers.sealing.key_counts(),
@@ -405,6 +406,7 @@ impl<T: Transport> Driver<T> {
             self.open_stream(request);
         }
         self.publish_events();
+        self.deliveries.flush(&self.shared.context.drops).await;
     }
 
     /// Returns how packets must be wrapped, and reports a change to the state machine.

@@ -141,7 +141,7 @@ pub(crate) async fn accept_streams<T: Transport>(
     let server = Arc::new(server);
     let has_room = |serving: &JoinSet<()>| {
         // The application's streams have limits of their own.
-        let of_application = server.slots.used() + server.calls.slots.used();
+        let of_application = server.slots.used() + server.calls.used_slots();
         serving.len().saturating_sub(of_application) < max_streams
     };
     let mut serving = JoinSet::new();

@@ -40,20 +40,17 @@ impl<T: Transport> Caller<'_, T> {
     }
 }
 
-/// A call of this node to another member. Clones share `is_sent`.
-#[derive(Clone)]
+/// A call of this node to another member.
 pub(super) struct Call {
     pub(super) to: Arc<Node>,
     pub(super) payload: Bytes,
     /// Whether the member may have received the whole payload.
     pub(super) is_sent: Arc<AtomicBool>,
-    /// Whether the member was busy at an earlier attempt. Such a call opens no extra stream, which would add to its load.
-    pub(super) was_deferred: bool,
 }
 
 impl Call {
     pub(super) fn new(to: Arc<Node>, payload: Bytes) -> Self {
-        Self { to, payload, is_sent: Arc::default(), was_deferred: false }
+        Self { to, payload, is_sent: Arc::default() }
     }
 
     pub(super) fn peer(&self) -> Peer {

@@ -21,9 +21,4 @@ impl MessageSlots {
     pub(crate) fn used(&self) -> usize {
         self.total - self.free.available_permits()
     }
-
-    /// Returns whether a stream may stay open without need. Half of the slots stay free for other senders.
-    pub(crate) fn allow_reuse(&self) -> bool {
-        self.used() <= self.total / 2
-    }
 }

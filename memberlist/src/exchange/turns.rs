@@ -3,11 +3,14 @@
 //! So a slow application at the member holds up its senders, and does not use all of the member's streams and memory.
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
 
 use memberlist_protocol::Peer;
 use memberlist_transport::lock;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedMutexGuard, OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, sleep_until};
 
 /// The number of small messages on their way to one member.
 pub(super) const SMALL_TURNS: usize = 1024;
@@ -26,8 +29,61 @@ pub(super) enum Cost {
 }
 
 struct Queues {
-    small: Weak<Semaphore>,
-    large: Weak<Semaphore>,
+    small: Weak<Queue>,
+    large: Weak<Queue>,
+}
+
+/// The calls of one cost to one member.
+struct Queue {
+    turns: Arc<Semaphore>,
+    /// The time of the next attempt, while the member is busy.
+    retry_at: Mutex<Option<Instant>>,
+    /// The call that retries on behalf of all holds this lock.
+    retrying: Arc<tokio::sync::Mutex<()>>,
+    receipts: AtomicUsize,
+}
+
+/// The right of a call to make attempts.
+pub(super) struct Turn {
+    queue: Arc<Queue>,
+    /// `None` after [`Turns::release`].
+    _permit: Option<OwnedSemaphorePermit>,
+    retrying: Option<OwnedMutexGuard<()>>,
+}
+
+impl Turn {
+    /// Records a busy answer. One call retries after the delay, and the others wait for its result.
+    pub(super) fn hold(&self, delay: Duration) {
+        *lock(&self.queue.retry_at) = Some(Instant::now() + delay);
+    }
+
+    /// Waits until this call may make an attempt.
+    pub(super) async fn until_resumed(&mut self) {
+        let retry_at = || *lock(&self.queue.retry_at);
+        if self.retrying.is_none() && retry_at().is_some() {
+            self.retrying = Some(Arc::clone(&self.queue.retrying).lock_owned().await);
+        }
+        match retry_at() {
+            Some(time) => sleep_until(time).await,
+            None => self.retrying = None,
+        }
+    }
+
+    /// Lets all calls continue, if they have waited for the result of this one.
+    pub(super) fn resume(&self) {
+        if self.retrying.is_some() {
+            *lock(&self.queue.retry_at) = None;
+        }
+    }
+
+    pub(super) fn note_receipt(&self) {
+        self.queue.receipts.fetch_add(1, SeqCst);
+    }
+
+    /// Returns the number of calls of this queue that the member has confirmed.
+    pub(super) fn receipts(&self) -> usize {
+        self.queue.receipts.load(SeqCst)
+    }
 }
 
 /// The turns for all members. A queue exists for as long as a call waits in it or has one of its turns.
@@ -35,24 +91,26 @@ struct Queues {
 pub(crate) struct Turns(Mutex<HashMap<Peer, Queues>>);
 
 impl Turns {
-    /// Waits until a call to this peer may start. Returns `None` after [`release`](Self::release).
-    pub(super) async fn wait(&self, peer: &Peer, cost: Cost) -> Option<OwnedSemaphorePermit> {
+    /// Waits until a call to this peer may start.
+    pub(super) async fn wait(&self, peer: &Peer, cost: Cost) -> Turn {
         let turns = match cost {
             Cost::Small { bytes } => bytes.div_ceil(TURN_BYTES).clamp(1, SMALL_TURNS),
             Cost::Large => 1,
         };
-        self.queue(peer, cost).acquire_many_owned(turns as u32).await.ok()
+        let queue = self.queue(peer, cost);
+        let permit = Arc::clone(&queue.turns).acquire_many_owned(turns as u32).await.ok();
+        Turn { queue, _permit: permit, retrying: None }
     }
 
     /// Starts all waiting calls to a peer that does not answer. Otherwise their timeouts would add up.
     pub(super) fn release(&self, peer: &Peer) {
         let Some(Queues { small, large }) = lock(&self.0).remove(peer) else { return };
         for queue in [small, large].iter().filter_map(Weak::upgrade) {
-            queue.close();
+            queue.turns.close();
         }
     }
 
-    fn queue(&self, peer: &Peer, cost: Cost) -> Arc<Semaphore> {
+    fn queue(&self, peer: &Peer, cost: Cost) -> Arc<Queue> {
         let mut peers = lock(&self.0);
         if peers.len() == peers.capacity() {
             // The map grows only if its peers still have calls.
@@ -65,9 +123,18 @@ impl Turns {
             Cost::Large => (&mut queues.large, LARGE_TURNS),
         };
 
-        let semaphore = queue.upgrade().unwrap_or_else(|| Arc::new(Semaphore::new(turns)));
-        *queue = Arc::downgrade(&semaphore);
-        semaphore
+        if let Some(existing) = queue.upgrade() {
+            return existing;
+        }
+
+        let new = Arc::new(Queue {
+            turns: Arc::new(Semaphore::new(turns)),
+            retry_at: Mutex::default(),
+            retrying: Arc::default(),
+            receipts: AtomicUsize::new(0),
+        });
+        *queue = Arc::downgrade(&new);
+        new
     }
 }
 
@@ -85,8 +152,8 @@ mod tests {
     }
 
     /// Takes turns until a call would have to wait.
-    fn take_all(turns: &Turns, cost: Cost) -> Vec<OwnedSemaphorePermit> {
-        let next = || unconstrained(turns.wait(&peer(1), cost)).now_or_never().flatten();
+    fn take_all(turns: &Turns, cost: Cost) -> Vec<Turn> {
+        let next = || unconstrained(turns.wait(&peer(1), cost)).now_or_never();
         std::iter::from_fn(next).collect()
     }
 
@@ -107,7 +174,7 @@ mod tests {
         let mut waiting = Box::pin(turns.wait(&peer, Cost::Large));
         assert!((&mut waiting).now_or_never().is_none());
         turns.release(&peer);
-        assert!(waiting.await.is_none());
+        assert!(waiting.now_or_never().is_some());
     }
 
     #[tokio::test]

@@ -42,7 +42,8 @@ pub(crate) struct StreamContext {
     pub(crate) is_simulated: bool,
     /// The memory for the protocol's messages.
     pub(crate) memory: Arc<StreamMemory>,
-    /// The memory for the application's messages and requests, which can wait for a long time.
+    /// The memory for the application's messages and requests, which can wait for a long time. The size of one
+    /// payload is set aside for requests on multiplexed streams.
     pub(crate) application_memory: Arc<StreamMemory>,
     pub(crate) layers: Arc<Layers>,
     pub(crate) meter: Meter,
@@ -60,19 +61,21 @@ impl StreamContext {
     ) -> Self {
         // The timers of tokio have a resolution of 1 ms.
         let timeout = config.protocol.stream_timeout.max(Duration::from_millis(1));
-        let memory = || Arc::new(StreamMemory::new(config.max_buffered_stream_bytes, timeout));
+        let memory = |bytes| Arc::new(StreamMemory::new(bytes, timeout));
+        let limits = stream_limits(config);
+        let max_bytes = config.max_buffered_stream_bytes;
         Self {
             own,
             port: transport.advertise_addr().port(),
             format: config.protocol.wire_format,
             compression: config.protocol.compression,
-            limits: stream_limits(config),
+            limits,
             sync_limits: config.protocol.sync_limits(),
             max_question_bytes: usize::MAX,
             timeout,
             is_simulated: transport.memory_process().is_some(),
-            memory: memory(),
-            application_memory: memory(),
+            memory: memory(max_bytes),
+            application_memory: memory(max_bytes.saturating_sub(limits.max_user_bytes)),
             layers,
             meter: config.meter(),
             drops: Arc::default(),

@@ -71,7 +71,7 @@ pub(super) fn check(sample: &Sample<'_>) {
         let is_missed = |process: &&Rc<Process>| {
             process.id != from.id
                 && !receivers.contains(&process.id)
-                && !sample.world.scenario.is_stalled(process.slot, &period)
+                && !sample.world.scenario.delays_messages(process.slot, &period)
         };
         let report_missed = |promise, missed: &Process| {
             let detail = format!("broadcast {number} of {from} has not reached {missed}");

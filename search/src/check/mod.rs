@@ -18,6 +18,7 @@ mod members;
 mod sample;
 mod schedule;
 pub(crate) mod state;
+mod turns;
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -83,6 +84,8 @@ pub(crate) enum Promise {
     /// Without faults and other load, a small call takes one round trip if its sender has called that member within the
     /// last 50 s. That includes key rotations. Over QUIC, the network must lose no packets.
     WarmCallIsFast,
+    /// Without faults and large payloads, a message to a slow reader waits for one message of each other sender at most.
+    SendersTakeTurns,
     /// In the native format, a broadcast reaches all members that read their messages, while the members stay the same.
     /// The only faults may be cuts of up to five gossip intervals.
     BroadcastArrives,

@@ -11,6 +11,7 @@ use tokio::time::sleep;
 
 use super::{broadcasts, calls};
 use crate::check::{World, daily, state};
+use crate::scenario::SLOW_READ_TIME;
 use crate::world::{Node, Plant, Process};
 
 const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
@@ -97,6 +98,9 @@ async fn read_messages(world: Rc<World>, process: Rc<Process>, mut messages: Mes
     while let Some(message) = messages.next().await {
         if !broadcasts::receive(&world, &process, &message.payload) {
             calls::receive(&world, &process, &message.payload);
+        }
+        if world.scenario.reads_slowly(process.slot, &world.last(Duration::ZERO)) {
+            sleep(SLOW_READ_TIME).await;
         }
         wait_while_stalled(&world, &process).await;
     }

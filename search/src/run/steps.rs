@@ -20,7 +20,7 @@ pub(super) async fn perform(world: Rc<World>, step: Step) {
             }
         }
         // The application checks the scenario for its stalls.
-        Action::Stall { .. } => world.sleep_until(step.end()).await,
+        Action::Stall { .. } | Action::SlowRead { .. } => world.sleep_until(step.end()).await,
         Action::Stop { slots, how, restart } => {
             join_all(slots.iter().map(|slot| stop(&world, slot, how, restart, step.end()))).await;
         }

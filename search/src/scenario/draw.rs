@@ -22,6 +22,8 @@ const EXCLUSION_TIME: Duration = Duration::from_secs(200);
 const MAX_WRITES: usize = 75_000;
 const MAX_WRITTEN_BYTES: usize = 50 << 20;
 const MAX_CALLS: usize = 1_200;
+/// Twice the default `message_capacity`.
+const OVERFILLING_MESSAGES: usize = 2_048;
 const MAX_BROADCAST_DELIVERIES: usize = 5_000;
 const MAX_CALL_BYTES: usize = 16 << 20;
 /// Five calls of this size exceed the memory limit of a node's streams.
@@ -102,6 +104,9 @@ impl Scenario {
         }
         if settings.generates_keys && settings.has_keyring_files && draw.rng.random_bool(0.3) {
             draw.add_rotation_after_outage();
+        }
+        if settings.members > 2 && !settings.generates_keys && draw.rng.random_bool(0.3) {
+            draw.add_slow_reader();
         }
         let steps = draw.steps;
         Self::with_steps(seed, settings, steps)
@@ -197,6 +202,36 @@ impl Draw<'_> {
         self.steps.push(Step { number: 0, at, lasts, action });
     }
 
+    /// Some members overfill the queue of a slow reader, and another one sends a few messages and requests.
+    fn add_slow_reader(&mut self) {
+        let at = self.start_among_or_after_steps();
+        let slot = self.slot();
+        let quiet = self.other_than(slot);
+        let others = self.all_but(slot).iter().filter(|other| *other != quiet);
+        let busy: Slots = others.take(self.pick([1, 3, Slots::MAX])).collect();
+
+        let to = Slots::one(slot);
+        let calls = |kind, from, times| {
+            Action::Calls(Calls { kind, from, to, times, bytes: 16, dropped_after: None })
+        };
+        let lasts = self.millis(5_000..=20_000);
+        let each = (OVERFILLING_MESSAGES / busy.len()) as u32;
+        let mut steps = vec![
+            (lasts, Action::SlowRead { slot }),
+            (Duration::ZERO, calls(CallKind::Message, busy, each)),
+            (lasts, calls(CallKind::Message, Slots::one(quiet), 5)),
+        ];
+        if self.settings.reads_native() {
+            let request =
+                CallKind::Request { timeout: lasts, handler: Handler::Works(Duration::ZERO) };
+            steps.push((lasts, calls(request, Slots::one(quiet), 4)));
+        }
+
+        for (lasts, action) in steps {
+            self.steps.push(Step { number: 0, at, lasts, action });
+        }
+    }
+
     /// All members fail, and the last one returns only after a rotation. Only the files of the others list it then.
     fn add_rotation_after_outage(&mut self) {
         let at = self.start();
@@ -216,13 +251,17 @@ impl Draw<'_> {
         }
     }
 
-    fn add_join_key_replacement(&mut self) {
+    /// Draws the start of a step whose promises the faults of other steps would mostly suspend.
+    fn start_among_or_after_steps(&mut self) -> Duration {
         let mut at = self.start();
-        // Most exclusions during other steps would miss a member.
         if self.rng.random_bool(0.5) {
             at = self.steps.iter().map(Step::end).max().unwrap_or(at) + self.millis(0..=90_000);
         }
+        at
+    }
 
+    fn add_join_key_replacement(&mut self) {
+        let at = self.start_among_or_after_steps();
         let slot = self.slot();
         let exclusion = (Some(slot), EXCLUSION_TIME);
         let (excluded, lasts) = self.pick([(None, REPLACEMENT_TIME), exclusion, exclusion]);

@@ -25,6 +25,7 @@ pub(crate) const SMALL_BYTES: usize = 2_000;
 /// A writer with shorter intervals may delay its own changes.
 const HEAVY_WRITE_INTERVAL: Duration = Duration::from_millis(100);
 
+pub(crate) const SLOW_READ_TIME: Duration = Duration::from_millis(20);
 /// The time of the three edits that replace a join key.
 pub(crate) const REPLACEMENT_TIME: Duration = Duration::from_secs(15);
 
@@ -60,6 +61,10 @@ pub(crate) enum Action {
     },
     /// The application reads neither messages nor requests.
     Stall {
+        slot: usize,
+    },
+    /// The application needs [`SLOW_READ_TIME`] for each message.
+    SlowRead {
         slot: usize,
     },
     /// Ends processes. With `restart`, new ones start at the end of the step.
@@ -205,6 +210,14 @@ impl Scenario {
 
     pub(crate) fn is_paused(&self, slot: usize, period: &Period) -> bool {
         self.during(period).any(|it| matches!(it.action, Action::Pause { slot: s } if s == slot))
+    }
+
+    pub(crate) fn reads_slowly(&self, slot: usize, period: &Period) -> bool {
+        self.during(period).any(|it| matches!(it.action, Action::SlowRead { slot: s } if s == slot))
+    }
+
+    pub(crate) fn delays_messages(&self, slot: usize, period: &Period) -> bool {
+        self.is_stalled(slot, period) || self.reads_slowly(slot, period)
     }
 
     pub(crate) fn is_stalled(&self, slot: usize, period: &Period) -> bool {

@@ -54,6 +54,7 @@ impl StreamTransport {
         }
         let pool_config = config.for_pool();
         pool_config.validate()?;
+        memberlist_transport::StreamTimeouts::warn_if_too_short(pool_config.stream_timeout);
 
         let runtime = Handle::try_current().map_err(|_| BindError::NoRuntime)?;
         let requires_names = config.own_name.is_some();

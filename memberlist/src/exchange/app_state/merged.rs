@@ -1,19 +1,27 @@
 //! Passes the application states of peers to the delegate, and remembers the last state of each peer.
 
+use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 use bytes::Bytes;
 use memberlist_protocol::NodeId;
 use memberlist_protocol::user_state::{Digest, MergedStates, Pending};
 use memberlist_transport::{RateLimit, lock};
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
 
+use crate::blocking::ApplicationCalls;
 use crate::delegate::Delegate;
 use crate::events::hub::Hub;
 use crate::events::{Notice, StateSource};
 use crate::log::macros::error;
 use crate::stream::error::ChannelError;
+
+/// The number of calls of `local_state` at the same time. Blocked calls must leave threads for other work.
+const MAX_THREADS: usize = 16;
 
 /// The states of this node's application and of its peers.
 pub(crate) struct AppStates {
@@ -22,7 +30,9 @@ pub(crate) struct AppStates {
     /// The number of requests that are being answered. Each request may hold a whole state.
     serving: AtomicUsize,
     pub(super) max_serving: usize,
-    pub(super) delegate: Arc<dyn Delegate>,
+    pub(super) delegate: Option<Arc<dyn Delegate>>,
+    calls: ApplicationCalls,
+    threads: Arc<Semaphore>,
     panics: RateLimit,
 }
 
@@ -42,7 +52,11 @@ pub(crate) struct UnhashedState {
 }
 
 impl AppStates {
-    pub(crate) fn new(hub: Arc<Hub>, delegate: Arc<dyn Delegate>, max_serving: usize) -> Self {
+    pub(crate) fn new(
+        hub: Arc<Hub>,
+        delegate: Option<Arc<dyn Delegate>>,
+        max_serving: usize,
+    ) -> Self {
         let serving = AtomicUsize::new(0);
         Self {
             hub,
@@ -50,13 +64,30 @@ impl AppStates {
             serving,
             max_serving,
             delegate,
+            calls: ApplicationCalls::new(),
+            threads: Arc::new(Semaphore::new(MAX_THREADS)),
             panics: RateLimit::default(),
         }
     }
 
-    /// Returns the state of this node's application.
-    pub(crate) fn own(&self, join: bool) -> Result<Bytes, ChannelError> {
-        catch_unwind(AssertUnwindSafe(|| self.delegate.local_state(join))).map_err(|_| {
+    /// Returns the state of this node's application, which may block for the time `limit`.
+    pub(crate) async fn own(&self, join: bool, limit: Duration) -> Result<Bytes, ChannelError> {
+        let Some(delegate) = self.delegate.clone() else { return Ok(Bytes::new()) };
+        let calling = async {
+            // The semaphore is never closed.
+            let thread = Arc::clone(&self.threads).acquire_owned().await;
+            let call = move || {
+                let _thread = thread;
+                catch_unwind(AssertUnwindSafe(|| delegate.local_state(join)))
+            };
+            self.calls.run(call).await
+        };
+        let Ok(Some(state)) = timeout(limit, calling).await else {
+            let text = format!("the application's `local_state` has not returned within {limit:?}");
+            return Err(io::Error::other(text).into());
+        };
+
+        state.map_err(|_| {
             if let Some(more) = self.panics.allow() {
                 error!(
                     more,

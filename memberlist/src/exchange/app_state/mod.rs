@@ -24,8 +24,8 @@ use crate::stream::open::{DONE, body_of};
 mod tests;
 
 /// Returns the state of this node's application.
-fn own_state(shared: &Shared) -> Result<Bytes, ChannelError> {
-    let state = shared.app_states.own(false)?;
+async fn own_state(shared: &Shared) -> Result<Bytes, ChannelError> {
+    let state = shared.app_states.own(false, shared.context.timeout).await?;
     let len = state.len();
     let limit = shared.context.limits.max_user_bytes;
     if len > limit {
@@ -42,7 +42,7 @@ pub(crate) async fn exchange<T: Transport>(
     shared: &Shared,
     peer: &Peer,
 ) -> Result<StreamResponse, ExchangeError> {
-    let state = own_state(shared).map_err(|error| error.into_exchange_error(peer.clone()))?;
+    let state = own_state(shared).await.map_err(|error| error.into_exchange_error(peer.clone()))?;
     if !state.is_empty() {
         let mut channel = shared.context.open(transport, peer).await?;
         ask(&mut channel, shared, peer, state).await?;
@@ -105,7 +105,7 @@ pub(crate) async fn serve(
         return channel.send_error(text).await.map(|()| Some(DropReason::TooManyPushPulls));
     };
 
-    let state = match own_state(shared) {
+    let state = match own_state(shared).await {
         Ok(state) => state,
         Err(error) => return channel.send_error(&error.to_string()).await.and(Err(error)),
     };

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::mem::take;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::task::Waker;
 use std::time::Duration;
 
@@ -18,7 +18,9 @@ use tokio::time::{Instant, sleep_until};
 
 use super::entry::{Entry, Head, Pieces, Start};
 use super::outbox::Outbox;
-use super::{MAX_IDLE, Purpose, keepalive_interval, read_and_write, write_batches};
+use super::{
+    MAX_AGE, MAX_IDLE, Purpose, keepalive_interval, read_and_write, receive_batch, write_batches,
+};
 use crate::exchange::call::{Call, Failure, Response};
 use crate::layers::KeyName;
 use crate::stream::channel::Channel;
@@ -29,12 +31,23 @@ use crate::stream::error::ChannelError;
 /// An opening takes calls for this fraction of `stream_timeout`. It also limits the dials to a lost member.
 const OPENINGS_PER_TIMEOUT: u32 = 8;
 
+/// Why a stream was opened. Calls can do without all streams but the main one.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Role {
+    Main,
+    /// A further main stream, beside one that brings large answers.
+    Sibling,
+    Extra,
+}
+
 pub(super) struct ClientStream {
     pub(super) to: Arc<Node>,
-    pub(super) is_extra: bool,
+    pub(super) role: Role,
     pub(super) created_at: Instant,
     /// This node's address at the start. After a change, the connection may be lost without an error.
     own_addr: SocketAddr,
+    /// If the member was too busy for this stream: the time before which no stream of this kind is dialled.
+    pub(super) retry_at: OnceLock<Instant>,
     state: Mutex<State>,
     /// Wakes the stream's task when its last call has ended.
     is_unused: Notify,
@@ -47,6 +60,8 @@ struct State {
     /// The time from which the stream takes no calls, unless a batch arrives. After an outage, TCP repeats lost packets
     /// only after a long backoff, so a new stream is faster than a silent one.
     silent_at: Instant,
+    /// When the last batch or the acceptance of the stream arrived.
+    answered_at: Option<Instant>,
     /// The end of the last call.
     used_at: Instant,
     next_id: u32,
@@ -54,6 +69,8 @@ struct State {
     outbox: Outbox,
     /// The sum of [`OpenCall::load`].
     load: usize,
+    /// The sum of the sizes of the answers that arrive in pieces.
+    answer_bytes: usize,
 }
 
 #[derive(Clone, Copy)]
@@ -71,6 +88,8 @@ pub(super) struct Readiness {
     pub(super) is_open: bool,
     /// The bytes behind which a new call may have to wait.
     pub(super) load: usize,
+    /// The bytes behind which its response may have to wait.
+    pub(super) answer_bytes: usize,
 }
 
 /// One attempt of a call. It moves to another stream if its stream does not open.
@@ -89,12 +108,23 @@ struct OpenCall {
     /// The bytes of the payload that count as load. A message counts until its receipt, since it may be in the transport's
     /// buffers. A request counts only until it is written, since its handler may take long.
     load: usize,
+    /// Whether the server has asked for the payload, and a part of it is unwritten.
+    is_in_transfer: bool,
     /// The status and the first pieces of a large answer.
     answer: Option<(u32, Pieces)>,
     reply: oneshot::Sender<Result<Response, Failure>>,
 }
 
 impl OpenCall {
+    /// Returns whether the server has kept a message waiting until this time, as a slow reader does.
+    ///
+    /// A server closes a stream on which nothing arrives well before [`MAX_AGE`]. An unfinished transfer does not count,
+    /// since the next stream would end before it too.
+    fn has_waited_for_reader(&self, until: Instant) -> bool {
+        let is_message = matches!(self.purpose, Purpose::Message(_));
+        is_message && !self.is_in_transfer && until >= self.began + MAX_AGE
+    }
+
     fn finish(self, result: Result<Response, Failure>) {
         // An error means that the caller has just given up.
         let _ = self.reply.send(result);
@@ -127,7 +157,7 @@ impl Drop for Ticket {
 impl ClientStream {
     pub(super) fn new(
         to: Arc<Node>,
-        is_extra: bool,
+        role: Role,
         own_addr: SocketAddr,
         context: &StreamContext,
     ) -> Arc<Self> {
@@ -136,26 +166,33 @@ impl ClientStream {
             phase: Phase::Opening,
             // If the opening takes longer, later calls dial again instead of waiting for it.
             silent_at: now + context.timeout / OPENINGS_PER_TIMEOUT,
+            answered_at: None,
             used_at: now,
             next_id: 0,
             calls: BTreeMap::new(),
             outbox: Outbox::default(),
             load: 0,
+            answer_bytes: 0,
         };
         Arc::new(Self {
             to,
-            is_extra,
+            role,
             created_at: now,
             own_addr,
+            retry_at: OnceLock::new(),
             state: Mutex::new(state),
             is_unused: Notify::new(),
             has_ended: Notify::new(),
         })
     }
 
+    pub(super) fn is_extra(&self) -> bool {
+        self.role == Role::Extra
+    }
+
     /// Returns the stream that replaces this one.
     pub(super) fn successor(&self, context: &StreamContext) -> Arc<Self> {
-        Self::new(Arc::clone(&self.to), self.is_extra, self.own_addr, context)
+        Self::new(Arc::clone(&self.to), self.role, self.own_addr, context)
     }
 
     /// Retires this stream. Without further calls, its successor closes when this one would have closed.
@@ -179,7 +216,11 @@ impl ClientStream {
             Phase::Open(_) | Phase::Ended => return None,
         };
         let is_reliable = self.own_addr == own_addr && Instant::now() < state.silent_at;
-        is_reliable.then_some(Readiness { is_open, load: state.load })
+        is_reliable.then_some(Readiness {
+            is_open,
+            load: state.load,
+            answer_bytes: state.answer_bytes,
+        })
     }
 
     /// Returns whether a call and its response would be encrypted as on a new stream.
@@ -216,9 +257,19 @@ impl ClientStream {
         let is_sent = Arc::clone(&call.is_sent);
         let load = payload.len();
         state.load += load;
-        state
-            .calls
-            .insert(id, OpenCall { payload, purpose, began, is_sent, load, answer: None, reply });
+        state.calls.insert(
+            id,
+            OpenCall {
+                payload,
+                purpose,
+                began,
+                is_sent,
+                load,
+                is_in_transfer: false,
+                answer: None,
+                reply,
+            },
+        );
         Ticket { stream: Arc::clone(self), id: Some(id), result }
     }
 
@@ -226,6 +277,7 @@ impl ClientStream {
     fn remove(&self, state: &mut State, id: u32) -> Option<OpenCall> {
         let call = state.calls.remove(&id)?;
         state.load -= call.load;
+        state.answer_bytes -= call.answer.as_ref().map_or(0, |(_, pieces)| pieces.size());
         state.outbox.withdraw(id);
         if state.calls.is_empty() {
             state.used_at = Instant::now();
@@ -266,15 +318,24 @@ impl ClientStream {
 
     /// Ends all calls with the failure of the stream, unless another stream may succeed for them.
     pub(super) fn fail(&self, failure: &Failure) {
-        for call in self.end(&mut lock(&self.state), 0) {
+        let state = &mut *lock(&self.state);
+        let is_unopened_extra = self.is_extra() && state.answered_at.is_none();
+        for call in self.end(state, 0) {
+            if state.answered_at.is_some_and(|at| call.has_waited_for_reader(at)) {
+                call.finish(Err(Failure::Busy(Duration::ZERO)));
+                continue;
+            }
+
             let moves = match failure {
+                // Other payloads on a thin link can starve an opening.
+                Failure::Broken(_) if is_unopened_extra => !call.is_sent.load(Relaxed),
                 // The member may have received the call, or needs another form of it.
                 Failure::Broken(_) | Failure::Unsupported => false,
                 // A busy server rejects extra streams first, and may still serve the main one.
-                Failure::Busy(_) => self.is_extra,
+                Failure::Busy(_) => self.role != Role::Main,
                 // The cause may have ended between the start of the dial and the start of the call.
                 Failure::Unreachable(_) | Failure::Refused(_) => {
-                    self.is_extra || call.began > self.created_at
+                    self.role != Role::Main || call.began > self.created_at
                 }
             };
             // A call that is dropped without a result moves to another stream.
@@ -290,12 +351,13 @@ impl ClientStream {
         channel: Channel<impl ReadWrite>,
         context: &StreamContext,
         mut spare: Option<Spare>,
+        may_be_starved: impl Fn() -> bool,
     ) -> Result<(), ChannelError> {
         // A caller may need this stream's descriptor as soon as its call returns, and waits only for streams with a spare.
         context.reserve_descriptor(&mut spare);
         lock(&self.state).phase = Phase::Open(channel.sealed_with());
         let (reader, writer) = channel.split();
-        let reading = self.read_batches(reader, context);
+        let reading = self.read_batches(reader, context, may_be_starved);
         let writing = write_batches(writer, context.timeout, |waker| self.next_batch(waker));
         tokio::select! {
             biased;
@@ -350,21 +412,36 @@ impl ClientStream {
         outbox.next_batch(writer, |id| {
             let Some(call) = calls.get_mut(&id) else { return };
             call.is_sent.store(true, Relaxed);
+            call.is_in_transfer = false;
             if let Purpose::Request(_) = call.purpose {
                 *load -= take(&mut call.load);
             }
         })
     }
 
+    fn note_answer(&self, max_gap: Duration) {
+        let now = Instant::now();
+        let mut state = lock(&self.state);
+        state.answered_at = Some(now);
+        state.silent_at = now + max_gap;
+    }
+
+    /// Returns whether the server's batches or keepalives arrive.
+    pub(super) fn is_answering(&self) -> bool {
+        let state = lock(&self.state);
+        state.answered_at.is_some() && Instant::now() < state.silent_at
+    }
+
     async fn read_batches(
         &self,
         mut reader: BatchReader<impl ReadWrite>,
         context: &StreamContext,
+        may_be_starved: impl Fn() -> bool,
     ) -> Result<(), ChannelError> {
         let max_gap = keepalive_interval(context.timeout) * 3 / 2;
         loop {
-            lock(&self.state).silent_at = Instant::now() + max_gap;
-            let mut batch = reader.receive(context.timeout).await?;
+            self.note_answer(max_gap);
+            let mut batch = receive_batch(&mut reader, context.timeout, &may_be_starved).await?;
             let state = &mut *lock(&self.state);
             state.outbox.forget_writer();
             while !batch.is_empty() {
@@ -380,7 +457,8 @@ impl ClientStream {
                 self.deliver_answer(state, id, status, body);
             }
             Entry::Start(Start { id, head: Head::Value(status), size, payload: None }) => {
-                if let Some(call) = state.calls.get_mut(&id) {
+                if let Some(call) = state.calls.get_mut(&id).filter(|call| call.answer.is_none()) {
+                    state.answer_bytes += size;
                     call.answer = Some((status, Pieces::new(size)));
                 }
             }
@@ -398,7 +476,8 @@ impl ClientStream {
                 }
             }
             Entry::GoOn(id) => {
-                if let Some(call) = state.calls.get(&id) {
+                if let Some(call) = state.calls.get_mut(&id) {
+                    call.is_in_transfer = true;
                     state.outbox.send_in_pieces(id, call.payload.clone());
                 }
             }

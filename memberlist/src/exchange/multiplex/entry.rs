@@ -191,6 +191,10 @@ impl Pieces {
         Self { size, received: Vec::new() }
     }
 
+    pub(super) fn size(&self) -> usize {
+        self.size
+    }
+
     /// Adds a piece. Returns the payload after the last one.
     pub(super) fn add(&mut self, piece: &[u8]) -> Result<Option<Bytes>, StreamError> {
         let missing = self.size - self.received.len();

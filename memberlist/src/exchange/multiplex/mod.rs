@@ -11,7 +11,8 @@
 //!   client sends that call and all later ones again, on another stream.
 //!
 //! [`entry`] has the bytes, and [`outbox`] their order. [`pool`] chooses a stream for each call, [`opening`] opens it, and
-//! [`client`] runs it. [`server`] admits and reads the stream, and [`served`] runs its calls.
+//! [`client`] runs it. [`server`] admits and reads the stream, [`served`] runs its calls, and [`quotas`] lets the
+//! senders take turns.
 
 mod client;
 mod entry;
@@ -20,6 +21,7 @@ pub mod fuzzing;
 mod opening;
 mod outbox;
 pub(crate) mod pool;
+mod quotas;
 mod served;
 pub(crate) mod server;
 #[cfg(test)]
@@ -30,13 +32,14 @@ use std::pin::pin;
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
+use bytes::Bytes;
 use memberlist_transport::ReadWrite;
 use tokio::time::timeout;
 
 pub(super) use self::entry::PIECE_BYTES;
 use super::call::Deadline;
 use super::reliable::MessageId;
-use crate::stream::channel::duplex::BatchWriter;
+use crate::stream::channel::duplex::{BatchReader, BatchWriter};
 use crate::stream::error::ChannelError;
 
 /// The longest time between two batches of one side.
@@ -46,6 +49,9 @@ const MAX_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const MAX_AGE: Duration = Duration::from_secs(60);
 /// How long the client keeps a stream without calls. It is below [`MAX_AGE`], so that a single call causes no replacement.
 const MAX_IDLE: Duration = Duration::from_secs(55);
+
+/// How long a stream may be silent beside other streams to the same member that fill the link.
+const MAX_STARVATION: Duration = Duration::from_secs(60);
 
 /// The kind of a call.
 #[derive(Clone, Copy)]
@@ -79,6 +85,23 @@ async fn read_and_write(
         writing.as_mut().poll(cx).map(Err)
     })
     .await
+}
+
+/// Reads the next batch. The streams to one member share a link, and on a full one, a stream can starve for a while.
+async fn receive_batch(
+    reader: &mut BatchReader<impl ReadWrite>,
+    max_silence: Duration,
+    may_be_starved: impl Fn() -> bool,
+) -> Result<Bytes, ChannelError> {
+    let mut silence = max_silence;
+    loop {
+        match reader.receive(max_silence).await {
+            Err(ChannelError::Stalled(_)) if silence < MAX_STARVATION && may_be_starved() => {
+                silence += max_silence;
+            }
+            received => return received,
+        }
+    }
 }
 
 /// Writes batches until the stream fails. An empty batch is a keepalive.

@@ -7,7 +7,7 @@ use memberlist_protocol::wire::{Dialect, topics};
 use memberlist_protocol::{Capability, Peer};
 use memberlist_transport::Transport;
 
-use super::client::ClientStream;
+use super::client::{ClientStream, Role};
 use super::entry::Opening;
 use crate::exchange::call::{Failure, WRONG_NODE, wrong_node};
 use crate::stream::channel::Channel;
@@ -20,15 +20,19 @@ use crate::stream::open::{DONE, unexpected};
 /// The first calls follow the answer to the replay challenge at once, which saves a round trip. The challenge shows that the
 /// server reads the stream, so it either accepts these calls or sends a rejection. An older server closes a rejected stream
 /// without reading the calls, which can destroy its rejection. So calls to such a server wait for its answer.
+///
+/// Calls also wait if the stream `shares_link` with other large payloads. The opening has a fixed timeout, and a small share
+/// of a thin link cannot carry a batch within it.
 pub(super) async fn open<T: Transport>(
     transport: &T,
     context: &StreamContext,
     stream: &ClientStream,
+    shares_link: impl Fn() -> bool,
 ) -> Result<Channel<T::Stream>, Failure> {
     let peer = &Peer::of(&stream.to);
     let failed = |error| Failure::of(error, topics::MULTIPLEX, peer);
     let from = context.own.clone();
-    let opening = Opening { is_extra: stream.is_extra, from, to: stream.to.id.clone() };
+    let opening = Opening { is_extra: stream.role != Role::Main, from, to: stream.to.id.clone() };
 
     let mut channel = context.open(transport, peer).await.map_err(Failure::Unreachable)?;
     channel
@@ -39,7 +43,7 @@ pub(super) async fn open<T: Transport>(
     let answer = match channel.receive_or_answer_challenge().await.map_err(failed)? {
         // The server has answered without a challenge.
         Some(answer) => answer,
-        None if stream.to.supports(Capability::MultiplexesMessages) => {
+        None if stream.to.supports(Capability::MultiplexesMessages) && !shares_link() => {
             // The stream has no writer yet that a new entry could wake.
             let batch =
                 MessageFrames::user(Dialect::Native, stream.next_batch(Waker::noop()).into());

@@ -2,7 +2,8 @@
 //!
 //! The *main* stream to a member carries any number of small calls. Larger payloads use *extra* streams, since a small call
 //! would wait behind their bytes in the stream's buffers. Bytes that queue up add further extra streams, since the window
-//! of one stream limits its rate on a long path.
+//! of one stream limits its rate on a long path. The size of an answer is unknown in advance, so a main stream that
+//! brings large answers gets a sibling for new calls.
 //!
 //! The streams belong to the node, not to the callers. A caller that gives up cancels no opening, and a stream takes calls
 //! until its replacement is open. So a call on a path that is in use needs one round trip.
@@ -12,6 +13,7 @@ use std::convert::Infallible;
 use std::future::pending;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
 
 use memberlist_protocol::{Node, Peer, RunId};
 use memberlist_transport::descriptors::Spare;
@@ -19,7 +21,7 @@ use memberlist_transport::{Transport, lock};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
-use super::client::{Attempt, ClientStream, Readiness, Ticket};
+use super::client::{Attempt, ClientStream, Readiness, Role, Ticket};
 use super::entry::PIECE_BYTES;
 use super::opening::open;
 use super::{MAX_AGE, Purpose};
@@ -31,6 +33,12 @@ use crate::stream::open::catch_panic;
 /// The number of streams to one member from which no extra stream is added. With their replacements, they take half of the
 /// streams that a QUIC connection allows by default.
 const MAX_STREAMS: usize = 16;
+/// The number of main streams from which large answers cause no further one.
+const MAX_MAIN_STREAMS: usize = 4;
+/// The size in bytes of the arriving answers from which new calls avoid a main stream.
+const MAX_MAIN_ANSWER_BYTES: usize = 4 * PIECE_BYTES;
+/// The longest time without a dial to a busy member. Calls can do without an extra stream, so its retry waits this long.
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// The size in bytes up to which a call always uses the main stream.
 const MAX_TINY_BYTES: usize = 1024;
 /// The load in bytes up to which the main stream takes other calls.
@@ -60,6 +68,11 @@ impl CallStreams {
     pub(crate) fn clear(&self) {
         *lock(&self.0) = Pool::default();
     }
+
+    /// Returns whether a member's process answers on any stream.
+    pub(in crate::exchange) fn is_answering(&self, member: &Node) -> bool {
+        lock(&self.0).streams_to(member).iter().any(|it| it.is_answering())
+    }
 }
 
 impl<T: Transport> Caller<'_, T> {
@@ -70,9 +83,9 @@ impl<T: Transport> Caller<'_, T> {
         purpose: Purpose,
     ) -> Result<Response, Failure> {
         let attempt = Attempt { call, purpose, began: Instant::now() };
-        let mut may_open_extra = !call.was_deferred;
+        let mut may_open_extra = true;
         loop {
-            if let Some(result) = self.place(&attempt, may_open_extra).result().await {
+            if let Some(result) = self.place(&attempt, may_open_extra)?.result().await {
                 return result;
             }
             // The stream has not opened. A server that is short of streams would reject another extra one too.
@@ -82,15 +95,16 @@ impl<T: Transport> Caller<'_, T> {
     }
 
     /// Adds a call to the best stream, which may be a new one.
-    fn place(&self, attempt: &Attempt, may_open_extra: bool) -> Ticket {
+    fn place(&self, attempt: &Attempt, may_open_extra: bool) -> Result<Ticket, Failure> {
         let context = &self.shared.context;
         let own_addr = self.transport.advertise_addr();
         let to = &attempt.call.to;
         let pool = &mut *lock(&self.streams.0);
-        let streams = pool.streams.get(&process_of(to)).map_or(&[][..], Vec::as_slice);
+        let streams = pool.streams_to(to);
+        let of_kind = |is_extra| streams.iter().filter(move |stream| stream.is_extra() == is_extra);
         let best = |is_extra: bool| {
-            let of_kind = streams.iter().filter(|stream| stream.is_extra == is_extra);
-            let usable = of_kind.filter_map(|it| Some((it, it.readiness(context, own_addr)?)));
+            let usable =
+                of_kind(is_extra).filter_map(|it| Some((it, it.readiness(context, own_addr)?)));
             usable.min_by_key(|(stream, readiness)| rank(stream, *readiness))
         };
 
@@ -99,22 +113,34 @@ impl<T: Transport> Caller<'_, T> {
         let main_load = main.map_or(0, |(_, readiness)| readiness.load);
         // A tiny call adds little load, and would wait behind large payloads on an extra stream.
         let needs_extra = bytes > MAX_TINY_BYTES && main_load + bytes > MAX_MAIN_LOAD_BYTES;
-        let extra = if needs_extra { best(true) } else { None };
-        let has_room = extra.is_some_and(|(_, readiness)| readiness.load < MAX_EXTRA_LOAD_BYTES);
+        let chosen = if needs_extra { best(true) } else { main };
+        let has_room = chosen.is_some_and(|(stream, readiness)| !is_full(stream, readiness));
 
+        // The call can do without a further stream, so it opens one only within all limits.
         let mut spare = None;
-        let wants_another = needs_extra && !has_room && may_open_extra;
-        // The call can do without a new extra stream, so it opens one only within both limits.
-        let opens_extra =
-            wants_another && streams.len() < MAX_STREAMS && context.reserve_descriptor(&mut spare);
-        if !opens_extra {
-            if let Some((stream, _)) = extra.or(main) {
-                return stream.add(attempt);
+        let is_allowed = || {
+            let is_member_busy = streams.iter().any(|stream| stream.retry_at.get().is_some());
+            let has_place = needs_extra || of_kind(false).count() < MAX_MAIN_STREAMS;
+            may_open_extra && has_place && streams.len() < MAX_STREAMS && !is_member_busy
+        };
+        let opens_further = !has_room && is_allowed() && context.reserve_descriptor(&mut spare);
+        if !opens_further {
+            if let Some((stream, _)) = chosen.or(main) {
+                return Ok(stream.add(attempt));
+            }
+            // All calls share the next dial to a busy member.
+            let mains = streams.iter().filter(|stream| stream.role == Role::Main);
+            if let Some(retry_at) = mains.filter_map(|it| it.retry_at.get()).max() {
+                return Err(Failure::Busy(retry_at.duration_since(Instant::now())));
             }
         }
 
-        // The new stream is an extra one, or else the main stream, since no other one is usable.
-        let stream = ClientStream::new(Arc::clone(to), opens_extra, own_addr, context);
+        let role = match main {
+            _ if opens_further && needs_extra => Role::Extra,
+            Some(_) => Role::Sibling,
+            None => Role::Main,
+        };
+        let stream = ClientStream::new(Arc::clone(to), role, own_addr, context);
         let ticket = stream.add(attempt);
         let owner = Owner {
             transport: Arc::clone(self.transport),
@@ -122,19 +148,32 @@ impl<T: Transport> Caller<'_, T> {
             pool: Arc::downgrade(&self.streams.0),
         };
         pool.start(owner, stream, spare, None);
-        ticket
+        Ok(ticket)
+    }
+}
+
+/// Returns whether another stream would be faster for a new call.
+fn is_full(stream: &ClientStream, readiness: Readiness) -> bool {
+    if stream.is_extra() {
+        readiness.load >= MAX_EXTRA_LOAD_BYTES
+    } else {
+        readiness.answer_bytes > MAX_MAIN_ANSWER_BYTES
     }
 }
 
 /// Orders the streams of one kind, the best first. An open stream is better than an opening one, unless it is full.
 fn rank(stream: &ClientStream, readiness: Readiness) -> (bool, bool, usize) {
-    let is_full = stream.is_extra && readiness.load >= MAX_EXTRA_LOAD_BYTES;
+    let is_full = is_full(stream, readiness);
     // Calls fill one extra stream before they use the next, so that streams without need become idle.
-    let load = if is_full { readiness.load } else { 0 };
+    let load = if is_full { readiness.load + readiness.answer_bytes } else { 0 };
     (is_full, !readiness.is_open, load)
 }
 
 impl Pool {
+    fn streams_to(&self, member: &Node) -> &[Arc<ClientStream>] {
+        self.streams.get(&process_of(member)).map_or(&[], Vec::as_slice)
+    }
+
     /// Adds a stream, and starts its task. The `predecessor` takes calls until the stream is open.
     fn start<T: Transport>(
         &mut self,
@@ -166,6 +205,19 @@ impl Pool {
     }
 }
 
+/// Ends the calls of a stream that has not opened. After a busy answer, the stream stays in its pool until the next dial.
+async fn fail_opening(stream: &ClientStream, failure: &Failure) {
+    let Failure::Busy(delay) = *failure else { return stream.fail(failure) };
+    let delay = if stream.role != Role::Main && !delay.is_zero() {
+        MAX_RETRY_DELAY
+    } else {
+        delay.min(MAX_RETRY_DELAY)
+    };
+    let retry_at = *stream.retry_at.get_or_init(|| Instant::now() + delay);
+    stream.fail(failure);
+    sleep_until(retry_at).await;
+}
+
 /// The parts of a node that the task of a stream needs.
 struct Owner<T> {
     transport: Arc<T>,
@@ -182,8 +234,9 @@ impl<T: Transport> Owner<T> {
         predecessor: Option<Arc<ClientStream>>,
     ) -> Result<(), ChannelError> {
         let context = &self.shared.context;
+        let shares_link = || stream.is_extra() && self.count_extra_streams(&stream.to) > 1;
         // The box frees the memory of the handshake afterwards.
-        let opened = Box::pin(open(&*self.transport, context, stream)).await;
+        let opened = Box::pin(open(&*self.transport, context, stream, shares_link)).await;
         // The predecessor also ends after a failure, since the cause may be an expired certificate.
         if let Some(predecessor) = predecessor {
             predecessor.hand_over_to(stream);
@@ -191,7 +244,8 @@ impl<T: Transport> Owner<T> {
         let channel = match opened {
             Ok(channel) => channel,
             Err(failure) => {
-                stream.fail(&failure);
+                drop(spare);
+                fail_opening(stream, &failure).await;
                 return Ok(());
             }
         };
@@ -202,11 +256,22 @@ impl<T: Transport> Owner<T> {
             self.replace(stream);
             pending::<Infallible>().await
         };
+        let may_be_starved = || self.has_working_extra_stream(&stream.to);
         tokio::select! {
             biased;
-            result = stream.exchange(channel, context, spare) => result,
+            result = stream.exchange(channel, context, spare, may_be_starved) => result,
             never = aging => match never {},
         }
+    }
+
+    fn count_extra_streams(&self, member: &Node) -> usize {
+        let Some(pool) = self.pool.upgrade() else { return 0 };
+        lock(&pool).streams_to(member).iter().filter(|it| it.is_extra()).count()
+    }
+
+    fn has_working_extra_stream(&self, member: &Node) -> bool {
+        let Some(pool) = self.pool.upgrade() else { return false };
+        lock(&pool).streams_to(member).iter().any(|it| it.is_extra() && it.is_answering())
     }
 
     /// Starts the replacement of a stream. A stream that cannot be replaced just takes no further calls.
@@ -216,8 +281,8 @@ impl<T: Transport> Owner<T> {
         let context = &self.shared.context;
         let is_usable = stream.readiness(context, self.transport.advertise_addr()).is_some();
         // Replaced streams stay open for their waiting calls, so they can add up.
-        let count = pool.streams.get(&process_of(&stream.to)).map_or(0, Vec::len);
-        let has_room = !stream.is_extra || count < 2 * MAX_STREAMS;
+        let count = pool.streams_to(&stream.to).len();
+        let has_room = !stream.is_extra() || count < 2 * MAX_STREAMS;
 
         let mut spare = None;
         let may_replace = is_usable && has_room && context.reserve_descriptor(&mut spare);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::future::pending;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex};
 use std::task::Waker;
 use std::time::Duration;
 
@@ -11,59 +11,29 @@ use futures_util::FutureExt;
 use memberlist_protocol::wire::stream::StreamError;
 use memberlist_protocol::{NodeId, Peer};
 use memberlist_transport::lock;
+use tokio::sync::mpsc::error::SendError;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, timeout};
 
 use super::entry::{Entry, Head, Pieces, Start};
 use super::outbox::Outbox;
+use super::quotas::{MemoryTurns, Quota, Quotas, SenderTurns};
 use crate::delegate::UserMessage;
 use crate::exchange::Shared;
 use crate::exchange::call::ACCEPTED;
 use crate::exchange::reliable::inbox::{Delivery, Inbox};
 use crate::exchange::reliable::{self, MessageId, NO_ROOM};
 use crate::exchange::request::response_to;
-use crate::stream::channel::FREE_BYTES;
+use crate::stream::channel::{FREE_BYTES, READ_BYTES};
 use crate::stream::error::ChannelError;
-use crate::stream::memory::{Share, StreamMemory};
+use crate::stream::memory::Share;
 
-/// The number of open requests of all clients together, and the number of open messages.
-const MAX_OPEN_CALLS: usize = 65_536;
-/// The memory for the payloads of requests that fit a start, in bytes. Messages have as much. Large payloads cannot take it.
-const SMALL_PAYLOADS_BYTES: usize = 16 << 20;
 /// The bytes of incomplete payloads from which a stream reserves no further memory. So a slow client with many
 /// calls leaves memory for other clients.
 const MAX_RESERVED_AHEAD_BYTES: usize = 2 << 20;
 /// The number of unwritten receipts and other signals at which a stream ends, because its client does not read them.
 pub(super) const MAX_UNWRITTEN_SIGNALS: usize = 16_384;
-
-/// The limits that all streams share. Messages and requests have their own, so that a full inbox delays no request.
-pub(super) struct Quotas {
-    requests: Quota,
-    messages: Quota,
-    /// The streams that may have open messages. They are half of all streams, so that the others remain for requests.
-    streams_with_messages: Arc<Semaphore>,
-}
-
-struct Quota {
-    open_calls: Arc<Semaphore>,
-    small_payloads: StreamMemory,
-}
-
-impl Quotas {
-    pub(super) fn new(max_streams: usize, stream_timeout: Duration) -> Self {
-        let quota = || Quota {
-            open_calls: Arc::new(Semaphore::new(MAX_OPEN_CALLS)),
-            small_payloads: StreamMemory::new(SMALL_PAYLOADS_BYTES, stream_timeout),
-        };
-        let half = max_streams.div_ceil(2).min(Semaphore::MAX_PERMITS);
-        Self {
-            requests: quota(),
-            messages: quota(),
-            streams_with_messages: Arc::new(Semaphore::new(half)),
-        }
-    }
-}
 
 pub(super) struct ServedCalls {
     shared: Arc<Shared>,
@@ -72,7 +42,10 @@ pub(super) struct ServedCalls {
     peer: Peer,
     /// The client's verified name, or else the name that it claims.
     pub(super) origin: NodeId,
-    reserved_ahead: Semaphore,
+    pub(super) turns: Arc<SenderTurns>,
+    /// A message that waits for memory must not delay a request, so each kind has its own limit.
+    requests_ahead: Semaphore,
+    messages_ahead: Semaphore,
     state: Mutex<State>,
     /// Wakes the stream's task when its last call has ended.
     pub(super) is_unused: Notify,
@@ -87,20 +60,21 @@ struct State {
     has_ended: bool,
     /// A call is open until the client is done with it. A request also ends with its time, and a message with its receipt.
     calls: BTreeMap<u32, OpenCall>,
-    /// The stream's place among those with open messages.
-    message_place: Weak<OwnedSemaphorePermit>,
     /// The payloads that the server has asked for: their first pieces, and the way to each call's task.
     incomplete: BTreeMap<u32, (Pieces, oneshot::Sender<Bytes>)>,
-    /// The time since which the server waits for the next piece. It has no meaning while `incomplete` is empty.
-    awaits_piece_since: Option<Instant>,
+    /// The time since which `incomplete` is not empty.
+    asked_at: Option<Instant>,
+    /// When bytes of any payload last arrived. Payloads wait for each other, so that is progress for all of them.
+    progress_at: Option<Instant>,
+    /// The bytes of small and expired payloads that have not counted as progress yet.
+    other_bytes: usize,
     outbox: Outbox,
 }
 
 struct OpenCall {
     task: AbortHandle,
-    _place: OwnedSemaphorePermit,
-    /// Each open message holds the place of its stream.
-    _stream_place: Option<Arc<OwnedSemaphorePermit>>,
+    is_message: bool,
+    _place: Option<OwnedSemaphorePermit>,
 }
 
 /// The payload of a new call.
@@ -119,7 +93,7 @@ impl Payload {
     fn of(start: Start, quota: &Quota) -> Self {
         let size = start.size;
         let Some(payload) = start.payload else { return Self::Large { size } };
-        match quota.small_payloads.try_reserve(size) {
+        match quota.try_reserve_small(size) {
             Some(share) => Self::Received(payload, share),
             None => Self::Dropped { size },
         }
@@ -132,15 +106,18 @@ impl ServedCalls {
         inbox: Inbox,
         quotas: Arc<Quotas>,
         peer: Peer,
-        claimed_name: NodeId,
+        origin: NodeId,
+        turns: Arc<SenderTurns>,
     ) -> Self {
         Self {
-            origin: peer.name.clone().unwrap_or(claimed_name),
+            origin,
             shared,
             inbox,
             quotas,
             peer,
-            reserved_ahead: Semaphore::new(MAX_RESERVED_AHEAD_BYTES),
+            turns,
+            requests_ahead: Semaphore::new(MAX_RESERVED_AHEAD_BYTES),
+            messages_ahead: Semaphore::new(MAX_RESERVED_AHEAD_BYTES),
             state: Mutex::default(),
             is_unused: Notify::new(),
             has_ended: Notify::new(),
@@ -169,6 +146,24 @@ impl ServedCalls {
         state.calls.is_empty()
     }
 
+    /// Ends the stream if it has nothing but waiting messages, which their sender repeats. Returns whether it has ended.
+    pub(super) fn give_way(&self) -> bool {
+        let state = &mut *lock(&self.state);
+        let is_new = state.next_id == 0;
+        let is_working =
+            !state.incomplete.is_empty() || state.calls.values().any(|it| !it.is_message);
+        if is_new || is_working {
+            return false;
+        }
+
+        while let Some((id, call)) = state.calls.pop_first() {
+            call.task.abort();
+            self.send_receipt(state, id, NO_ROOM);
+        }
+        self.end_at_next_id(state);
+        true
+    }
+
     fn end_at_next_id(&self, state: &mut State) {
         if !state.has_ended {
             state.has_ended = true;
@@ -188,7 +183,10 @@ impl ServedCalls {
         state.outbox.forget_writer();
         while !batch.is_empty() {
             match Entry::read(&mut batch, context.limits.max_user_bytes)? {
-                Entry::Start(start) => self.accept(state, tasks, start)?,
+                Entry::Start(start) => {
+                    state.note_other_bytes(start.payload.as_ref().map_or(0, Bytes::len));
+                    self.accept(state, tasks, start)?;
+                }
                 Entry::Piece(id, piece) => state.add_piece(id, &piece)?,
                 Entry::Done(id) => self.remove(state, id),
                 Entry::GoOn(_) | Entry::End(_) | Entry::Receipt(..) => {
@@ -196,12 +194,18 @@ impl ServedCalls {
                 }
             }
         }
-
-        // Keepalives alone must not hold reserved memory.
-        if state.is_piece_overdue(context.timeout) {
-            return Err(ChannelError::Stalled(context.timeout));
-        }
         Ok(())
+    }
+
+    /// Returns whether the client owes a piece, and has made no progress for longer than `limit`.
+    pub(super) fn is_piece_overdue(&self, limit: Duration) -> bool {
+        let state = lock(&self.state);
+        let since = state.asked_at.max(state.progress_at);
+        !state.incomplete.is_empty() && since.is_some_and(|it| it.elapsed() > limit)
+    }
+
+    pub(super) fn has_progressed_within(&self, time: Duration) -> bool {
+        lock(&self.state).progress_at.is_some_and(|at| at.elapsed() <= time)
     }
 
     /// Starts the task of a call, unless the stream has ended.
@@ -255,7 +259,7 @@ impl ServedCalls {
             this.remove(&mut lock(&this.state), id);
         });
         state.next_id = id + 1;
-        state.calls.insert(id, OpenCall { task, _place: place, _stream_place: None });
+        state.calls.insert(id, OpenCall { task, is_message: false, _place: Some(place) });
     }
 
     /// Starts the task of a message. Above the quota, only this message is rejected, so that the stream's requests continue.
@@ -270,10 +274,11 @@ impl ServedCalls {
         // Even a rejected message uses up its number, since it gets a receipt instead of `End`.
         state.next_id = id + 1;
         let quota = &self.quotas.messages;
-        let place = Arc::clone(&quota.open_calls).try_acquire_owned();
-        let (Ok(place), Some(stream_place)) = (place, self.message_place(state)) else {
+        let place = Arc::clone(&quota.open_calls).try_acquire_owned().ok();
+        // Each stream may have one message, however many the others have.
+        if place.is_none() && state.calls.values().any(|call| call.is_message) {
             return self.send_receipt(state, id, NO_ROOM);
-        };
+        }
 
         let payload = Payload::of(start, quota);
         let has_payload = matches!(payload, Payload::Received(..));
@@ -291,18 +296,7 @@ impl ServedCalls {
             let status = delivery.await;
             this.send_receipt(&mut lock(&this.state), id, status);
         });
-        state.calls.insert(id, OpenCall { task, _place: place, _stream_place: Some(stream_place) });
-    }
-
-    /// Returns this stream's place among those with open messages, or `None` if other streams have all places.
-    fn message_place(&self, state: &mut State) -> Option<Arc<OwnedSemaphorePermit>> {
-        if let Some(place) = state.message_place.upgrade() {
-            return Some(place);
-        }
-        let places = Arc::clone(&self.quotas.streams_with_messages);
-        let place = Arc::new(places.try_acquire_owned().ok()?);
-        state.message_place = Arc::downgrade(&place);
-        Some(place)
+        state.calls.insert(id, OpenCall { task, is_message: true, _place: place });
     }
 
     fn send_receipt(&self, state: &mut State, id: u32, status: u8) {
@@ -327,7 +321,15 @@ impl ServedCalls {
 
     /// Passes a request to the application, and sends its answer. The answer is pending until this future is dropped.
     async fn answer(&self, id: u32, payload: Payload) {
-        let (payload, share) = self.complete(id, payload, &self.quotas.requests).await;
+        let (payload, share) = self
+            .complete(
+                id,
+                payload,
+                &self.quotas.requests,
+                &self.turns.requests,
+                &self.requests_ahead,
+            )
+            .await;
         let limit = self.shared.context.limits.max_user_bytes;
         let result = self.shared.handler.ask(self.origin.clone(), payload, share, limit).await;
 
@@ -350,28 +352,58 @@ impl ServedCalls {
             return ACCEPTED;
         }
 
-        let (payload, mut share) = self.complete(id, payload, &self.quotas.messages).await;
+        let (payload, mut share) = self
+            .complete(
+                id,
+                payload,
+                &self.quotas.messages,
+                &self.turns.messages,
+                &self.messages_ahead,
+            )
+            .await;
         // In the application's queue, the first bytes of a message do not count, since the queue's capacity limits them.
         let _until_queued = share.split_off(FREE_BYTES);
         let origin = Some(self.origin.clone());
         let message = UserMessage { payload, from: self.peer.addr, origin, reliable: true };
-        let message = Delivery { message, _share: share };
-        reliable::deliver(&self.shared, &self.inbox, &self.peer, message_id, message).await
+        let enqueue = self.enqueue(Box::new(Delivery { message, _share: share }));
+        reliable::deliver(&self.shared, &self.peer, message_id, enqueue).await
+    }
+
+    /// Puts a message into the application's queue, in its sender's turn.
+    async fn enqueue(&self, message: Box<Delivery>) -> Result<(), SendError<()>> {
+        // Unlike a wait, these attempts do not use up the task's budget, after which each message needs a task.
+        let _turn = match self.turns.inbox.try_lock() {
+            Ok(turn) => turn,
+            Err(_) => self.turns.inbox.lock().await,
+        };
+        let place = match self.inbox.try_reserve() {
+            Ok(place) => place,
+            Err(_) => self.inbox.reserve().await?,
+        };
+        place.send(message);
+        Ok(())
     }
 
     /// Returns a call's payload and its memory. A missing payload first waits for memory.
-    async fn complete(&self, id: u32, payload: Payload, quota: &Quota) -> (Bytes, Share) {
+    async fn complete(
+        &self,
+        id: u32,
+        payload: Payload,
+        quota: &Quota,
+        turns: &MemoryTurns,
+        reserved_ahead: &Semaphore,
+    ) -> (Bytes, Share) {
         match payload {
             Payload::Received(payload, share) => (payload, share),
             Payload::Dropped { size } => {
-                let share = quota.small_payloads.reserve(size).await;
+                let share = quota.reserve_small(size, turns).await;
                 (self.fetch(id, size).await, share)
             }
             Payload::Large { size } => {
                 let ahead = size.min(MAX_RESERVED_AHEAD_BYTES) as u32;
                 // The semaphore is never closed.
-                let _ahead = self.reserved_ahead.acquire_many(ahead).await;
-                let share = self.shared.context.application_memory.reserve(size).await;
+                let _ahead = reserved_ahead.acquire_many(ahead).await;
+                let share = quota.reserve_large(size, turns).await;
                 (self.fetch(id, size).await, share)
             }
         }
@@ -382,7 +414,7 @@ impl ServedCalls {
         let (done, payload) = oneshot::channel();
         self.send_if_open(id, |state| {
             if state.incomplete.is_empty() {
-                state.awaits_piece_since = Some(Instant::now());
+                state.asked_at = Some(Instant::now());
             }
             state.incomplete.insert(id, (Pieces::new(size), done));
             state.outbox.signal(Entry::GoOn(id));
@@ -403,14 +435,26 @@ impl ServedCalls {
 }
 
 impl State {
+    /// Counts small and expired payloads as progress, since a piece may wait behind many of them on a slow link.
+    fn note_other_bytes(&mut self, bytes: usize) {
+        self.other_bytes += bytes;
+        if self.other_bytes >= READ_BYTES {
+            self.other_bytes = 0;
+            self.progress_at = Some(Instant::now());
+        }
+    }
+
     /// Adds a piece to its call. The piece of an expired request is ignored.
     fn add_piece(&mut self, id: u32, piece: &[u8]) -> Result<(), StreamError> {
         if !self.calls.contains_key(&id) {
+            if id < self.next_id {
+                self.note_other_bytes(piece.len());
+            }
             return Ok(());
         }
         let unasked = StreamError::Malformed("a piece of a payload came without a request for it");
         let (mut pieces, done) = self.incomplete.remove(&id).ok_or(unasked)?;
-        self.awaits_piece_since = Some(Instant::now());
+        self.progress_at = Some(Instant::now());
         if let Some(payload) = pieces.add(piece)? {
             // An error means that the request has just expired.
             let _ = done.send(payload);
@@ -418,12 +462,5 @@ impl State {
             self.incomplete.insert(id, (pieces, done));
         }
         Ok(())
-    }
-
-    /// Returns whether the client owes a piece for longer than `limit`. Payloads wait for each other, so a piece of any
-    /// payload is progress.
-    fn is_piece_overdue(&self, limit: Duration) -> bool {
-        !self.incomplete.is_empty()
-            && self.awaits_piece_since.is_some_and(|it| it.elapsed() > limit)
     }
 }

@@ -6,16 +6,16 @@ use std::time::Duration;
 use memberlist_protocol::Peer;
 use memberlist_protocol::wire::stream::StreamError;
 use memberlist_transport::{ReadWrite, descriptors, lock};
-use tokio::sync::{Notify, SemaphorePermit};
+use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::entry::Opening;
-use super::served::{Quotas, ServedCalls};
-use super::{MAX_AGE, MAX_KEEPALIVE_INTERVAL, read_and_write, write_batches};
+use super::quotas::Quotas;
+use super::served::ServedCalls;
+use super::{MAX_AGE, MAX_KEEPALIVE_INTERVAL, read_and_write, receive_batch, write_batches};
 use crate::exchange::Shared;
 use crate::exchange::reliable::inbox::Inbox;
-use crate::exchange::slots::MessageSlots;
 use crate::log::macros::debug;
 use crate::stream::channel::Channel;
 use crate::stream::channel::duplex::BatchReader;
@@ -33,7 +33,9 @@ const SHORTAGE_LINGER: Duration = Duration::from_millis(10);
 pub(crate) struct CallServer {
     shared: Arc<Shared>,
     inbox: Inbox,
-    pub(crate) slots: MessageSlots,
+    /// The streams that have a slot, the oldest first.
+    streams: Mutex<Vec<Arc<ServedCalls>>>,
+    max_streams: usize,
     /// Ends the stream that has been kept for the longest time, as soon as it has no calls.
     needs_slot: Notify,
     quotas: Arc<Quotas>,
@@ -50,15 +52,14 @@ pub(crate) enum Rejection {
 pub(crate) struct Admitted<'a> {
     server: &'a CallServer,
     calls: Arc<ServedCalls>,
-    /// `None` when the stream has ended, and only waits for its client to close it.
-    slot: Mutex<Option<SemaphorePermit<'a>>>,
 }
 
 impl CallServer {
     pub(crate) fn new(shared: Arc<Shared>, inbox: Inbox, max_streams: usize) -> Self {
         Self {
-            quotas: Arc::new(Quotas::new(max_streams, shared.context.timeout)),
-            slots: MessageSlots::new(max_streams),
+            quotas: Arc::new(Quotas::new(&shared.context)),
+            streams: Mutex::default(),
+            max_streams,
             needs_slot: Notify::new(),
             shared,
             inbox,
@@ -72,26 +73,53 @@ impl CallServer {
             return Err(Rejection::WrongNode);
         }
 
-        // Without a slot, the rejection comes last, so that an unused stream ends before the retry.
-        let slot = self.slots.take();
         // More than half of the slots are in use. An unused stream must end, and the remaining
         // slots are for main streams.
-        if !self.slots.allow_reuse() {
+        let mut streams = lock(&self.streams);
+        if streams.len() >= self.max_streams / 2 {
             self.needs_slot.notify_one();
             if opening.is_extra {
                 return Err(Rejection::Busy);
             }
         }
-        let slot = slot.ok_or(Rejection::Busy)?;
+        if streams.len() >= self.max_streams {
+            free_slot(&mut streams)?;
+        }
 
-        let calls = ServedCalls::new(
+        let origin = peer.name.clone().unwrap_or(opening.from);
+        let sibling = streams.iter().find(|stream| stream.origin == origin);
+        let turns = sibling.map(|stream| Arc::clone(&stream.turns)).unwrap_or_default();
+        let calls = Arc::new(ServedCalls::new(
             Arc::clone(&self.shared),
             self.inbox.clone(),
             Arc::clone(&self.quotas),
             peer.clone(),
-            opening.from,
-        );
-        Ok(Admitted { server: self, calls: Arc::new(calls), slot: Mutex::new(Some(slot)) })
+            origin,
+            turns,
+        ));
+        streams.push(Arc::clone(&calls));
+        Ok(Admitted { server: self, calls })
+    }
+
+    pub(crate) fn used_slots(&self) -> usize {
+        lock(&self.streams).len()
+    }
+}
+
+/// Takes the slot of the oldest stream that only waits. So no number of waiting messages keeps another call out.
+fn free_slot(streams: &mut Vec<Arc<ServedCalls>>) -> Result<(), Rejection> {
+    for index in 0..streams.len() {
+        if streams[index].give_way() {
+            streams.remove(index);
+            return Ok(());
+        }
+    }
+    Err(Rejection::Busy)
+}
+
+impl Drop for Admitted<'_> {
+    fn drop(&mut self) {
+        self.release_slot();
     }
 }
 
@@ -108,6 +136,10 @@ impl Admitted<'_> {
         debug!(origin = %self.calls.origin, %error, "a multiplexed stream ended early");
     }
 
+    fn release_slot(&self) {
+        lock(&self.server.streams).retain(|other| !Arc::ptr_eq(other, &self.calls));
+    }
+
     async fn exchange(&self, mut channel: Channel<impl ReadWrite>) -> Result<(), ChannelError> {
         channel.respond(DONE, "").await?;
         let (reader, writer) = channel.split();
@@ -122,7 +154,7 @@ impl Admitted<'_> {
 
     /// Returns when the stream has ended without calls, and the client has had time to close it.
     async fn wait_until_unused(&self) {
-        let CallServer { shared, slots, needs_slot, .. } = self.server;
+        let CallServer { shared, max_streams, needs_slot, .. } = self.server;
         let calls = &*self.calls;
         let mut spare = None;
         let mut linger = shared.context.timeout;
@@ -131,7 +163,8 @@ impl Admitted<'_> {
             // gets a call.
             let has_had_call = timeout(MAX_WAIT, calls.is_unused.notified()).await.is_ok();
             // An unused stream stays open only while slots and file descriptors are plentiful.
-            let may_stay = has_had_call && !calls.takes_no_calls() && slots.allow_reuse();
+            let has_room = self.server.used_slots() <= max_streams / 2;
+            let may_stay = has_had_call && !calls.takes_no_calls() && has_room;
             if may_stay && shared.context.reserve_descriptor(&mut spare) {
                 tokio::select! {
                     biased;
@@ -148,7 +181,7 @@ impl Admitted<'_> {
         }
 
         // The slot is free at once, but the client needs time to read `End` and close the stream.
-        lock(&self.slot).take();
+        self.release_slot();
         sleep(linger).await;
     }
 
@@ -158,7 +191,7 @@ impl Admitted<'_> {
     ) -> Result<(), ChannelError> {
         let mut tasks = JoinSet::new();
         loop {
-            let batch = reader.receive(MAX_SILENCE).await?;
+            let batch = receive_batch(&mut reader, MAX_SILENCE, || self.has_busy_sibling()).await?;
             while tasks.try_join_next().is_some() {}
             // The stream then accepts no call of this batch. A member repeats its calls under its
             // new key, or for the next process at this address.
@@ -166,6 +199,19 @@ impl Admitted<'_> {
                 self.calls.end();
             }
             self.calls.handle_batch(batch, &mut tasks)?;
+
+            // Keepalives alone must not hold reserved memory.
+            let limit = self.server.shared.context.timeout;
+            if self.calls.is_piece_overdue(limit) && !self.has_busy_sibling() {
+                return Err(ChannelError::Stalled(limit));
+            }
         }
+    }
+
+    /// Returns whether the client sends payloads on another stream, which may take all of its bandwidth.
+    fn has_busy_sibling(&self) -> bool {
+        let streams = lock(&self.server.streams);
+        let mut others = streams.iter().filter(|other| !Arc::ptr_eq(other, &self.calls));
+        others.any(|it| it.origin == self.calls.origin && it.has_progressed_within(MAX_SILENCE))
     }
 }

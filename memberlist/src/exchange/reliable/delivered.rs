@@ -83,18 +83,17 @@ impl Delivered {
         }
 
         let delivery = Delivery::default();
-        remembered.messages.insert(id, Progress::Pending(Arc::clone(&delivery)));
-        remembered.add(id, source);
-        if remembered.messages.len() > MAX_REMEMBERED {
-            remembered.forget_one();
-        }
+        remembered.add(id, source, Progress::Pending(Arc::clone(&delivery)));
         Some(delivery)
     }
 
     /// Marks a message as delivered.
-    pub(super) fn finish(&self, id: MessageId) {
-        if let Some(progress) = self.remembered().messages.get_mut(&id) {
-            *progress = Progress::Delivered;
+    pub(super) fn finish(&self, id: MessageId, source: Source) {
+        let mut remembered = self.remembered();
+        match remembered.messages.get_mut(&id) {
+            Some(progress) => *progress = Progress::Delivered,
+            // The identifier was displaced while the message waited.
+            None => remembered.add(id, source, Progress::Delivered),
         }
     }
 
@@ -104,11 +103,16 @@ impl Delivered {
 }
 
 impl Remembered {
-    fn add(&mut self, id: MessageId, source: Source) {
+    fn add(&mut self, id: MessageId, source: Source, progress: Progress) {
+        self.messages.insert(id, progress);
         let ids = self.by_source.entry(source.clone()).or_default();
         self.counts.remove(&(ids.len(), source.clone()));
         ids.push_back(id);
         self.counts.insert((ids.len(), source));
+
+        if self.messages.len() > MAX_REMEMBERED {
+            self.forget_one();
+        }
     }
 
     fn forget_one(&mut self) {

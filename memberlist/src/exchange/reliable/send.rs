@@ -1,11 +1,12 @@
 //! The sender of reliable messages.
 
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use memberlist_protocol::wire::Dialect;
-use memberlist_protocol::{Capability, ExchangeError, Peer};
+use memberlist_protocol::{Capability, ExchangeError, Node, NodeState, Peer};
 use memberlist_transport::{Backoff, Transport};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -16,7 +17,11 @@ use crate::exchange::call::{
     ACCEPTED, Call, Caller, Failure, NO_APPLICATION, WRONG_NODE, wrong_node,
 };
 use crate::exchange::multiplex::{PIECE_BYTES, Purpose};
-use crate::exchange::turns::Cost;
+use crate::exchange::turns::{Cost, Turn};
+use crate::stream::refused::RETRY_AFTER;
+
+/// How often a delayed message checks that its member is not lost.
+const MEMBER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A message between its attempts.
 struct Message {
@@ -58,24 +63,29 @@ impl<T: Transport> Caller<'_, T> {
         }
 
         let peer = Peer::of(&to);
-        let run = to.run_id();
         let message = Message {
             dialect: shared.dialect_for(&peer).await?,
             may_be_delivered: id.is_some(),
             id: id.unwrap_or_else(|| shared.reliable.new_id()).towards(&to.id),
-            call: Call::new(to, payload),
+            call: Call::new(Arc::clone(&to), payload),
         };
 
-        // The timeout only reports the delay. The message keeps waiting for its receipt.
+        // Only multiplexed streams show whether a transfer to a dead member still makes progress.
+        let is_multiplexed = message.is_multiplexed();
         let mut sending = pin!(self.send_in_turn(&peer, message));
         let sent = match timeout(shared.context.timeout, &mut sending).await {
             Ok(sent) => sent,
+            // The message keeps waiting for its receipt, unless the member is lost.
             Err(_) => {
                 // If the process has gone, its application is not the cause.
-                if self.live_member(name).is_some_and(|member| member.run_id() == run) {
+                if self.live_member(name).is_some_and(|member| member.run_id() == to.run_id()) {
                     shared.reliable.report_delay(&peer, shared.context.timeout);
                 }
-                sending.await
+                tokio::select! {
+                    biased;
+                    sent = sending => sent,
+                    error = self.until_lost(&to), if is_multiplexed => Err(error),
+                }
             }
         };
 
@@ -85,9 +95,21 @@ impl<T: Transport> Caller<'_, T> {
         Ok(sent?)
     }
 
+    /// Waits until the member is dead and silent. A full link can make a member look dead while its streams still work.
+    async fn until_lost(&self, to: &Node) -> ExchangeError {
+        let is_dead =
+            || self.shared.hub.member(&to.id).is_some_and(|it| it.state == NodeState::Dead);
+        while !is_dead() || self.streams.is_answering(to) {
+            sleep(MEMBER_CHECK_INTERVAL).await;
+        }
+        let message = "the member was declared dead".to_owned();
+        ExchangeError::Io { peer: Peer::of(to), message, refused: false }
+    }
+
     async fn send_in_turn(&self, peer: &Peer, message: Message) -> Result<(), ExchangeError> {
-        let _turn = self.turns.wait(peer, message.cost()).await;
-        let sent = self.send_until_confirmed(peer, message).await;
+        let mut turn = self.turns.wait(peer, message.cost()).await;
+        let sent = self.send_until_confirmed(peer, message, &mut turn).await;
+        turn.resume();
         // Any error but a rejection means that the peer gives no usable answer.
         if sent.as_ref().is_err_and(|error| !matches!(error, ExchangeError::Refused { .. })) {
             self.turns.release(peer);
@@ -97,33 +119,49 @@ impl<T: Transport> Caller<'_, T> {
 
     /// Sends a message and waits for its receipt.
     ///
-    /// If a stream breaks without a receipt, this retries for `stream_timeout`. It retries for as long as the peer is busy.
+    /// If a stream breaks without a receipt, this retries for `stream_timeout`. That time begins again if the peer answers
+    /// that it is busy, or confirms another message.
     async fn send_until_confirmed(
         &self,
         peer: &Peer,
         mut message: Message,
+        turn: &mut Turn,
     ) -> Result<(), ExchangeError> {
         let retry_time = self.shared.context.timeout;
+        turn.until_resumed().await;
+        let mut receipts = turn.receipts();
         let mut give_up_at = None;
         let mut backoff = Backoff::default();
         loop {
             self.refresh_record(&mut message.call);
             let failure = match self.attempt(&message).await {
-                Ok(NO_ROOM) => Failure::Busy(Duration::ZERO),
-                Ok(status) => return result_of(status, peer),
+                Ok(NO_ROOM) => Failure::Busy(RETRY_AFTER),
+                Ok(status) => {
+                    turn.note_receipt();
+                    return result_of(status, peer);
+                }
                 Err(failure) => failure,
             };
 
             // Any retry to an older release first asks whether the payload is needed. After a busy
             // answer, that spares a payload for which the member may still have no room.
             message.may_be_delivered = true;
+            if turn.receipts() != receipts {
+                receipts = turn.receipts();
+                give_up_at = Some(Instant::now() + retry_time);
+            }
+
             let delay = backoff.next_delay();
             let error = match failure {
                 Failure::Busy(retry_after) => {
-                    // A busy peer is alive, so the time for retries starts again.
-                    sleep(retry_after.max(delay)).await;
+                    // Without a delay, only the stream has ended, and the peer may well have room.
+                    if retry_after.is_zero() {
+                        sleep(delay).await;
+                    } else {
+                        turn.hold(retry_after.min(retry_time));
+                    }
+                    turn.until_resumed().await;
                     give_up_at = Some(Instant::now() + retry_time);
-                    message.call.was_deferred = true;
                     continue;
                 }
                 Failure::Refused(error) => return Err(error),

@@ -15,13 +15,12 @@ use crate::exchange::call::{ACCEPTED, NO_APPLICATION, reject_wrong_node};
 use crate::stream::channel::Channel;
 use crate::stream::error::ChannelError;
 
-/// Puts a message into the application's queue, unless a copy of it was delivered. Returns the status of the receipt.
-pub(crate) async fn deliver(
+/// Runs `enqueue`, unless a copy of the message was delivered. Returns the status of the receipt.
+pub(crate) async fn deliver<E>(
     shared: &Shared,
-    inbox: &Inbox,
     peer: &Peer,
     id: MessageId,
-    message: Delivery,
+    enqueue: impl Future<Output = Result<(), E>>,
 ) -> u8 {
     let delivered = &shared.reliable.delivered;
     let mut is_first_copy = false;
@@ -29,7 +28,7 @@ pub(crate) async fn deliver(
         // Only one copy runs this closure at a time. The other copies wait for its result.
         let queued = delivery.get_or_try_init(|| {
             is_first_copy = true;
-            inbox.send(message.into())
+            enqueue
         });
         if queued.await.is_err() {
             return NO_APPLICATION;
@@ -37,7 +36,7 @@ pub(crate) async fn deliver(
     }
 
     if is_first_copy {
-        delivered.finish(id);
+        delivered.finish(id, Source::of(peer));
     } else {
         shared.context.drops.repeated.add_one();
     }
@@ -74,7 +73,7 @@ pub(crate) async fn serve(
     let origin = peer.name.clone().unwrap_or(head.from);
     let message = UserMessage { payload, from: peer.addr, origin: Some(origin), reliable: true };
     let message = Delivery { message, _share: channel.take_share() };
-    let delivering = deliver(shared, inbox, peer, head.id, message);
+    let delivering = deliver(shared, peer, head.id, inbox.send(message.into()));
     let status = channel.keep_peer_waiting(delivering, false).await?;
     // `status` is never `None`, since this wait does not end with the stream.
     channel.respond(status.unwrap_or(NO_APPLICATION), "").await?;

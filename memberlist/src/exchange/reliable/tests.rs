@@ -227,7 +227,7 @@ fn a_busy_source_displaces_only_its_own_identifiers() {
     let source = |ip: &str| Source::of(&SocketAddr::new(ip.parse().unwrap(), 1).into());
     let deliver = |n: usize, ip: &str| {
         delivered.begin(numbered(n), source(ip)).unwrap();
-        delivered.finish(numbered(n));
+        delivered.finish(numbered(n), source(ip));
     };
     (0..100).for_each(|n| deliver(n, "10.0.0.1"));
     (100..100 + 2 * MAX_REMEMBERED).for_each(|n| deliver(n, "fd00::1"));

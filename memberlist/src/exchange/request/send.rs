@@ -56,7 +56,7 @@ impl<T: Transport> Caller<'_, T> {
         let timeout = deadline.timeout;
         let loss = tokio::select! {
             biased;
-            result = self.ask(call.clone(), deadline) => return result,
+            result = self.ask(call, deadline) => return result,
             () = sleep(timeout) => None,
             error = loss_of_member(self.shared, call) => Some(error),
         };
@@ -72,7 +72,7 @@ impl<T: Transport> Caller<'_, T> {
     }
 
     /// Makes attempts until the member accepts or rejects the request.
-    async fn ask(&self, mut call: Call, deadline: Deadline) -> Result<Bytes, RequestError> {
+    async fn ask(&self, call: &Call, deadline: Deadline) -> Result<Bytes, RequestError> {
         let peer = call.peer();
         check_format(self.shared, &peer).await?;
         // A record can lose its extensions on the way, and then shows nothing about the member's release.
@@ -82,10 +82,10 @@ impl<T: Transport> Caller<'_, T> {
 
         loop {
             let attempt = if multiplexes {
-                self.multiplex(&call, Purpose::Request(deadline)).await
+                self.multiplex(call, Purpose::Request(deadline)).await
             } else {
                 // The box keeps the larger future of the older form out of each call's future.
-                Box::pin(single::ask(self, &call, deadline)).await
+                Box::pin(single::ask(self, call, deadline)).await
             };
             let delay = match attempt {
                 Ok(response) => return result_of(response, &peer, deadline),
@@ -97,10 +97,7 @@ impl<T: Transport> Caller<'_, T> {
                     return Err(RequestError::Interrupted(error));
                 }
                 Err(Failure::Broken(_)) => Duration::ZERO,
-                Err(Failure::Busy(delay)) => {
-                    call.was_deferred = true;
-                    delay
-                }
+                Err(Failure::Busy(delay)) => delay,
                 // The member may run a release with one stream for each request.
                 Err(Failure::Unsupported) if multiplexes => {
                     multiplexes = false;

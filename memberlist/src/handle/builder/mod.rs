@@ -159,7 +159,7 @@ impl Builder {
             &config,
             context,
             commands.clone(),
-            Arc::clone(&delegate),
+            observed.then_some(Arc::clone(&delegate)),
             safe_bytes,
             rng.random(),
         );

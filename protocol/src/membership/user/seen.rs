@@ -6,8 +6,8 @@
 //!
 //! Nothing proves who sent a broadcast, so a peer can forge numbers and names:
 //!
-//! - A number far ahead opens another window. A window closes missing numbers only after [`SKIPS_GAPS`] later
-//!   numbers have arrived. So a few forged numbers cannot suppress real broadcasts.
+//! - A number far ahead opens another window. A window grows, and finally closes missing numbers, only while many
+//!   of its numbers arrive. So a few forged numbers neither use much memory nor suppress real broadcasts.
 //! - An origin has few windows. The window with the most received numbers is never replaced.
 //! - Origins that are not members replace only each other.
 
@@ -19,10 +19,12 @@ use crate::node::NodeId;
 
 /// The maximum number of origins that are not members. A further one replaces the oldest.
 const MAX_NON_MEMBERS: usize = 4096;
-/// The number of sequence numbers for which a window can have bits.
+/// The number of sequence numbers for which any window can have bits, and by which a window grows at once.
 const WIDTH: u64 = 4096;
-/// The number of later broadcasts that must have arrived before a window closes missing numbers.
-const SKIPS_GAPS: u32 = WIDTH as u32 / 8;
+/// The width of a grown window. At the default rate, it outlasts the wait for the late copy of a missing broadcast.
+const MAX_WIDTH: u64 = 1 << 17;
+/// A window grows only if at least one in this many of its numbers has arrived.
+const MAX_SPARSENESS: u64 = 16;
 /// The maximum number of windows of an origin. It needs one for each of its last runs, and for numbers that are far
 /// apart.
 const MAX_WINDOWS: usize = 8;
@@ -57,6 +59,8 @@ struct Window {
     floor: u64,
     /// Bit `i` shows whether the number `floor + i` has arrived.
     bits: Vec<u64>,
+    /// The number of bits that are set.
+    ones: u64,
     /// The number of broadcasts that have arrived.
     arrived: u64,
 }
@@ -160,7 +164,7 @@ impl Origin {
 impl Window {
     fn new(epoch: u32, sequence: u64) -> Self {
         let first = sequence / 64 * 64;
-        let mut window = Self { epoch, first, floor: first, bits: vec![0], arrived: 0 };
+        let mut window = Self { epoch, first, floor: first, bits: vec![0], ones: 0, arrived: 0 };
         window.mark_zero();
         window
     }
@@ -179,8 +183,8 @@ impl Window {
         match sequence.checked_sub(self.floor) {
             // The number is below the window. The window can grow downwards until it closes numbers.
             None => self.floor == self.first && self.end() - sequence <= WIDTH - 64,
-            Some(above) if above < WIDTH => true,
-            Some(above) => above < 2 * WIDTH && self.can_skip_gaps(),
+            Some(above) if above < WIDTH || sequence < self.end() => true,
+            Some(above) => sequence < self.end() + WIDTH && self.ones * MAX_SPARSENESS > above,
         }
     }
 
@@ -189,19 +193,16 @@ impl Window {
         self.floor + 64 * self.bits.len() as u64
     }
 
-    fn can_skip_gaps(&self) -> bool {
-        self.bits.iter().map(|word| word.count_ones()).sum::<u32>() >= SKIPS_GAPS
-    }
-
     /// Stores a number for which [`has_room_for`](Self::has_room_for) has returned `true`.
     fn insert(&mut self, sequence: u64) {
         self.arrived += 1;
+        self.ones += 1;
         if sequence < self.floor {
             self.extend_down(sequence / 64 * 64);
         }
 
         let mut word = ((sequence - self.floor) / 64) as usize;
-        let words = (WIDTH / 64) as usize;
+        let words = (MAX_WIDTH / 64) as usize;
         if word >= words {
             word -= self.advance(word + 1 - words);
         }
@@ -230,12 +231,14 @@ impl Window {
     fn mark_zero(&mut self) {
         if self.floor == 0 {
             self.bits[0] |= 1;
+            self.ones += 1;
         }
     }
 
     /// Closes the next `64 * words` numbers, whether they have arrived or not. Returns `words`.
     fn advance(&mut self, words: usize) -> usize {
-        self.bits.drain(..words.min(self.bits.len()));
+        let closed = self.bits.drain(..words.min(self.bits.len()));
+        self.ones -= closed.map(|word| u64::from(word.count_ones())).sum::<u64>();
         self.floor += 64 * words as u64;
         words
     }
@@ -286,7 +289,7 @@ mod tests {
         for start in [1, 70_000] {
             let mut seen = SeenBroadcasts::new(1);
             // One in a hundred broadcasts is lost, and each pair of neighbours arrives in the reverse order.
-            let made = (start..start + 50_000).map(|n| n ^ 1).filter(|n| n % 100 != 0);
+            let made = (start..start + 2 * MAX_WIDTH).map(|n| n ^ 1).filter(|n| n % 100 != 0);
             let made: Vec<u64> = made.collect();
             assert!(made.iter().all(|n| insert(&mut seen, "a", 1, *n)));
             assert!(made.iter().all(|n| !insert(&mut seen, "a", 1, *n)));

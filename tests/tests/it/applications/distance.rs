@@ -22,13 +22,13 @@ const ROUND_TRIP: Duration = Duration::from_millis(150);
 const LONG_TIMEOUT: Duration = Duration::from_secs(600);
 
 #[derive(Clone, Copy, PartialEq, Debug)]
-enum Over {
+pub(super) enum Over {
     Memory,
     Quic,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Kind {
+pub(super) enum Kind {
     Message,
     Request,
 }
@@ -41,20 +41,20 @@ const CASES: [(Over, Kind); 4] = [
 ];
 
 /// A cluster whose node `n0` answers all requests.
-struct Distant {
-    cluster: Cluster,
-    nodes: Vec<TestNode>,
+pub(super) struct Distant {
+    pub(super) cluster: Cluster,
+    pub(super) nodes: Vec<TestNode>,
     /// The queue of `n0`.
-    messages: Option<Messages>,
+    pub(super) messages: Option<Messages>,
 }
 
 impl Distant {
     /// Starts two nodes with WAN settings. `n0` reads its messages.
-    async fn pair(over: Over) -> Self {
+    pub(super) async fn pair(over: Over) -> Self {
         Self::start(over, 2, |name| Config::wan(name)).await.reading()
     }
 
-    async fn start(over: Over, size: usize, config: impl Fn(&str) -> Config) -> Self {
+    pub(super) async fn start(over: Over, size: usize, config: impl Fn(&str) -> Config) -> Self {
         let cluster = Cluster::at(Setup::QuicWithKeys, addr(0).ip());
         let mut distant = Self { cluster, nodes: Vec::new(), messages: None };
         distant.set_loss(0.0);
@@ -85,7 +85,7 @@ impl Distant {
         Inner::Quic(QuicTransport::bind(QuicConfig::in_memory(host, process).unwrap()).unwrap())
     }
 
-    fn reading(mut self) -> Self {
+    pub(super) fn reading(mut self) -> Self {
         let mut messages = self.messages.take().unwrap();
         tokio::spawn(async move { while messages.next().await.is_some() {} });
         self
@@ -97,7 +97,7 @@ impl Distant {
     }
 
     /// Sends a call from `n1` to `n0`, and returns its round trips.
-    async fn call(&self, kind: Kind, payload: impl Into<Bytes>) -> u32 {
+    pub(super) async fn call(&self, kind: Kind, payload: impl Into<Bytes>) -> u32 {
         let began = Instant::now();
         match kind {
             Kind::Message => self.nodes[1].send_reliable("n0", payload).await.unwrap(),
@@ -122,7 +122,8 @@ impl Distant {
 
 async fn answer_all(mut requests: IncomingRequests) {
     while let Some(request) = requests.next().await {
-        request.respond("done");
+        let answer = if request.payload == "large" { noise(0, 3_000_000) } else { "done".into() };
+        request.respond(answer);
     }
 }
 

@@ -5,6 +5,7 @@ mod distance;
 mod member_state;
 mod member_state_load;
 mod placement;
+mod pressure;
 mod recipes;
 mod request_load;
 mod runtimes;

@@ -1,6 +1,6 @@
 //! Synchronous programs call a node from small runtimes of their own.
 
-use memberlist::{Builder, RequestError};
+use memberlist::{Builder, Config, RequestError};
 use memberlist_tests::wait::{MAX_WAIT, agree};
 use memberlist_tests::{Cluster, Setup, quick};
 use tokio::runtime::{self, Runtime};
@@ -29,4 +29,38 @@ fn a_request_does_not_depend_on_the_runtime_of_an_earlier_caller() -> Result<(),
         }
     }
     Ok(())
+}
+
+/// A delegate whose `local_state` waits for a lock, as it does behind a slow merge.
+struct LockedState {
+    calls: tokio::sync::mpsc::UnboundedSender<()>,
+    release: std::sync::Mutex<std::sync::mpsc::Receiver<()>>,
+}
+
+impl memberlist::Delegate for LockedState {
+    fn local_state(&self, _: bool) -> memberlist::Bytes {
+        self.calls.send(()).unwrap();
+        let released = self.release.lock().unwrap().recv_timeout(MAX_WAIT);
+        assert_eq!(released, Err(std::sync::mpsc::RecvTimeoutError::Disconnected));
+        "state".into()
+    }
+}
+
+#[tokio::test]
+async fn a_blocked_local_state_delays_only_its_exchange() {
+    let cluster = Cluster::in_memory(1);
+    let (calls, mut called) = tokio::sync::mpsc::unbounded_channel();
+    let (lock, release) = std::sync::mpsc::channel();
+    let delegate = LockedState { calls, release: release.into() };
+    let seed = cluster.start(Builder::new(Config::wan("seed")).delegate(delegate)).await;
+    let joiner = cluster.start(Builder::new(Config::wan("joiner"))).await;
+
+    let releasing = async {
+        called.recv().await;
+        // The node's task needs the only thread of this runtime.
+        seed.health().await.unwrap();
+        drop(lock);
+    };
+    let (joined, ()) = tokio::join!(joiner.join(seed.addr()), releasing);
+    joined.unwrap();
 }

@@ -57,7 +57,7 @@ async fn moved(asker: &Side, answerer: &Side) -> (Result<(), ExchangeError>, usi
     let far = Counted { stream: far, bytes: Arc::clone(&bytes) };
     let answering = answer(far, answerer.shared.clone(), unverified());
     let asking = async {
-        let (mut channel, own) = (asker.dial(near), own_state(&asker.shared).unwrap());
+        let (mut channel, own) = (asker.dial(near), own_state(&asker.shared).await.unwrap());
         ask(&mut channel, &asker.shared, &peer(answerer.shared.context.own.as_str()), own).await
     };
     let (asked, _) = tokio::join!(asking, answering);
@@ -122,7 +122,7 @@ async fn an_application_that_panics_fails_the_exchange_on_both_sides() {
         }
     }
     let (a, mut b) = (Side::new("a", "of a"), Side::new("b", ""));
-    b.settings().app_states.delegate = Arc::new(Panicking);
+    b.settings().app_states.delegate = Some(Arc::new(Panicking));
     let refused = moved(&a, &b).await.0;
     let Err(ExchangeError::Refused { message, .. }) = refused else { panic!("{refused:?}") };
     assert!(message.contains("panicked"), "{message}");

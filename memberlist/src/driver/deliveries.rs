@@ -1,0 +1,63 @@
+//! Passes the messages from packets to the application's queue.
+//!
+//! One turn of the driver can bring more messages than the queue holds, before their reader has had a chance to run. So
+//! the driver waits briefly for room. It does not wait again for a reader that was too slow, until that reader has emptied
+//! the queue.
+
+use std::time::Duration;
+
+use tokio::sync::mpsc::error::TrySendError;
+
+use super::packets::send_within;
+use crate::delegate::UserMessage;
+use crate::exchange::reliable::inbox::{Delivery, Inbox};
+use crate::metrics::sample::Counters;
+
+/// The maximum total time for which the messages of one turn wait for room.
+const MAX_WAIT: Duration = Duration::from_millis(20);
+
+pub(super) struct Deliveries {
+    inbox: Inbox,
+    /// The messages of this turn that have found no room.
+    waiting: Vec<Delivery>,
+    is_reader_slow: bool,
+}
+
+impl Deliveries {
+    pub(super) fn new(inbox: Inbox) -> Self {
+        Self { inbox, waiting: Vec::new(), is_reader_slow: false }
+    }
+
+    /// Returns the number of messages in the application's queue.
+    pub(super) fn queued(&self) -> usize {
+        self.inbox.max_capacity() - self.inbox.capacity()
+    }
+
+    pub(super) fn push(&mut self, message: UserMessage, drops: &Counters) {
+        let delivery = Delivery { message, _share: Default::default() };
+        if !self.waiting.is_empty() {
+            return self.waiting.push(delivery);
+        }
+
+        self.is_reader_slow = self.is_reader_slow && self.queued() > 0;
+        match self.inbox.try_send(delivery.into()) {
+            Ok(()) => {}
+            Err(TrySendError::Full(delivery)) if !self.is_reader_slow => {
+                self.waiting.push(*delivery)
+            }
+            Err(_) => drops.messages.add_one(),
+        }
+    }
+
+    /// Delivers or drops the waiting messages.
+    pub(super) async fn flush(&mut self, drops: &Counters) {
+        let mut budget = MAX_WAIT;
+        for delivery in std::mem::take(&mut self.waiting) {
+            let sent = send_within(&mut budget, self.inbox.send(delivery.into())).await;
+            if !matches!(sent, Some(Ok(()))) {
+                self.is_reader_slow = true;
+                drops.messages.add_one();
+            }
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! The resources for which the calls of all streams wait.
+//!
+//! Each resource serves its waiters in the order of their arrival, and only one call of each sender waits there. So the
+//! senders take turns, however many calls each of them has open.
+
+use std::sync::Arc;
+
+use tokio::sync::{Mutex, Semaphore};
+
+use crate::stream::context::StreamContext;
+use crate::stream::memory::{Share, StreamMemory};
+
+/// The number of open requests of all clients together, and the number of open messages.
+const MAX_OPEN_CALLS: usize = 65_536;
+/// The memory for the payloads of requests that fit a start, in bytes. Messages have as much. Large payloads cannot take it.
+const SMALL_PAYLOADS_BYTES: usize = 16 << 20;
+
+/// Messages and requests have their own limits, so that a full inbox delays no request.
+pub(super) struct Quotas {
+    pub(super) requests: Quota,
+    pub(super) messages: Quota,
+}
+
+pub(super) struct Quota {
+    pub(super) open_calls: Arc<Semaphore>,
+    small_payloads: StreamMemory,
+    large_payloads: Arc<StreamMemory>,
+    /// Further memory for large payloads, which the other kind of call cannot take.
+    exclusive: Option<StreamMemory>,
+}
+
+/// The calls of one sender wait here until they are its next one. All streams of the sender share these locks.
+#[derive(Default)]
+pub(super) struct SenderTurns {
+    pub(super) requests: MemoryTurns,
+    pub(super) messages: MemoryTurns,
+    pub(super) inbox: Mutex<()>,
+}
+
+#[derive(Default)]
+pub(super) struct MemoryTurns {
+    small: Mutex<()>,
+    large: Mutex<()>,
+}
+
+impl Quotas {
+    pub(super) fn new(context: &StreamContext) -> Self {
+        let memory = |bytes| StreamMemory::new(bytes, context.timeout);
+        let quota = |exclusive| Quota {
+            open_calls: Arc::new(Semaphore::new(MAX_OPEN_CALLS)),
+            small_payloads: memory(SMALL_PAYLOADS_BYTES),
+            large_payloads: Arc::clone(&context.application_memory),
+            exclusive,
+        };
+        Self { requests: quota(Some(memory(context.limits.max_user_bytes))), messages: quota(None) }
+    }
+}
+
+impl Quota {
+    pub(super) fn try_reserve_small(&self, bytes: usize) -> Option<Share> {
+        self.small_payloads.try_reserve(bytes)
+    }
+
+    pub(super) async fn reserve_small(&self, bytes: usize, turns: &MemoryTurns) -> Share {
+        let _turn = turns.small.lock().await;
+        self.small_payloads.reserve(bytes).await
+    }
+
+    pub(super) async fn reserve_large(&self, bytes: usize, turns: &MemoryTurns) -> Share {
+        let _turn = turns.large.lock().await;
+        let common = self.large_payloads.reserve(bytes);
+        let Some(exclusive) = &self.exclusive else { return common.await };
+        tokio::select! {
+            biased;
+            share = common => share,
+            share = exclusive.reserve(bytes) => share,
+        }
+    }
+}
