@@ -65,6 +65,22 @@ fn the_timeout_of_a_ping_follows_the_measured_round_trip() {
 }
 
 #[test]
+fn a_late_report_of_the_round_trip_sets_no_timeout_in_the_past() {
+    let mut config = quiet();
+    config.probe_timeout_round_trips = 4;
+    let mut one = SingleNode::with_members(config, 4);
+    let ping = one.next_ping();
+    one.advance(ms(200));
+    one.machine.handle_timeout(one.now);
+    one.machine.handle_rtt(&ping.to, ms(30));
+
+    one.advance(ms(119));
+    assert!(one.sent_first(MessageKind::IndirectPing).is_empty());
+    one.advance(ms(1));
+    assert!(!one.sent_first(MessageKind::IndirectPing).is_empty());
+}
+
+#[test]
 fn an_ack_ends_the_probe_and_gives_the_round_trip() {
     let mut one = SingleNode::with_members(quiet(), 1);
     let ping = one.next_ping();
