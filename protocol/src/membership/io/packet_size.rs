@@ -73,7 +73,7 @@ impl Membership {
 
     /// Sets the packet size that reaches every peer, outer layers included.
     ///
-    /// Without a call, packets are filled up to [`Config::max_packet_bytes`](crate::Config::max_packet_bytes).
+    /// Without a call, packets are filled up to the [assured size](Self::set_assured_packet_bytes).
     pub fn set_safe_packet_bytes(&mut self, bytes: usize) {
         self.io.safe_packet_bytes = bytes;
     }
@@ -88,8 +88,10 @@ impl Membership {
 
     /// Returns the largest size for this packet.
     pub(super) fn packet_limit(&mut self, out: &Outgoing, room: &Room) -> usize {
-        let is_limited = room.max_packet_bytes > self.io.safe_packet_bytes && !self.needs_more(out);
-        if is_limited { self.io.safe_packet_bytes } else { room.max_packet_bytes }
+        // A peer's limit above the assured size may be outdated, since the path's MTU can fall.
+        let safe_bytes = self.io.safe_packet_bytes.min(self.io.assured_packet_bytes);
+        let is_limited = room.max_packet_bytes > safe_bytes && !self.needs_more(out);
+        if is_limited { safe_bytes } else { room.max_packet_bytes }
     }
 
     /// Returns whether the packet may carry a message that does not fit the safe size.
@@ -99,6 +101,10 @@ impl Membership {
             Outgoing::Ack { payload, .. } => payload.len() > self.io.safe_part_bytes(),
             Outgoing::Gossip { eager, .. } => {
                 self.has_large_item() || (!eager && self.app.has_user_broadcasts())
+            }
+            Outgoing::Broadcasts { to, broadcasts, next } => {
+                let first = broadcasts.iter().skip(*next).find(|it| it.from != Some(to.addr));
+                first.is_some_and(|it| it.encoded.len() > self.io.safe_part_bytes())
             }
             _ => true,
         }

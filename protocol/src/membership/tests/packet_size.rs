@@ -47,3 +47,16 @@ fn only_a_large_message_exceeds_the_safe_packet_size() {
     let mut pings = sent.iter().filter(|sent| sent.kinds()[0] == MessageKind::Ping);
     assert!(pings.all(|ping| len(ping) <= SAFE_BYTES));
 }
+
+#[test]
+fn small_broadcasts_never_fill_a_packet_above_the_safe_size() {
+    let mut one = busy();
+    let now = one.now;
+    for number in 0..40 {
+        one.machine.broadcast(&[number; 100], Relation::Unique, Priority::Normal, now).unwrap();
+    }
+
+    one.advance(secs(10));
+    let largest = one.sent().iter().map(len).max().unwrap();
+    assert!(largest <= SAFE_BYTES, "{largest}");
+}
