@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use memberlist::any_transport::BindError;
 use memberlist::protocol::NodeState;
-use memberlist::quic::{ClusterCa, CongestionControl, QuicConfig, QuicTransport, TlsConfig};
+use memberlist::quic::{ClusterCa, QuicConfig, QuicTransport, TlsConfig};
 use memberlist::security::{Keyring, SecretKey};
 use memberlist::{
     AnyTransport, Builder, Config, Encryption, Event, IncomingRequests, Memberlist, Messages,
@@ -55,9 +55,6 @@ pub struct Options {
     /// Run QUIC with the key alone
     #[arg(long)]
     without_certificates: bool,
-    /// Use the congestion control BBR for QUIC
-    #[arg(long)]
-    bbr: bool,
 }
 
 /// This library over a transport. TCP has TLS.
@@ -87,9 +84,6 @@ impl Ours {
         };
         config.advertise_addr = spec.advertise;
         config.shows_crashes = true;
-        if self.options.bbr {
-            config.congestion_control = CongestionControl::Bbr;
-        }
         Ok(QuicTransport::bind(config)?.into())
     }
 }

@@ -14,8 +14,8 @@ use std::task::{Context, Poll, Waker, ready};
 
 use memberlist_transport::Transport;
 use memberlist_transport::memory::MemoryProcess;
-use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
+use quinn_udp::{RecvMeta, Transmit};
 
 /// The host that replaces the UDP socket.
 #[derive(Clone, Debug)]

@@ -5,15 +5,17 @@ use std::io::{self, IoSliceMut};
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
 use std::task::{Context, Poll, ready};
 
-use quinn::udp::{BATCH_SIZE, RecvMeta, Transmit, UdpSocketState};
+use memberlist_transport::lock;
 use quinn::{AsyncUdpSocket, ConnectionId, ConnectionIdGenerator, UdpPoller};
 use quinn_proto::{HashedConnectionIdGenerator, InvalidCid};
+use quinn_udp::{BATCH_SIZE, RecvMeta, Transmit, UdpSocketState};
 use tokio::io::Interest;
 use tokio::net::UdpSocket;
 
+use crate::receive_errors::ReceiveErrors;
 use crate::stats::Counters;
 
 /// The bit that every QUIC packet with a long header has (RFC 9000 section 17.2).
@@ -42,6 +44,7 @@ pub(crate) struct Socket {
     local: SocketAddr,
     /// How many more full datagrams than short ones were sent recently.
     surplus: AtomicUsize,
+    receive_errors: Mutex<ReceiveErrors>,
     counters: Arc<Counters>,
 }
 
@@ -55,6 +58,7 @@ impl Socket {
             udp: RwLock::new(Some(Arc::new(socket))),
             state,
             surplus: AtomicUsize::new(0),
+            receive_errors: Mutex::default(),
             counters,
         })
     }
@@ -94,7 +98,7 @@ impl Socket {
         Ok(())
     }
 
-    /// Receives the waiting datagrams, and returns how many buffers they fill. Returns `None` if the call failed.
+    /// Receives the waiting datagrams, and returns how many buffers they fill.
     ///
     /// Linux leaves a buffer unused if the socket is empty, or if an error interrupts the call. This socket is not connected and
     /// does not set `IP_RECVERR`, so the network causes no errors. After such a batch, the socket counts as not readable, which
@@ -104,17 +108,17 @@ impl Socket {
         udp: &UdpSocket,
         bufs: &mut [IoSliceMut<'_>],
         meta: &mut [RecvMeta],
-    ) -> Option<usize> {
+    ) -> io::Result<usize> {
         let mut filled = None;
-        let _: io::Result<()> = udp.try_io(Interest::READABLE, || {
+        let result = udp.try_io(Interest::READABLE, || {
             let count = self.state.recv(udp.into(), bufs, meta)?;
             filled = Some(count);
 
             let is_empty = cfg!(target_os = "linux") && count < bufs.len().min(BATCH_SIZE);
             // This error clears the readiness in tokio. It does not reach the caller.
-            if is_empty { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(()) }
+            if is_empty { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(count) }
         });
-        filled
+        filled.map_or(result, Ok)
     }
 
     fn count_sent(&self, transmit: &Transmit<'_>) {
@@ -212,11 +216,17 @@ impl AsyncUdpSocket for Socket {
     ) -> Poll<io::Result<usize>> {
         let udp = self.udp();
         let Some(udp) = &*udp else { return Poll::Pending };
+        let mut errors = lock(&self.receive_errors);
         loop {
+            ready!(errors.poll_pause(cx));
             ready!(udp.poll_recv_ready(cx))?;
-            if let Some(count) = self.receive(udp, bufs, meta) {
-                self.count_received(bufs, &meta[..count]);
-                return Poll::Ready(Ok(count));
+            match self.receive(udp, bufs, meta) {
+                Ok(count) => {
+                    errors.note_success();
+                    self.count_received(bufs, &meta[..count]);
+                    return Poll::Ready(Ok(count));
+                }
+                Err(error) => errors.note(&error, self.local),
             }
         }
     }
@@ -344,6 +354,33 @@ mod tests {
             }
             assert_eq!(received, datagrams);
         }
+    }
+
+    /// A listener with a waiting connection is always readable, and each receive on it fails.
+    #[cfg(target_os = "linux")]
+    #[tokio::test(start_paused = true)]
+    async fn a_lasting_receive_error_backs_off_until_the_socket_works() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        listener.set_nonblocking(true).unwrap();
+        let _waiting = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let broken = UdpSocket::from_std(std::os::fd::OwnedFd::from(listener).into()).unwrap();
+        broken.readable().await.unwrap();
+
+        let bind = || std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+        let socket = Socket::new(bind(), Arc::default()).unwrap();
+        let working = socket.udp.write().unwrap().replace(Arc::new(broken));
+
+        let mut polls = 0;
+        let mut receiving = std::future::poll_fn(|cx| {
+            polls += 1;
+            assert!(polls < 30, "the socket spins");
+            socket.poll_recv(cx, &mut [IoSliceMut::new(&mut [0; 16])], &mut [RecvMeta::default()])
+        });
+        tokio::time::timeout(std::time::Duration::from_secs(10), &mut receiving).await.unwrap_err();
+
+        *socket.udp.write().unwrap() = working;
+        bind().send_to(b"x", socket.local).unwrap();
+        assert_eq!(receiving.await.unwrap(), 1);
     }
 
     #[tokio::test]

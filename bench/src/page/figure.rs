@@ -119,7 +119,6 @@ pub(super) enum Column {
     Tcp,
     Tls,
     Quic,
-    QuicBbr,
     /// This library in a measurement without a transport.
     Ours,
     Go,
@@ -137,7 +136,6 @@ impl Column {
             Self::Tcp => "TCP",
             Self::Tls => "TCP with TLS",
             Self::Quic => "QUIC",
-            Self::QuicBbr => "QUIC with BBR",
             Self::Ours => "this library",
             Self::Go => "Go memberlist",
             Self::Al8n => "the memberlist crate",

@@ -64,7 +64,8 @@ impl Shared {
             // This side completed the handshake, and the peer rejected it.
             pool.fail(addr, DialError::of(reason));
             self.counters.dials_failed.add_one();
-        } else {
+        } else if !matches!(reason, ConnectionError::TimedOut) || !pool.is_silent(addr) {
+            // The timeout of a lost host's connection is no sign of life.
             pool.clear_failure(addr);
         }
         pool.remove(conn);

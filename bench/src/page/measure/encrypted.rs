@@ -60,7 +60,6 @@ impl Contender {
         ];
         if network == Network::Wan {
             columns.push((Column::Tls, Library::Tcp, vec![]));
-            columns.push((Column::QuicBbr, Library::Quic, vec![KEY_ALONE, "--bbr"]));
         }
 
         let mut all = Vec::new();

@@ -7,6 +7,8 @@ mod faulty;
 mod packet_limits;
 mod proxies;
 mod quic;
+mod quic_congestion;
+mod quic_hosts;
 mod quic_keys;
 mod quic_links;
 mod wrapper;

@@ -18,42 +18,56 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
-const SECOND: Duration = Duration::from_secs(1);
+pub(super) const SECOND: Duration = Duration::from_secs(1);
 
-fn cluster() -> Cluster {
+pub(super) fn cluster() -> Cluster {
     let cluster = Cluster::at(Setup::QuicWithKeys, addr(0).ip());
     set_round_trip(&cluster, Duration::from_millis(20));
     cluster
 }
 
-fn set_round_trip(cluster: &Cluster, round_trip: Duration) {
+pub(super) fn set_round_trip(cluster: &Cluster, round_trip: Duration) {
     let link = LinkConfig { delay: round_trip / 2, ..LinkConfig::default() };
     cluster.network().set_default_link(link);
 }
 
-fn lossy_wan() -> LinkConfig {
+pub(super) fn lossy_wan() -> LinkConfig {
     LinkConfig { delay: Duration::from_millis(75), loss: 0.01, ..LinkConfig::default() }
 }
 
-fn bind(cluster: &Cluster, number: usize) -> QuicTransport {
+pub(super) fn bind(cluster: &Cluster, number: usize) -> QuicTransport {
     bind_with(cluster, number, CongestionControl::default())
 }
 
-fn bind_with(cluster: &Cluster, number: usize, algorithm: CongestionControl) -> QuicTransport {
+pub(super) fn bind_with(
+    cluster: &Cluster,
+    number: usize,
+    algorithm: CongestionControl,
+) -> QuicTransport {
+    bind_with_hooks(cluster, number, algorithm, Arc::new(()))
+}
+
+pub(super) fn bind_with_hooks(
+    cluster: &Cluster,
+    number: usize,
+    algorithm: CongestionControl,
+    hooks: Arc<dyn Hooks>,
+) -> QuicTransport {
     let host = cluster.network().bind(addr(number)).unwrap();
     let process = host.memory_process().unwrap();
+    let host = Inner::Memory(host).with_hooks(hooks);
     let mut config = QuicConfig::in_memory(host, process).unwrap();
     config.congestion_control = algorithm;
     QuicTransport::bind(config).unwrap()
 }
 
-/// Opens a stream between the first two addresses, and returns its two ends.
-async fn connect(a: &QuicTransport, b: &QuicTransport) -> (QuicStream, QuicStream) {
+/// Opens a stream between two transports, and returns its two ends.
+pub(super) async fn connect(a: &QuicTransport, b: &QuicTransport) -> (QuicStream, QuicStream) {
     a.set_cluster_keys(Arc::new(FirstKey));
     b.set_cluster_keys(Arc::new(FirstKey));
-    let mut near = a.open_stream(&addr(1).into(), SECOND).await.unwrap();
+    let mut near = a.open_stream(&b.advertise_addr().into(), SECOND).await.unwrap();
     near.write_u8(0).await.unwrap();
     let (mut far, _) = b.accept_stream().await.unwrap();
     far.read_u8().await.unwrap();
@@ -61,7 +75,7 @@ async fn connect(a: &QuicTransport, b: &QuicTransport) -> (QuicStream, QuicStrea
 }
 
 /// Starts a node with WAN settings that accepts all messages and answers all requests.
-async fn start(cluster: &Cluster, number: usize) -> TestNode {
+pub(super) async fn start(cluster: &Cluster, number: usize) -> TestNode {
     let (builder, mut requests) = Builder::new(Config::wan(format!("n{number}"))).requests();
     let (builder, mut messages) = builder.messages();
     tokio::spawn(async move {
@@ -73,7 +87,7 @@ async fn start(cluster: &Cluster, number: usize) -> TestNode {
     cluster.start_over(Inner::Quic(bind(cluster, number)), builder).await
 }
 
-async fn start_joined(cluster: &Cluster, members: usize) -> Vec<TestNode> {
+pub(super) async fn start_joined(cluster: &Cluster, members: usize) -> Vec<TestNode> {
     let mut nodes = Vec::new();
     for number in 0..members {
         let node = start(cluster, number).await;
@@ -131,6 +145,7 @@ async fn exchange_bytes(stream: &mut QuicStream) {
 /// No packets are sent, so no dial replaces the connection. Both ends also repeat their data at the same moments.
 #[tokio::test(start_paused = true)]
 async fn a_connection_that_is_busy_in_both_directions_resumes_after_an_outage() {
+    resumes_after_an_outage(CongestionControl::default()).await;
     resumes_after_an_outage(CongestionControl::Cubic).await;
     resumes_after_an_outage(CongestionControl::Bbr).await;
 }
@@ -155,29 +170,6 @@ async fn resumes_after_an_outage(algorithm: CongestionControl) {
         let resumed = timeout((2 * seconds + 2) * SECOND, both).await;
         assert!(resumed.is_ok(), "{algorithm:?}, outage of {seconds} s");
     }
-}
-
-/// Returns the time that 4 MB take at a round trip of 150 ms and 1 % loss.
-async fn transfer_time(algorithm: CongestionControl) -> Duration {
-    let cluster = cluster();
-    set_round_trip(&cluster, Duration::from_millis(150));
-    let [a, b] = [0, 1].map(|number| bind_with(&cluster, number, algorithm));
-    let (mut near, mut far) = connect(&a, &b).await;
-    cluster.network().set_default_link(lossy_wan());
-
-    let sent = vec![7; 4_000_000];
-    let mut received = vec![0; sent.len()];
-    let began = Instant::now();
-    tokio::try_join!(near.write_all(&sent), far.read_exact(&mut received)).unwrap();
-    began.elapsed()
-}
-
-/// quinn's BBR makes random choices that no seed controls, so the limits are wide.
-#[tokio::test(start_paused = true)]
-async fn bbr_keeps_its_throughput_despite_random_loss() {
-    let cubic = transfer_time(CongestionControl::Cubic).await;
-    let bbr = transfer_time(CongestionControl::Bbr).await;
-    assert!(bbr < 6 * SECOND && cubic > 2 * bbr, "BBR took {bbr:?}, and CUBIC {cubic:?}");
 }
 
 /// A seed releases its connections during a mass join, while the first request of a joiner may be lost.
@@ -257,7 +249,7 @@ async fn members_stay_and_join_with_round_trips_of_up_to_three_seconds() {
 
 /// Counts the bytes of all datagrams, with their IPv4 and UDP headers.
 #[derive(Default)]
-struct SentBytes(AtomicUsize);
+pub(super) struct SentBytes(pub(super) AtomicUsize);
 
 impl Hooks for SentBytes {
     fn packet_fate(&self, _from: SocketAddr, _to: SocketAddr, bytes: usize) -> Fate {
@@ -278,10 +270,8 @@ async fn an_idle_cluster_sends_few_bytes_despite_loss() {
 
     let mut nodes = Vec::new();
     for number in 0..MEMBERS {
-        let host = cluster.network().bind(addr(number)).unwrap();
-        let process = host.memory_process().unwrap();
-        let host = Inner::Memory(host).with_hooks(sent.clone());
-        let transport = QuicTransport::bind(QuicConfig::in_memory(host, process).unwrap()).unwrap();
+        let transport =
+            bind_with_hooks(&cluster, number, CongestionControl::default(), sent.clone());
         let builder = Builder::new(Config::wan(format!("n{number}")));
         nodes.push(cluster.start_over(Inner::Quic(transport), builder).await);
     }

@@ -1,0 +1,210 @@
+//! QUIC's rate on paths that lose, reorder or queue packets, in virtual time.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures::future::join_all;
+use memberlist::memory::{LinkConfig, MemoryNetwork};
+use memberlist::quic::{CongestionControl, QuicStream};
+use memberlist::transport::lock;
+use memberlist_tests::transport::{Fate, Hooks};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::quic_links::{
+    SECOND, bind_with, bind_with_hooks, cluster, connect, lossy_wan, set_round_trip, start_joined,
+};
+use crate::scenarios::requests::noise;
+
+const MILLISECOND: Duration = Duration::from_millis(1);
+const ROUND_TRIP: Duration = Duration::from_millis(150);
+
+/// Returns the median time of transfers. Each of nine connections carries `count` of them in a row.
+async fn median_time(
+    algorithm: CongestionControl,
+    link: LinkConfig,
+    bytes: usize,
+    count: usize,
+) -> Duration {
+    let cluster = cluster();
+    let sent = vec![7; bytes];
+    let mut received = vec![0; bytes];
+    let mut times = Vec::new();
+
+    for pair in 0..9 {
+        set_round_trip(&cluster, ROUND_TRIP);
+        let [a, b] = [0, 1].map(|side| bind_with(&cluster, 2 * pair + side, algorithm));
+        let (mut near, mut far) = connect(&a, &b).await;
+        cluster.network().set_default_link(link);
+
+        for _ in 0..count {
+            let began = Instant::now();
+            tokio::try_join!(near.write_all(&sent), far.read_exact(&mut received)).unwrap();
+            far.write_u8(0).await.unwrap();
+            near.read_u8().await.unwrap();
+            times.push(began.elapsed());
+        }
+    }
+
+    times.sort();
+    times[times.len() / 2]
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_default_keeps_its_throughput_despite_random_loss() {
+    let time = median_time(CongestionControl::default(), lossy_wan(), 4_000_000, 1).await;
+    assert!(time <= 3 * SECOND, "{time:?}");
+}
+
+/// quinn's BBR makes random choices that no seed controls, so the limit is wide.
+#[tokio::test(start_paused = true)]
+async fn bbr_is_faster_than_cubic_at_random_loss() {
+    let cubic = median_time(CongestionControl::Cubic, lossy_wan(), 4_000_000, 1).await;
+    let bbr = median_time(CongestionControl::Bbr, lossy_wan(), 4_000_000, 1).await;
+    assert!(cubic > 2 * bbr, "BBR took {bbr:?}, and CUBIC {cubic:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn reordered_packets_slow_no_transfer() {
+    let time_with = |jitter| {
+        let link = LinkConfig { delay: ROUND_TRIP / 2, jitter, ..LinkConfig::default() };
+        median_time(CongestionControl::default(), link, 60_000, 10)
+    };
+
+    let in_order = time_with(Duration::ZERO).await;
+    for jitter in [2 * MILLISECOND, 15 * MILLISECOND] {
+        let time = time_with(jitter).await;
+        assert!(time <= in_order * 3 / 2, "{time:?} with {jitter:?}, and {in_order:?} without");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn many_callers_succeed_after_idle_minutes_with_loss() {
+    let cluster = cluster();
+    cluster.network().set_default_link(lossy_wan());
+    let nodes = start_joined(&cluster, 2).await;
+    sleep(300 * SECOND).await;
+
+    let call = async |number: usize| {
+        let to = nodes[1 - number % 2].name();
+        for _ in 0..3 {
+            let payload = noise(number as u64, 20_000);
+            nodes[number % 2].request(to, payload, 5 * SECOND).await.unwrap();
+        }
+    };
+    join_all((0..80).map(call)).await;
+}
+
+/// A link of 4 Mbit/s that several senders share.
+struct Bottleneck {
+    network: MemoryNetwork,
+    excess: Excess,
+    usage: Mutex<Usage>,
+}
+
+/// What a bottleneck does with packets above its rate.
+#[derive(Clone, Copy)]
+enum Excess {
+    /// Packets wait for up to 100 ms.
+    Queued,
+    /// A burst of 30 kB passes without delay.
+    Policed,
+}
+
+struct Usage {
+    busy_until: Instant,
+    packets: usize,
+    dropped: usize,
+}
+
+impl Bottleneck {
+    const TIME_PER_BYTE: Duration = Duration::from_micros(2);
+
+    fn new(network: &MemoryNetwork, excess: Excess) -> Arc<Self> {
+        let usage = Mutex::new(Usage { busy_until: Instant::now(), packets: 0, dropped: 0 });
+        Arc::new(Self { network: network.clone(), excess, usage })
+    }
+
+    fn dropped_percent(&self) -> f64 {
+        let usage = lock(&self.usage);
+        100.0 * usage.dropped as f64 / usage.packets as f64
+    }
+}
+
+impl Hooks for Bottleneck {
+    fn packet_fate(&self, from: SocketAddr, to: SocketAddr, bytes: usize) -> Fate {
+        let now = Instant::now();
+        let mut usage = lock(&self.usage);
+        let backlog = usage.busy_until.duration_since(now);
+        let (max_backlog, wait) = match self.excess {
+            Excess::Queued => (100 * MILLISECOND, backlog),
+            Excess::Policed => (30_000 * Self::TIME_PER_BYTE, Duration::ZERO),
+        };
+
+        usage.packets += 1;
+        if backlog > max_backlog {
+            usage.dropped += 1;
+            return Fate::Lost;
+        }
+
+        usage.busy_until = now + backlog + Self::TIME_PER_BYTE * bytes as u32;
+        // Without jitter, the same sender would always find the queue full.
+        let delay = ROUND_TRIP / 2 + wait;
+        let link = LinkConfig { delay, jitter: MILLISECOND, ..LinkConfig::default() };
+        self.network.set_link(from, to, link);
+        Fate::Sent
+    }
+}
+
+/// Returns the bytes that a stream carries in a minute.
+async fn bytes_in_a_minute((mut near, mut far): (QuicStream, QuicStream)) -> usize {
+    let mut total = 0;
+    let writing = async {
+        loop {
+            near.write_all(&[7; 16_384]).await.unwrap();
+        }
+    };
+    let reading = async {
+        let mut buffer = vec![0; 16_384];
+        loop {
+            total += far.read(&mut buffer).await.unwrap();
+        }
+    };
+    assert!(timeout(60 * SECOND, async { tokio::join!(writing, reading) }).await.is_err());
+    total
+}
+
+/// Runs one flow for each algorithm. Returns the share of the first flow and of the dropped packets, in percent.
+async fn compete(algorithms: &[CongestionControl], excess: Excess) -> (usize, f64) {
+    let cluster = cluster();
+    set_round_trip(&cluster, ROUND_TRIP);
+    let bottleneck = Bottleneck::new(cluster.network(), excess);
+
+    let mut transports = Vec::new();
+    let mut flows = Vec::new();
+    for (pair, algorithm) in algorithms.iter().enumerate() {
+        let sender = bind_with_hooks(&cluster, 2 * pair, *algorithm, bottleneck.clone());
+        let receiver = bind_with(&cluster, 2 * pair + 1, *algorithm);
+        flows.push(bytes_in_a_minute(connect(&sender, &receiver).await));
+        transports.extend([sender, receiver]);
+    }
+
+    let bytes = join_all(flows).await;
+    (100 * bytes[0] / bytes.iter().sum::<usize>(), bottleneck.dropped_percent())
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_default_backs_off_at_a_full_queue() {
+    let (_, cubic) = compete(&[CongestionControl::Cubic], Excess::Queued).await;
+    let (_, own) = compete(&[CongestionControl::default()], Excess::Queued).await;
+    assert!(own > 0.0 && own <= cubic * 1.25, "{own} % are dropped, and {cubic} % with CUBIC");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_default_leaves_a_share_to_cubic() {
+    let algorithms = [CongestionControl::default(), CongestionControl::Cubic];
+    let (queued, _) = compete(&algorithms, Excess::Queued).await;
+    let (policed, _) = compete(&algorithms, Excess::Policed).await;
+    assert!(queued <= 60 && policed <= 75, "{queued} % at a queue, {policed} % at a policer");
+}

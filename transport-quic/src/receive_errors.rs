@@ -1,0 +1,54 @@
+//! The backoff after errors of the UDP socket. quinn would close its endpoint at the first error, so it gets none.
+
+use std::io::{self, ErrorKind};
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use memberlist_transport::{Backoff, RateLimit};
+use tokio::time::{Sleep, sleep};
+
+#[derive(Default)]
+pub(crate) struct ReceiveErrors {
+    backoff: Backoff,
+    pause: Option<Pin<Box<Sleep>>>,
+    warnings: RateLimit,
+}
+
+impl ReceiveErrors {
+    /// Waits for the end of the pause after the last error.
+    pub(crate) fn poll_pause(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if let Some(pause) = &mut self.pause {
+            ready!(pause.as_mut().poll(cx));
+            self.pause = None;
+        }
+        Poll::Ready(())
+    }
+
+    pub(crate) fn note_success(&mut self) {
+        self.backoff.reset();
+    }
+
+    /// Logs an error and starts a pause, unless the socket still works.
+    pub(crate) fn note(&mut self, error: &io::Error, own_addr: SocketAddr) {
+        if is_harmless(error) {
+            return;
+        }
+
+        if let Some(more) = self.warnings.allow() {
+            tracing::warn!(target: "memberlist", %own_addr, %error, more, "could not receive a packet");
+        }
+        self.pause = Some(Box::pin(sleep(self.backoff.next_delay())));
+    }
+}
+
+/// Windows reports ICMP messages and oversized datagrams as errors. Any host can cause those, so they must cause no pause.
+fn is_harmless(error: &io::Error) -> bool {
+    const WSAEMSGSIZE: i32 = 10040;
+    const WSAENETRESET: i32 = 10052;
+
+    match error.kind() {
+        ErrorKind::WouldBlock | ErrorKind::Interrupted | ErrorKind::ConnectionReset => true,
+        _ => cfg!(windows) && matches!(error.raw_os_error(), Some(WSAEMSGSIZE | WSAENETRESET)),
+    }
+}
