@@ -120,15 +120,16 @@ impl Attempts<'_> {
             let _ = callers.changed().await;
         }
 
-        if !self.is_for_member {
-            // A further caller may be a call to the returned member.
+        if self.is_for_member {
+            return self.with_restarts().await;
+        }
+        loop {
             tokio::select! {
                 biased;
                 answered = self.unrepeated() => return answered,
                 () = self.until_restart(Duration::MAX, &mut callers) => {}
             }
         }
-        self.with_restarts().await
     }
 
     async fn with_restarts(&self) -> Answered {
