@@ -95,7 +95,8 @@ async fn a_sender_retries_one_message_a_second_however_many_wait() {
     let mut distant = Distant::start(Over::Memory, 1 + SENDERS, with_low_limits).await;
     let mut sends = Vec::new();
     for number in 0..50 {
-        for node in distant.nodes[1..].iter().cloned() {
+        for node in &distant.nodes[1..] {
+            let node = node.clone();
             sends.push(tokio::spawn(
                 async move { node.send_reliable("n0", noise(number, 2000)).await },
             ));
