@@ -90,11 +90,6 @@ impl Membership {
         }
 
         self.user.fill(writer, reserve, (user_below, is_repeated), counted_user, &mut self.stats);
-        // The application limits the transmissions of its own broadcasts, as in Go. Go has no eager rounds, so these
-        // carry none.
-        if !is_eager {
-            self.fill_from_application(writer, to);
-        }
     }
 }
 

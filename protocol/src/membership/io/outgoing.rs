@@ -89,6 +89,11 @@ pub(crate) enum Outgoing {
         broadcasts: Arc<[Sendable]>,
         next: usize,
     },
+    /// Broadcasts of the application that did not fit the packet for which it supplied them.
+    Supplied {
+        to: Peer,
+        payloads: Vec<Bytes>,
+    },
     User {
         to: Peer,
         payload: Bytes,
@@ -149,6 +154,7 @@ impl Outgoing {
             | Self::Leave { to, .. }
             | Self::Gossip { to, .. }
             | Self::Broadcasts { to, .. }
+            | Self::Supplied { to, .. }
             | Self::User { to, .. }
             | Self::View { to, .. }
             | Self::Sync { to, .. }
@@ -170,6 +176,7 @@ impl Outgoing {
             | Self::Record { .. }
             | Self::Leave { .. }
             | Self::Broadcasts { .. }
+            | Self::Supplied { .. }
             | Self::Gossip { .. } => PacketKind::Gossip,
             Self::User { .. } => PacketKind::User,
             Self::View { .. } | Self::Sync { .. } => PacketKind::Sync,
@@ -267,7 +274,6 @@ impl Membership {
             let to = outgoing.to().clone();
             let mut room = room(&to);
             room.max_packet_bytes = room.max_packet_bytes.min(self.config.max_packet_bytes);
-            room.max_packet_bytes = self.packet_limit(&outgoing, &room);
             let kind = outgoing.kind();
             if let Some(len) = self.write_packet(outgoing, buf, room) {
                 self.stats.count_packet_sent(kind, len);
@@ -280,7 +286,10 @@ impl Membership {
     }
 
     /// Writes a packet. Returns `None` if it would be empty.
-    fn write_packet(&mut self, out: Outgoing, buf: &mut Vec<u8>, room: Room) -> Option<usize> {
+    fn write_packet(&mut self, out: Outgoing, buf: &mut Vec<u8>, mut room: Room) -> Option<usize> {
+        let unsafe_bytes = room.max_packet_bytes - self.packet_limit(&out, &room);
+        room.max_packet_bytes -= unsafe_bytes;
+
         let dialect = out.dialect().unwrap_or_else(|| self.dialect_for(out.to()));
         let checksum = self.checksum_for(out.to(), dialect);
         let mut writer = PacketWriter::new(buf, dialect, checksum, room);
@@ -318,6 +327,12 @@ impl Membership {
         let beside = if carrier == Carrier::Piggyback { 0 } else { writer.parts() };
         if piggyback && recipient != Recipient::NonMember {
             self.fill(&mut writer, out.to(), is_alive, carrier);
+            match carrier {
+                Carrier::Tick => self.fill_from_application(&mut writer, out.to(), unsafe_bytes),
+                Carrier::Piggyback => self.fill_from_application(&mut writer, out.to(), 0),
+                // The application limits the transmissions of its own broadcasts as in Go, which has no eager rounds.
+                Carrier::Eager => {}
+            }
         }
         // A stamp does not count as a part, but it can be the whole content of these answers.
         let needs_only_stamps = matches!(out, Outgoing::Session { .. } | Outgoing::Echo { .. });
@@ -393,6 +408,7 @@ impl Membership {
             Outgoing::Broadcasts { to, broadcasts, next } => {
                 self.write_broadcasts(writer, to, broadcasts, *next)
             }
+            Outgoing::Supplied { to, payloads } => self.write_supplied(writer, to, payloads),
             Outgoing::User { payload, .. } => self.write(writer, &Message::User(payload)),
             Outgoing::MemberState { body, .. } => self.write(writer, &Message::MemberState(body)),
             Outgoing::CrashCheck { step, member, incarnation, .. } => {

@@ -8,6 +8,7 @@ use super::Io;
 use super::outgoing::Outgoing;
 use crate::config::ALIVE_FIXED_BYTES;
 use crate::membership::Membership;
+use crate::membership::user::supplied::MESSAGE_OVERHEAD;
 use crate::replay::Stamp;
 use crate::stats::DropReason;
 use crate::wire::Room;
@@ -87,7 +88,7 @@ impl Membership {
     }
 
     /// Returns the largest size for this packet.
-    pub(super) fn packet_limit(&mut self, out: &Outgoing, room: &Room) -> usize {
+    pub(super) fn packet_limit(&self, out: &Outgoing, room: &Room) -> usize {
         // A peer's limit above the assured size may be outdated, since the path's MTU can fall.
         let safe_bytes = self.io.safe_packet_bytes.min(self.io.assured_packet_bytes);
         let is_limited = room.max_packet_bytes > safe_bytes && !self.needs_more(out);
@@ -95,12 +96,14 @@ impl Membership {
     }
 
     /// Returns whether the packet may carry a message that does not fit the safe size.
-    fn needs_more(&mut self, out: &Outgoing) -> bool {
+    fn needs_more(&self, out: &Outgoing) -> bool {
         match out {
             Outgoing::Ping { .. } | Outgoing::IndirectPing { .. } => false,
             Outgoing::Ack { payload, .. } => payload.len() > self.io.safe_part_bytes(),
-            Outgoing::Gossip { eager, .. } => {
-                self.has_large_item() || (!eager && self.app.has_user_broadcasts())
+            Outgoing::Gossip { .. } => self.has_large_item(),
+            Outgoing::Supplied { payloads, .. } => {
+                let first = payloads.first();
+                first.is_some_and(|it| it.len() + MESSAGE_OVERHEAD > self.io.safe_part_bytes())
             }
             Outgoing::Broadcasts { to, broadcasts, next } => {
                 let first = broadcasts.iter().skip(*next).find(|it| it.from != Some(to.addr));

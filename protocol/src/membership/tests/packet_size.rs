@@ -1,7 +1,9 @@
 //! The packet size on paths that lose large packets.
 
+use std::sync::{Arc, Mutex};
+
 use super::*;
-use crate::membership::{Priority, Relation};
+use crate::membership::{Application, Priority, Relation};
 
 const SAFE_BYTES: usize = 1000;
 /// A message of this size needs a packet above the safe size.
@@ -59,4 +61,41 @@ fn small_broadcasts_never_fill_a_packet_above_the_safe_size() {
     one.advance(secs(10));
     let largest = one.sent().iter().map(len).max().unwrap();
     assert!(largest <= SAFE_BYTES, "{largest}");
+}
+
+/// An application that supplies each of its broadcasts once, as soon as it fits.
+struct Supplier(Arc<Mutex<Vec<Bytes>>>);
+
+impl Application for Supplier {
+    fn has_user_broadcasts(&mut self) -> bool {
+        !self.0.lock().unwrap().is_empty()
+    }
+
+    fn user_broadcasts(&mut self, overhead: usize, limit: usize) -> Vec<Bytes> {
+        let mut waiting = self.0.lock().unwrap();
+        let fitting = waiting.len().min(limit / (waiting[0].len() + overhead));
+        waiting.drain(..fitting).collect()
+    }
+}
+
+#[test]
+fn only_a_large_broadcast_of_the_application_exceeds_the_safe_size() {
+    const COUNT: usize = 30;
+    for bytes in [40, 100, 600, LARGE_BYTES] {
+        let waiting = Arc::default();
+        let mut one = SingleNode::with_app(quiet(), Supplier(Arc::clone(&waiting)));
+        one.add_members([1]);
+        one.healthy = true;
+        one.machine.set_safe_packet_bytes(SAFE_BYTES);
+
+        *waiting.lock().unwrap() = vec![vec![7; bytes].into(); COUNT];
+        one.machine.user_broadcasts_available(one.now);
+        one.advance(secs(30));
+
+        let sent = one.sent();
+        let kinds = sent.iter().flat_map(Sent::kinds);
+        assert_eq!(kinds.filter(|kind| *kind == MessageKind::User).count(), COUNT);
+        let largest = sent.iter().map(len).max().unwrap();
+        assert_eq!(largest > SAFE_BYTES, bytes == LARGE_BYTES, "{bytes}: {largest}");
+    }
 }

@@ -57,7 +57,8 @@ async fn moved(asker: &Side, answerer: &Side) -> (Result<(), ExchangeError>, usi
     let far = Counted { stream: far, bytes: Arc::clone(&bytes) };
     let answering = answer(far, answerer.shared.clone(), unverified());
     let asking = async {
-        let (mut channel, own) = (asker.dial(near), own_state(&asker.shared).await.unwrap());
+        let mut channel = asker.dial(near);
+        let own = own_state(&asker.shared).await.unwrap();
         ask(&mut channel, &asker.shared, &peer(answerer.shared.context.own.as_str()), own).await
     };
     let (asked, _) = tokio::join!(asking, answering);

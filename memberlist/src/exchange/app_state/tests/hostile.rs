@@ -26,7 +26,8 @@ async fn served(
 async fn answered(asker: &Side, answers: Vec<MessageFrames>) -> Result<(), ExchangeError> {
     let (near, far) = duplex(1 << 16);
     let asking = async {
-        let (mut channel, own) = (asker.dial(near), own_state(&asker.shared).await.unwrap());
+        let mut channel = asker.dial(near);
+        let own = own_state(&asker.shared).await.unwrap();
         ask(&mut channel, &asker.shared, &peer("b"), own).await
     };
     let answering = async {

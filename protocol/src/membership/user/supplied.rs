@@ -1,0 +1,78 @@
+//! The broadcasts that the application supplies for each packet, as in Go.
+//!
+//! Their sizes are unknown in advance. So a gossip tick offers all the space that its peer allows, which a large broadcast
+//! needs. The packet itself keeps the safe size, and the remaining broadcasts follow in further packets.
+
+use bytes::Bytes;
+
+use crate::membership::Membership;
+use crate::membership::io::outgoing::Outgoing;
+use crate::message::{Message, MessageKind};
+use crate::node::Peer;
+use crate::stats::DropReason;
+use crate::wire::PacketWriter;
+
+/// The most bytes that a user message needs for its kind and length.
+pub(crate) const MESSAGE_OVERHEAD: usize = 4;
+
+impl Membership {
+    /// Asks the application for broadcasts that fill the rest of a packet, and `extra_bytes`.
+    pub(crate) fn fill_from_application(
+        &mut self,
+        writer: &mut PacketWriter<'_>,
+        to: &Peer,
+        extra_bytes: usize,
+    ) {
+        let overhead = writer.part_overhead() + MESSAGE_OVERHEAD;
+        let mut free = writer.remaining() + extra_bytes;
+        if free <= overhead || !self.app.has_user_broadcasts() {
+            return;
+        }
+        if self.active_zone().is_some() && self.is_in_other_zone(to) {
+            // Other zones get the broadcasts that are supplied for this zone.
+            return;
+        }
+
+        let mut accepted = Vec::new();
+        for payload in self.app.user_broadcasts(overhead, free) {
+            self.send_supplied_across_zones(&payload);
+            // A message has at least one byte besides its payload.
+            if payload.len() < free {
+                free -= payload.len() + 1;
+                accepted.push(payload);
+            } else {
+                self.count_drop(DropReason::TooLargeToSend);
+            }
+        }
+        self.write_or_defer(writer, to, &accepted);
+    }
+
+    /// Writes a further packet. It takes or drops the first broadcast, so the packets come to an end.
+    pub(crate) fn write_supplied(
+        &mut self,
+        writer: &mut PacketWriter<'_>,
+        to: &Peer,
+        payloads: &[Bytes],
+    ) -> bool {
+        let Some((first, others)) = payloads.split_first() else { return false };
+        self.write(writer, &Message::User(first));
+        self.write_or_defer(writer, to, others);
+        true
+    }
+
+    /// Writes the broadcasts that fit. The application counts the others as sent too, so they get a further packet.
+    fn write_or_defer(&mut self, writer: &mut PacketWriter<'_>, to: &Peer, payloads: &[Bytes]) {
+        let mut deferred = Vec::new();
+        for payload in payloads {
+            if !writer.is_full() && writer.push(&Message::User(payload)) {
+                self.stats.count_sent(MessageKind::User);
+            } else {
+                deferred.push(payload.clone());
+            }
+        }
+
+        if !deferred.is_empty() {
+            self.send_later(Outgoing::Supplied { to: to.clone(), payloads: deferred });
+        }
+    }
+}
