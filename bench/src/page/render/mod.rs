@@ -20,17 +20,11 @@ use crate::plot::{self, Plot};
 /// The line of the README after which its table stands.
 const README_MARK: &str = "<!-- `bench page` writes this table. -->\n\n";
 const README_COLUMNS: [Column; 3] = [Column::Net, Column::Quic, Column::Go];
-/// The README's rows for both networks. Less is better in all rows.
-const README_ROWS: [Figure; 7] = [
-    Figure::Join,
-    Figure::SteadyMemory,
-    Figure::SteadyTraffic,
-    Figure::LastDetection,
-    Figure::LostHost,
-    Figure::FirstMessage,
-    Figure::MessageBurst,
-];
-const README_WAN_ROWS: [Figure; 2] = [Figure::MessageAfterPause, Figure::LargeMessage];
+/// The README's rows. They include each row in which Go is best.
+const README_LAN_ROWS: [Figure; 4] =
+    [Figure::Join, Figure::SteadyMemory, Figure::SteadyTraffic, Figure::FirstMessage];
+const README_WAN_ROWS: [Figure; 4] =
+    [Figure::LastDetection, Figure::LostHost, Figure::SteadyTraffic, Figure::FirstMessage];
 
 /// Returns the page in Markdown. `all` must have every slice.
 pub(super) fn page(all: &AllResults) -> Filled {
@@ -46,24 +40,21 @@ pub(super) fn readme(former: &str, all: &AllResults) -> Result<String, String> {
     let (_, after) = rest.split_once("\n\n").unwrap_or_default();
 
     let mut table = Table::new(README_COLUMNS.map(Column::name));
-    for figure in README_ROWS {
+    for figure in README_LAN_ROWS {
         let title = format!("LAN: {}", figure.title());
         table.add_row(&title, readme_cells(&all[&Slice::Lan], figure));
     }
-    for figure in README_ROWS.into_iter().chain(README_WAN_ROWS) {
+    for figure in README_WAN_ROWS {
         let title = format!("WAN: {}", figure.title());
         table.add_row(&title, readme_cells(&all[&Slice::Distance], figure));
     }
     Ok(format!("{before}{README_MARK}{table}\n\n{after}"))
 }
 
-/// Returns the medians of a row. The lowest one is bold.
+/// Returns the medians of a row.
 fn readme_cells(results: &Results, figure: Figure) -> [String; 3] {
-    let medians = README_COLUMNS.map(|column| Some(results.spread(figure, column)?.median));
-    let lowest = medians.into_iter().flatten().fold(f64::MAX, f64::min);
-    medians.map(|median| match median {
-        Some(median) if median == lowest => format!("**{}**", quantity(figure.unit(), median)),
-        Some(median) => quantity(figure.unit(), median),
+    README_COLUMNS.map(|column| match results.spread(figure, column) {
+        Some(spread) => quantity(figure.unit(), spread.median),
         None => "–".into(),
     })
 }

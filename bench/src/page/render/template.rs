@@ -5,10 +5,11 @@
 //! | `{table SLICE FIGURE…}` | a table with these rows |
 //! | `{median SLICE FIGURE COLUMN}` | one median |
 //! | `{less SLICE FIGURE A B}` | the medians of two columns; the sentence around it claims that A is less than B |
+//! | `{check SLICE FIGURE A B}` | no text; the claim is checked as for `less` |
 //! | `{setting SLICE FIELD}` | a field of the slice's settings |
 //! | `{wan}`, `{congestion_control}`, `{versions}`, `{origins}` | the conditions of the measurements |
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use clap::ValueEnum;
 use memberlist_bench_fleet::table::quantity;
@@ -65,6 +66,10 @@ fn expand(placeholder: &str, all: &AllResults) -> Result<String, String> {
             }
             Ok(format!("{lower_text} against {higher_text}"))
         }
+        ["check", slice, figure, lower, higher] => {
+            expand(&format!("less {slice} {figure} {lower} {higher}"), all)?;
+            Ok(String::new())
+        }
         ["setting", slice, field] => {
             let settings = serde_json::json!(all[&Slice::from_str(slice, false)?].settings);
             Ok(settings.get(field).ok_or("the settings have no such field")?.to_string())
@@ -105,18 +110,14 @@ fn versions(all: &AllResults) -> String {
     list(&versions.chain(["chitchat 0.13".into()]).collect::<Vec<_>>())
 }
 
-/// Names the machines of the results, each with its commits.
+/// Names the machines of the results, each with its slices.
 fn origins(all: &AllResults) -> String {
-    let mut hosts = BTreeMap::<_, BTreeSet<_>>::new();
-    for results in all.values() {
-        let Machine { processor, cores, commit, .. } = &results.machine;
-        hosts.entry(format!("{cores} cores of {processor}")).or_default().insert(commit.as_str());
+    let mut hosts = BTreeMap::<String, Vec<String>>::new();
+    for (slice, results) in all {
+        let Machine { processor, cores, .. } = &results.machine;
+        let host = format!("{cores} cores of {processor}");
+        hosts.entry(host).or_default().push(format!("`{slice}`"));
     }
-    let describe = |(host, commits)| format!("{host} ({})", Vec::from_iter(commits).join(", "));
-    let hosts: Vec<_> = hosts.into_iter().map(describe).collect();
-    format!(
-        "The hosts and commits were {}. [The results](../bench/results) name the host of each \
-         table, and have further figures.",
-        list(&hosts)
-    )
+    let sentences = hosts.iter().map(|(host, slices)| format!("{host} measured {}.", list(slices)));
+    sentences.collect::<Vec<_>>().join(" ")
 }

@@ -75,13 +75,16 @@ fn a_comparison_that_the_results_contradict_is_an_error() {
         "{median lan LostHost Go}: Go has no result",
     ];
     assert_eq!(stale.errors, errors);
+
+    assert_eq!(fill("Go is slower{check lan Join Net Go}.", &all).text, "Go is slower.");
+    assert_eq!(fill("{check lan Join Go Net}", &all).errors.len(), 1);
 }
 
 #[test]
 fn only_the_table_of_the_readme_is_replaced() {
     let former = format!("Before\n\n{README_MARK}| former |\n|---|\n\nAfter\n");
     let text = readme(&former, &made_up()).unwrap();
-    assert!(text.contains("| LAN: mass join | **400 ms** | 600 ms | 2.00 s |\n"), "{text}");
+    assert!(text.contains("| LAN: mass join | 400 ms | 600 ms | 2.00 s |\n"), "{text}");
     assert!(text.starts_with("Before\n") && text.ends_with("|\n\nAfter\n"), "{text}");
     assert!(!text.contains("former"), "{text}");
     assert!(readme("no mark", &made_up()).is_err());
