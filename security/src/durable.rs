@@ -37,6 +37,8 @@ impl Access {
 
 /// Replaces or creates a file, and syncs it and its directory. A symbolic link at `path` is replaced too: see [`target`].
 ///
+/// A replaced file keeps its owner and its group, as far as this process may set them.
+///
 /// If only the directory cannot be synced, for example because it is not readable, this function logs a warning.
 ///
 /// # Errors
@@ -53,12 +55,34 @@ fn replace_with(
 ) -> io::Result<()> {
     let mut temporary = Temporary::beside(path, access)?;
     temporary.file.write_all(content)?;
+    #[cfg(unix)]
+    keep_owner(&temporary.file, path)?;
     temporary.file.sync_all()?;
     temporary.rename_to(path)?;
 
     if let Err(error) = sync_dir(dir_of(path)) {
         warn!(target: "memberlist", path = %path.display(), %error,
             "the file is saved, but its directory cannot be synced; after a system crash, the old file may be back");
+    }
+    Ok(())
+}
+
+/// Gives a new file the owner of the file at `path`. So a service can still read a key that root has renewed.
+#[cfg(unix)]
+fn keep_owner(file: &File, path: &Path) -> io::Result<()> {
+    use std::os::unix::fs::{MetadataExt, fchown};
+
+    let Ok(old) = fs::metadata(path) else { return Ok(()) };
+    let new = file.metadata()?;
+    if (old.uid(), old.gid()) == (new.uid(), new.gid()) {
+        return Ok(());
+    }
+
+    // A user without privileges can still choose among its own groups.
+    let changed = fchown(file, Some(old.uid()), Some(old.gid()))
+        .or_else(|_| fchown(file, None, Some(old.gid())));
+    if let Err(error) = changed {
+        tracing::debug!(target: "memberlist", path = %path.display(), %error, "could not keep the owner of the file");
     }
     Ok(())
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use memberlist_transport::ip::skip_if_refused;
 use memberlist_transport::{
     OpenError, RecvError, StreamTimeouts, TimedStream, canonical_addr, concerns_one_peer,
     descriptors, lock,
@@ -64,8 +65,7 @@ impl Shared {
             self.counters.streams_dropped_over_limit.add_one();
             return None;
         };
-        // This fails only if the connection is broken. The reader of the stream then gets an error.
-        let _ = tcp.set_nodelay(true);
+        skip_if_refused("TCP_NODELAY", tcp.set_nodelay(true));
         self.counters.streams_accepted.add_one();
         Some((self.stream(tcp, self.config.stream_timeout).holding(slot), from))
     }
@@ -125,6 +125,6 @@ async fn connect(to: SocketAddr) -> io::Result<TcpStream> {
     if tcp.local_addr()? == tcp.peer_addr()? {
         return Err(io::ErrorKind::ConnectionRefused.into());
     }
-    tcp.set_nodelay(true)?;
+    skip_if_refused("TCP_NODELAY", tcp.set_nodelay(true));
     Ok(tcp)
 }

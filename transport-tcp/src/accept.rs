@@ -57,7 +57,7 @@ async fn greet(
     mut name: Option<EcoString>,
 ) -> io::Result<Option<(Link, PeerFacts, Purpose)>> {
     if let Link::Plain(tcp) = &link {
-        prepare(tcp)?;
+        prepare(tcp);
     }
     // A peer that closes without data has only checked whether this process exists.
     if !link.has_data().await.unwrap_or(false) {

@@ -6,6 +6,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use memberlist_transport::ip::skip_if_refused;
 use memberlist_transport::{Backoff, Destination, OpenError, canonical_addr, descriptors};
 use memberlist_transport_tls::name_of;
 use rustls::pki_types::ServerName;
@@ -124,7 +125,7 @@ impl Shared {
         if tcp.local_addr()? == tcp.peer_addr()? {
             return Err(io::Error::from(io::ErrorKind::ConnectionRefused).into());
         }
-        prepare(&tcp)?;
+        prepare(&tcp);
         let remote = Some(canonical_addr(tcp.peer_addr()?));
 
         let certificates = self.certificates();
@@ -347,10 +348,12 @@ async fn until_answered(link: &mut Link) -> io::Result<Duration> {
     Ok(began.elapsed())
 }
 
-/// Sets the options of a connection.
-pub(crate) fn prepare(tcp: &tokio::net::TcpStream) -> io::Result<()> {
-    tcp.set_nodelay(true)?;
+/// Sets the options of a connection. It also works without them, and some sandboxes and emulators lack one.
+pub(crate) fn prepare(tcp: &tokio::net::TcpStream) {
+    skip_if_refused("TCP_NODELAY", tcp.set_nodelay(true));
     #[cfg(target_os = "linux")]
-    socket2::SockRef::from(tcp).set_tcp_user_timeout(Some(UNCONFIRMED_TIMEOUT))?;
-    Ok(())
+    skip_if_refused(
+        "TCP_USER_TIMEOUT",
+        socket2::SockRef::from(tcp).set_tcp_user_timeout(Some(UNCONFIRMED_TIMEOUT)),
+    );
 }

@@ -263,3 +263,18 @@ fn a_port_mapping_is_named_as_the_cause() {
         until_answer_contains(&mut b, "explain a", "a port mapping in front of this node replaces");
     }
 }
+
+#[test]
+#[ignore = "needs root, to make network namespaces"]
+fn a_duplicate_or_deprecated_ipv6_address_is_not_advertised() {
+    // The first address is tentative until the system has found its other owner.
+    for unusable in [&["fd00::1/64"][..], &["fd00::2/64", "nodad", "preferred_lft", "0"]] {
+        let hosts = two_hosts();
+        hosts.ip(0, &["addr", "add", "dev", "v0", "fd00::1/64", "nodad"]);
+        hosts.ip(1, &["addr", "add", "dev", "v0", "2001:db8::2/64", "nodad"]);
+        hosts.ip(1, &[&["addr", "add", "dev", "v0"], unusable].concat());
+
+        let mut agent = hosts.start(1, "a", &["--bind", "[::]:7946"]);
+        lists(&mut agent, "a", "[2001:db8::2]:7946");
+    }
+}

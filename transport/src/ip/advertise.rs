@@ -19,7 +19,8 @@ use super::interfaces::{Interface, interfaces};
 /// 2. Private addresses (RFC 1918 and fc00::/7) come first, then public ones. Addresses of bridges for containers and
 ///    virtual machines, and of interfaces without a carrier, come next, then loopback. Link-local ones are never
 ///    used.
-/// 3. On Linux, a stable IPv6 address is preferred to a temporary one.
+/// 3. On Linux, a stable IPv6 address is preferred to a temporary one. A deprecated address follows all other private
+///    and public ones. Duplicate and tentative addresses are never used.
 /// 4. The address that the default route uses is preferred.
 /// 5. The first address in the system's order is used.
 ///
@@ -55,6 +56,7 @@ pub(super) struct Choice {
     /// Whether the default route uses this address.
     pub(super) is_default_route: bool,
     is_temporary: bool,
+    is_deprecated: bool,
 }
 
 /// Writes the reason, for the log.
@@ -97,14 +99,20 @@ fn choose(bound: Local, interfaces: &[Interface], routes: &[Option<IpAddr>], pas
     let candidate = |interface: &Interface| {
         let is_default_route = has_default_route(interface, interfaces, routes);
         let reach = reach(interface, is_default_route)?;
-        let name = Some(interface.name.clone());
-        let is_temporary = interface.is_temporary;
-        Some(Choice { ip: interface.ip, interface: name, reach, is_default_route, is_temporary })
+        Some(Choice {
+            ip: interface.ip,
+            interface: Some(interface.name.clone()),
+            reach,
+            is_default_route,
+            is_temporary: interface.is_temporary,
+            is_deprecated: interface.is_deprecated,
+        })
     };
 
     interfaces
         .iter()
         .filter(|interface| bound.dual_stack || interface.ip.is_ipv4() == bound.addr.is_ipv4())
+        .filter(|interface| !is_renumbered(interface, interfaces, past))
         .filter_map(candidate)
         // `min_by_key` returns the first of equal items, so the system's order is the last rule.
         .min_by_key(|choice| Rank::of(choice, past))
@@ -114,7 +122,22 @@ fn choose(bound: Local, interfaces: &[Interface], routes: &[Option<IpAddr>], pas
             reach: Reach::Loopback,
             is_default_route: false,
             is_temporary: false,
+            is_deprecated: false,
         })
+}
+
+/// Returns whether this is the current address, is deprecated, and has a successor on its interface.
+///
+/// The former address is no successor, since the node has already given it up.
+fn is_renumbered(address: &Interface, all: &[Interface], past: Past) -> bool {
+    let is_successor = |other: &Interface| {
+        let is_sibling = other.name == address.name && other.ip.is_ipv6();
+        let is_usable = !other.is_deprecated
+            && reach(other, false).is_some_and(|reach| reach != Reach::Loopback);
+        is_sibling && is_usable && past.former != Some(other.ip)
+    };
+    let is_current = past.current == Some(address.ip);
+    is_current && address.is_deprecated && all.iter().any(is_successor)
 }
 
 /// Returns whether a default route uses this address.
@@ -137,6 +160,8 @@ fn has_default_route(interface: &Interface, all: &[Interface], routes: &[Option<
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
     evidence: Evidence,
+    /// Whether the address is deprecated, or other hosts cannot reach it.
+    is_last_resort: bool,
     reach: Reach,
     is_temporary: bool,
     /// `false` only for the former address of a node without members.
@@ -172,6 +197,7 @@ impl Rank {
 
         Self {
             evidence,
+            is_last_resort: choice.is_deprecated || !is_usable,
             reach: choice.reach,
             is_temporary: choice.is_temporary,
             is_not_return: !is_former || past.is_reached.is_some(),
@@ -252,15 +278,16 @@ mod tests {
         Local { dual_stack: true, ..bound("[::]:7946") }
     }
 
-    /// Parses an address of an ordinary interface. The prefixes `docker0|`, `down|` and `temporary|` set another kind.
+    /// Parses an address of an ordinary interface. A prefix such as `docker0|` or `down|` sets another kind.
     fn interface(written: &str) -> Interface {
         let (kind, ip) = written.split_once('|').unwrap_or(("eth0", written));
         Interface {
-            name: kind.replace("temporary", "eth0"),
+            name: kind.replace("temporary", "eth0").replace("deprecated", "eth0"),
             ip: ip.parse().unwrap(),
             is_running: kind != "down",
             is_virtual: kind == "docker0",
             is_temporary: kind == "temporary",
+            is_deprecated: kind == "deprecated",
         }
     }
 
@@ -310,6 +337,18 @@ mod tests {
         let all = ["eth1|2001:db8:9::1", "temporary|2001:db8::aa", "2001:db8::1"];
         assert_eq!(chosen(dual(), &all, &["2001:db8::aa"]), "2001:db8::1");
         assert_eq!(chosen(dual(), &all[1..2], &["2001:db8::aa"]), "2001:db8::aa");
+    }
+
+    #[test]
+    fn a_deprecated_address_is_used_only_if_no_other_one_works() {
+        let all = ["::1", "deprecated|fd00::1", "2001:db8::1"];
+        assert_eq!(chosen(dual(), &all, &[]), "2001:db8::1");
+        assert_eq!(chosen(dual(), &all[..2], &[]), "fd00::1");
+
+        let after = |past| chosen_after(dual(), &all, &[], past);
+        assert_eq!(after(past("fd00::1", "", Some(true))), "2001:db8::1");
+        assert_eq!(after(past("2001:db8::1", "fd00::1", Some(false))), "fd00::1");
+        assert_eq!(after(past("fd00::1", "2001:db8::1", Some(true))), "fd00::1");
     }
 
     #[test]

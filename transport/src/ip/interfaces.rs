@@ -1,5 +1,6 @@
 //! The addresses of this machine, and the kind of their interfaces.
 
+use std::collections::HashMap;
 use std::io;
 use std::net::{IpAddr, Ipv6Addr};
 
@@ -28,6 +29,12 @@ const VIRTUAL_PREFIXES: &[&str] = &[
     "vEthernet",
 ];
 
+/// The flags of an IPv6 address on Linux.
+const IFA_F_TEMPORARY: u32 = 0x01;
+const IFA_F_DADFAILED: u32 = 0x08;
+const IFA_F_DEPRECATED: u32 = 0x20;
+const IFA_F_TENTATIVE: u32 = 0x40;
+
 /// An interface address.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Interface {
@@ -39,37 +46,46 @@ pub(super) struct Interface {
     pub(super) is_virtual: bool,
     /// Whether this is a temporary IPv6 address (RFC 8981), which the system replaces after some time.
     pub(super) is_temporary: bool,
+    /// Whether the preferred lifetime of this IPv6 address has ended.
+    pub(super) is_deprecated: bool,
 }
 
 /// Lists the addresses of all interfaces, in the order of the system.
+///
+/// The list omits duplicate and tentative IPv6 addresses, which receive no packets.
 ///
 /// # Errors
 /// Fails if the system does not list its interfaces.
 pub(super) fn interfaces() -> io::Result<Vec<Interface>> {
     // Only Linux has this file. Without it, all addresses count as stable.
     let ipv6_table = std::fs::read_to_string("/proc/thread-self/net/if_inet6").unwrap_or_default();
-    let temporary = temporary_addresses(&ipv6_table);
+    let all_flags: HashMap<_, _> = ipv6_table.lines().filter_map(parse_flags).collect();
 
-    let interfaces = get_if_addrs()?.into_iter().map(|interface| {
+    let mut interfaces = Vec::new();
+    for interface in get_if_addrs()? {
         let ip = interface.ip();
-        let is_running = interface.oper_status == IfOperStatus::Up;
-        let is_virtual = is_virtual_name(&interface.name) || is_virtual_bridge(&interface.name);
-        let is_temporary = temporary.contains(&ip);
-        Interface { name: interface.name, ip, is_running, is_virtual, is_temporary }
-    });
-    Ok(interfaces.collect())
+        let flags = all_flags.get(&(ip, interface.name.as_str())).copied().unwrap_or_default();
+        if flags & (IFA_F_DADFAILED | IFA_F_TENTATIVE) != 0 {
+            continue;
+        }
+        interfaces.push(Interface {
+            ip,
+            is_running: interface.oper_status == IfOperStatus::Up,
+            is_virtual: is_virtual_name(&interface.name) || is_virtual_bridge(&interface.name),
+            is_temporary: flags & IFA_F_TEMPORARY != 0,
+            is_deprecated: flags & IFA_F_DEPRECATED != 0,
+            name: interface.name,
+        });
+    }
+    Ok(interfaces)
 }
 
-/// Returns the temporary addresses in Linux's table, whose first column has the address and whose fifth has the flags.
-fn temporary_addresses(table: &str) -> Vec<IpAddr> {
-    const IFA_F_TEMPORARY: u32 = 1;
-    let temporary = |line: &str| {
-        let mut columns = line.split_whitespace();
-        let address = u128::from_str_radix(columns.next()?, 16).ok()?;
-        let flags = u32::from_str_radix(columns.nth(3)?, 16).ok()?;
-        (flags & IFA_F_TEMPORARY != 0).then_some(Ipv6Addr::from_bits(address).into())
-    };
-    table.lines().filter_map(temporary).collect()
+/// Returns the address, the interface and the flags in a line of Linux's table.
+fn parse_flags(line: &str) -> Option<((IpAddr, &str), u32)> {
+    let mut columns = line.split_whitespace();
+    let address = Ipv6Addr::from_bits(u128::from_str_radix(columns.next()?, 16).ok()?);
+    let flags = u32::from_str_radix(columns.nth(3)?, 16).ok()?;
+    Some(((address.into(), columns.next()?), flags))
 }
 
 fn is_virtual_name(name: &str) -> bool {
@@ -120,12 +136,10 @@ mod tests {
 
     #[test]
     fn linux_marks_temporary_addresses_also_when_they_are_deprecated() {
-        let table = "20010db8000700000000000000000001 02 40 00 82     eth0\n\
-                     20010db80007000000000000000000aa 02 40 00 01     eth0\n\
-                     20010db80007000000000000000000bb 02 40 00 21     eth0\n\
-                     no address\n";
-        let expected = ["2001:db8:7::aa", "2001:db8:7::bb"].map(|ip| ip.parse::<IpAddr>().unwrap());
-        assert_eq!(temporary_addresses(table), expected);
+        let line = "20010db80007000000000000000000bb 02 40 00 21     eth0";
+        let address = ("2001:db8:7::bb".parse().unwrap(), "eth0");
+        assert_eq!(parse_flags(line), Some((address, IFA_F_TEMPORARY | IFA_F_DEPRECATED)));
+        assert_eq!(parse_flags("no address"), None);
     }
 
     #[test]

@@ -72,10 +72,18 @@ pub fn listen_tcp(local: Local, backlog: i32) -> io::Result<TcpListener> {
     // A restarted node gets its port even while old connections linger. On Windows, the option would take a port that
     // another process uses.
     #[cfg(unix)]
-    socket.set_reuse_address(true)?;
+    skip_if_refused("SO_REUSEADDR", socket.set_reuse_address(true));
     socket.bind(&local.addr.into())?;
     socket.listen(backlog)?;
     Ok(socket.into())
+}
+
+/// Logs the error of a socket option that the transport can do without.
+#[doc(hidden)]
+pub fn skip_if_refused(option: &str, result: io::Result<()>) {
+    if let Err(error) = result {
+        tracing::debug!(target: "memberlist", option, %error, "could not set a socket option");
+    }
 }
 
 /// Requests `bytes`, then half of that, until the system accepts. If it accepts no size, its default stays.

@@ -55,7 +55,8 @@ impl Lookup {
     /// Returns a string with the reason if there are none.
     pub(crate) async fn services(&self, host: &str) -> Result<Vec<Vec<Target>>, String> {
         let resolvers = self.sources().await?.servers?.resolvers(LookupIpStrategy::Ipv4Only)?;
-        let query = resolvers.query(|resolver| resolver.srv_lookup(host));
+        let name = parse_name(host)?;
+        let query = resolvers.query(|resolver| resolver.srv_lookup(name.clone()));
         let records = match timeout(self.settings.timeout, query).await {
             Ok(records) => records.map_err(|error| describe(&error))?,
             Err(_) => return Err(self.no_answer()),
@@ -148,9 +149,14 @@ struct Sources {
     servers: Result<Servers, String>,
 }
 
+/// Parses a host name. The resolver's own parser rejects an underscore within a label, which Consul and Docker allow.
+fn parse_name(host: &str) -> Result<Name, String> {
+    Name::from_str_relaxed(host).map_err(|error| error.to_string())
+}
+
 /// Returns the addresses of a name in the hosts file. If there are any, no server is queried.
 fn from_hosts(hosts: &Hosts, host: &str) -> Vec<IpAddr> {
-    let Ok(name) = Name::from_str_relaxed(host) else { return Vec::new() };
+    let Ok(name) = parse_name(host) else { return Vec::new() };
     let kinds = [RecordType::A, RecordType::AAAA].into_iter();
     let found =
         kinds.filter_map(|kind| hosts.lookup_static_host(&Query::query(name.clone(), kind)));
@@ -181,8 +187,16 @@ impl Answers {
     ) -> bool {
         let mut queries = Vec::new();
         for &target in targets {
+            let name = match parse_name(&target.host) {
+                Ok(name) => name,
+                Err(error) => {
+                    self.error = Some(error);
+                    continue;
+                }
+            };
             for resolvers in by_version {
-                let query = resolvers.query(|resolver| resolver.lookup_ip(&*target.host));
+                let name = name.clone();
+                let query = resolvers.query(move |resolver| resolver.lookup_ip(name.clone()));
                 queries.push(async move { (query.await, target) });
             }
         }

@@ -121,7 +121,7 @@ fn service(target: &str, port: u16) -> RData {
 }
 
 fn service_with(priority: u16, target: &str, port: u16) -> RData {
-    RData::SRV(SRV::new(priority, 0, port, Name::from_utf8(format!("{target}.")).unwrap()))
+    RData::SRV(SRV::new(priority, 0, port, Name::from_str_relaxed(format!("{target}.")).unwrap()))
 }
 
 /// Returns the text of a seed's error after a failed join.
@@ -159,6 +159,19 @@ async fn service_records_provide_ports_and_targets() {
     let node = node_using("node", &server, |_| {}).await;
     node.join(["_memberlist._udp.example"]).await.unwrap();
     agree(&[&seed, &node]).await;
+}
+
+#[tokio::test]
+async fn names_can_have_underscores() {
+    let server = NameServer::start().await;
+    let seed = node_using("seed", &server, |_| {}).await;
+    let port = seed.addr().port();
+    server.set_ips("my_host.example", [seed.addr().ip()]);
+    server.set("my_app.example", RecordType::SRV, vec![service("my_host.example", port)]);
+
+    let node = node_using("node", &server, |_| {}).await;
+    node.join(format!("my_host.example:{port}")).await.unwrap();
+    node.join("dnssrv+my_app.example").await.unwrap();
 }
 
 #[tokio::test]
