@@ -25,6 +25,8 @@ spec:
   serviceName: memberlist
   replicas: 3
   podManagementPolicy: Parallel
+  # Name servers cache addresses for 30 s. After a faster rollout, the last pod would get only those of deleted pods.
+  minReadySeconds: 30
   selector:
     matchLabels:
       app: memberlist
@@ -44,7 +46,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: agent
-          image: memberlist-agent:0.1.4
+          image: localhost/memberlist-agent:0.1.4
           imagePullPolicy: IfNotPresent
           args:
             - --name=$(POD_NAME)

@@ -122,6 +122,18 @@ groups:
             The peer has no certificate of the cluster, an expired one, or is no node of the cluster. The log states the
             address and the reason. Renew certificates before they expire, and reload them (`tls reload`).
 
+      # Each node reports this itself, so the alert also fires if all nodes are alone, or only one is scraped.
+      - alert: MemberlistCannotJoin
+        expr: memberlist_joins_failing > 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: '{{ $labels.node }} is alone, and cannot join its seeds: {{ $labels.cause }}'
+          description: >-
+            `health` at the node names the seeds and their errors. unreachable: check the firewalls, and that all nodes
+            have the same transport. rejected: compare keys, certificates and labels. invalid: correct the seeds.
+
       # The live members that each node lists. Nodes that have left, or were shut down, do not take part.
       - record: node:memberlist_members:live
         expr: >-

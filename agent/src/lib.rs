@@ -32,6 +32,8 @@
 //! If standard output cannot be written for another reason, such as a full disk, the agent keeps running and drops
 //! lines. The log has the number of lost lines as soon as a line can be written again.
 //!
+//! The log never blocks the agent. If 16 MiB of it wait for their reader, the agent drops and counts further lines.
+//!
 //! | exit status | meaning |
 //! |---|---|
 //! | 0 | The agent has stopped normally, or its standard output was closed. |
@@ -54,7 +56,6 @@ mod serf;
 mod text_file;
 mod version;
 
-use std::io::Write;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
@@ -66,12 +67,14 @@ use tokio::time::timeout;
 use tracing::warn;
 
 use crate::cli::Task;
-use crate::cli::args::{Args, Refusal, Settings};
+use crate::cli::args::Args;
+use crate::cli::refusal::Refusal;
+use crate::cli::settings::Settings;
 use crate::control::server::Socket;
 use crate::control::{Stop, stdin};
 use crate::http::{Http, Server};
 use crate::node::events::{report_early_key, report_events, report_messages};
-use crate::node::log::{LogLevel, start_logging};
+use crate::node::log::{LogLevel, flush_log, print_error, start_logging};
 use crate::node::signals::Signals;
 use crate::node::tls::Reloader;
 use crate::node::{About, Agent};
@@ -113,7 +116,16 @@ pub fn main() -> ExitCode {
         Ok(Task::Print(text)) => return text.print().unwrap_or_else(|error| fail(&error)),
         Err(refusal) => return refusal.print(),
     };
-    let log = start_logging();
+    let log = match start_logging() {
+        Ok(log) => log,
+        Err(error) => return fail(&format!("could not start the log: {error}")),
+    };
+    let status = load_and_run(&args, log);
+    flush_log();
+    status
+}
+
+fn load_and_run(args: &Args, log: LogLevel) -> ExitCode {
     let settings = match args.settings() {
         Ok(settings) => settings,
         Err(refusal) => return refusal.print(),
@@ -124,9 +136,9 @@ pub fn main() -> ExitCode {
         Ok(runtime) => runtime,
         Err(error) => return fail(&error.to_string()),
     };
-    let status = match runtime.block_on(run(&args, settings, log)) {
+    let status = match runtime.block_on(run(args, settings, log)) {
         Ok(status) => status,
-        Err(error) => fail(&error),
+        Err(error) => fail(&args.with_names_of_file(&error)),
     };
     // Certificates may be read from a file system that hangs, on a thread that cannot be stopped.
     runtime.shutdown_background();
@@ -283,9 +295,4 @@ async fn finish(output: &Output, writer: Writer) -> Option<ExitCode> {
 fn fail(text: &str) -> ExitCode {
     print_error(&format!("error: {text}"));
     ExitCode::from(FAILED)
-}
-
-fn print_error(line: &str) {
-    // If standard error is closed, the error cannot be reported.
-    let _ = writeln!(std::io::stderr(), "{line}");
 }

@@ -95,6 +95,9 @@ pub use any_transport::{AnyTransport, TransportConfig, TransportKind};
 pub use bytes::Bytes;
 #[cfg(feature = "encryption")]
 pub use config::Encryption;
+#[cfg(all(feature = "serde", feature = "encryption"))]
+#[doc(hidden)]
+pub use config::serde::encryption_table::{EncryptionTable, EncryptionTableError};
 #[cfg(all(feature = "serde", any(feature = "net", feature = "_tcp", feature = "_quic")))]
 pub use config::serde::settings_file::SettingsFile;
 pub use config::{Config, InboundLabel};

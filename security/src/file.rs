@@ -129,7 +129,21 @@ impl KeyringFile {
     pub fn load(path: impl AsRef<Path>) -> Result<Self, KeyringFileError> {
         let path = path.as_ref();
         let (text, open_to_others) = read(path)?;
-        let keys = parse(path, &text)?;
+        let keys = parse_json(path, content(path, &text)?)?;
+        Ok(Self { keys, open_to_others })
+    }
+
+    /// Works like [`load`](Self::load), and also accepts one key in base64 on each line.
+    ///
+    /// # Errors
+    /// See [`KeyringFileError`].
+    pub fn load_join_keys(path: impl AsRef<Path>) -> Result<Self, KeyringFileError> {
+        let path = path.as_ref();
+        let (text, open_to_others) = read(path)?;
+        let text = content(path, &text)?;
+
+        let is_json = matches!(text.trim_ascii_start(), [b'[' | b'{' | b'"', ..]);
+        let keys = if is_json { parse_json(path, text) } else { parse_lines(path, text) }?;
         Ok(Self { keys, open_to_others })
     }
 
@@ -213,7 +227,8 @@ fn is_utf_16(text: &[u8]) -> bool {
     matches!(text, [0xFF, 0xFE, ..] | [0xFE, 0xFF, ..] | [0, 1..=0xFF, ..] | [1..=0xFF, 0, ..])
 }
 
-fn parse(path: &Path, text: &[u8]) -> Result<Vec<SecretKey>, KeyringFileError> {
+/// Returns the text without its byte-order mark. Fails for UTF-16, and for an empty text.
+fn content<'a>(path: &Path, text: &'a [u8]) -> Result<&'a [u8], KeyringFileError> {
     if is_utf_16(text) {
         return Err(KeyringFileError::Utf16 { path: path.to_owned() });
     }
@@ -221,7 +236,20 @@ fn parse(path: &Path, text: &[u8]) -> Result<Vec<SecretKey>, KeyringFileError> {
     if text.trim_ascii().is_empty() {
         return Err(KeyringFileError::Empty { path: path.to_owned() });
     }
+    Ok(text)
+}
 
+fn parse_lines(path: &Path, text: &[u8]) -> Result<Vec<SecretKey>, KeyringFileError> {
+    let lines = text.split(|byte| b"\r\n".contains(byte));
+    let key = |(index, line)| {
+        let bad = |error| KeyringFileError::BadKey { path: path.to_owned(), index, error };
+        let line = std::str::from_utf8(line).map_err(|_| bad(KeyError::NotBase64))?;
+        SecretKey::from_base64(line).map_err(bad)
+    };
+    lines.filter(|line| !line.trim_ascii().is_empty()).enumerate().map(key).collect()
+}
+
+fn parse_json(path: &Path, text: &[u8]) -> Result<Vec<SecretKey>, KeyringFileError> {
     // The parser's own message could quote a key.
     let texts: Vec<Zeroizing<String>> =
         serde_json::from_slice(text).map_err(|error| KeyringFileError::NotJson {
@@ -365,6 +393,24 @@ mod tests {
             let error = load_text(text).unwrap_err();
             assert!(matches!(error, KeyringFileError::Empty { .. }), "{error}");
         }
+    }
+
+    #[test]
+    fn a_file_of_join_keys_can_have_one_key_on_each_line() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let load = |text: &str| {
+            fs::write(&file, text).unwrap();
+            KeyringFile::load_join_keys(&file).map(|loaded| loaded.keys)
+        };
+        let keys = keys();
+        let lines: Vec<_> = keys.iter().map(|key| key.to_base64().to_string()).collect();
+
+        for text in [lines.join("\n"), lines.join(" \r\n\r\n"), render(&keys).to_string()] {
+            assert_eq!(load(&text).unwrap(), keys);
+            assert_eq!(load(&format!("\u{feff}\n{text}\n")).unwrap(), keys);
+        }
+        let error = load(&format!("{KEY}\n{KEY}!\n")).unwrap_err().to_string();
+        assert!(error.contains("key 2") && !error.contains(&KEY[..8]), "{error}");
     }
 
     #[test]

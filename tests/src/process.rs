@@ -44,15 +44,21 @@ impl Process {
     }
 
     /// Starts a program that has no event `ready` and no address.
-    pub fn spawn_client(name: &'static str, mut command: Command) -> Self {
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    pub fn spawn_client(name: &'static str, command: Command) -> Self {
+        Self::spawn_with_log(name, command, Stdio::piped())
+    }
+
+    /// Starts a program with this standard error, and waits for no event.
+    pub fn spawn_with_log(name: &'static str, mut command: Command, log: Stdio) -> Self {
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(log);
         let mut child = command.spawn().unwrap();
         let input = child.stdin.take();
         let lines = lines_of(child.stdout.take().unwrap(), |_| {});
         // The test harness captures this output, unlike that of the child itself.
         #[allow(clippy::print_stderr, reason = "only a failed test shows it")]
-        let log = lines_of(child.stderr.take().unwrap(), move |line| eprintln!("{name}: {line}"));
-        Self { name, child, input, lines, log: Some(log), pending: Vec::new(), addr: String::new() }
+        let log =
+            child.stderr.take().map(|log| lines_of(log, move |line| eprintln!("{name}: {line}")));
+        Self { name, child, input, lines, log, pending: Vec::new(), addr: String::new() }
     }
 
     /// Writes a line to the standard input.

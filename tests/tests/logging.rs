@@ -341,3 +341,67 @@ async fn a_stream_timeout_that_interrupts_requests_is_reported() {
         assert_eq!(lines.len(), warnings, "{seconds} s");
     }
 }
+
+/// Returns the warnings about failed joins since the last call.
+fn join_warnings(log: &Log) -> Vec<String> {
+    let warnings =
+        log.take(Level::WARN).into_iter().filter(|line| line.message.contains("could not join"));
+    warnings.map(|line| line.fields.concat()).collect()
+}
+
+async fn start_with_seeds(cluster: &Cluster, mut config: Config, seeds: &[usize]) -> TestNode {
+    config.seeds = seeds.iter().map(|number| addr(*number).to_string()).collect();
+    cluster.start_at(addr(0), Builder::new(config)).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_reaches_only_itself_names_the_silent_seed_until_it_has_joined() {
+    for config in [Config::lan("a"), Config::wan("a")] {
+        let (log, _guard) = record_log();
+        let cluster = Cluster::in_memory(1);
+        let _seed = cluster.start_at(addr(1), Builder::new(Config::lan("seed"))).await;
+        cluster.network().partition(&[addr(0)], &[addr(1)]);
+        let node = start_with_seeds(&cluster, config, &[0, 1]).await;
+
+        tokio::time::sleep(Duration::from_secs(20)).await;
+        assert!(join_warnings(&log).is_empty(), "the seed may still start");
+
+        tokio::time::sleep(Duration::from_secs(45)).await;
+        let health = node.health().await.unwrap();
+        let silent = addr(1).to_string();
+        assert!(!health.is_healthy() && health.to_string().contains(&silent), "{health}");
+        assert!(join_warnings(&log)[0].contains(&silent));
+
+        cluster.network().heal();
+        node.wait_for_members(2, Duration::from_secs(90)).await.unwrap();
+        assert_eq!(node.health().await.unwrap().findings, []);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_is_its_only_seed_is_healthy() {
+    let (log, _guard) = record_log();
+    let cluster = Cluster::in_memory(1);
+    let node = start_with_seeds(&cluster, Config::lan("a"), &[0]).await;
+
+    tokio::time::sleep(Duration::from_secs(300)).await;
+    assert_eq!(node.health().await.unwrap().findings, []);
+    assert!(log.take(Level::WARN).is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_rejected_joiner_warns_at_once_whatever_its_other_seeds_do() {
+    for seeds in [&[1][..], &[0, 1], &[1, 2]] {
+        let (log, _guard) = record_log();
+        let cluster = Cluster::in_memory(1);
+        let mut config = Config::wan("seed");
+        config.label = "other".into();
+        let _seed = cluster.start_at(addr(1), Builder::new(config)).await;
+        cluster.network().partition(&[addr(0)], &[addr(2)]);
+        let node = start_with_seeds(&cluster, Config::wan("a"), seeds).await;
+
+        tokio::time::sleep(Duration::from_secs(3)).await;
+        assert_eq!(join_warnings(&log).len(), 1, "{seeds:?}");
+        assert!(!node.health().await.unwrap().is_healthy());
+    }
+}

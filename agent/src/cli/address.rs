@@ -1,26 +1,15 @@
 //! Addresses on the command line.
-//!
-//! The port may be missing. Brackets may enclose any IP address, so that a template such as `[$IP]:80` works for IPv4 and
-//! IPv6.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
+
+use memberlist::address::parse_socket_addr;
 
 pub(crate) const DEFAULT_PORT: u16 = 7946;
-
-fn parse(text: &str, default_port: Option<u16>) -> Option<SocketAddr> {
-    let (ip, port) = match text.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
-        _ if text.parse::<SocketAddr>().is_ok() => return text.parse().ok(),
-        Some((ip, "")) => (ip, default_port?),
-        Some((ip, port)) => (ip, port.strip_prefix(':')?.parse().ok()?),
-        None => (text, default_port?),
-    };
-    Some(SocketAddr::new(ip.parse::<IpAddr>().ok()?, port))
-}
 
 fn with_default(text: &str, port: u16) -> Result<SocketAddr, String> {
     let expected =
         "expected an IP address and an optional port, such as 10.0.0.1 or [fd00::1]:7946";
-    parse(text, Some(port)).ok_or_else(|| expected.to_owned())
+    parse_socket_addr(text, Some(port)).ok_or_else(|| expected.to_owned())
 }
 
 pub(crate) fn parse_bind(text: &str) -> Result<SocketAddr, String> {
@@ -34,7 +23,7 @@ pub(crate) fn parse_advertise(text: &str) -> Result<SocketAddr, String> {
 
 pub(crate) fn parse_with_port(text: &str) -> Result<SocketAddr, String> {
     let expected = "expected an IP address and a port, such as 127.0.0.1:8080";
-    parse(text, None).ok_or_else(|| expected.to_owned())
+    parse_socket_addr(text, None).ok_or_else(|| expected.to_owned())
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Reads settings from a file, and writes the resulting settings as such a file.
+//! Reads settings from a file.
 //!
 //! A file is TOML or JSON. Its extension decides, or else its first character.
 //!
@@ -11,68 +11,72 @@
 //!
 //! Flags on the command line override the file, and `agent` overrides `transport`.
 
-use std::ffi::OsString;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use memberlist::any_transport::TransportTuning;
 use memberlist::protocol::config_serde::{PRESET, SettingErrors};
-use memberlist::{Config, TransportConfig, TransportKind};
+use memberlist::{Config, EncryptionTable, SettingsFile, TransportConfig};
 use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 
+use super::file_flags::FileFlags;
 use crate::text_file;
 
 /// Two flags, with the names of their fields in the library. `agent` accepts both.
-const FIELD_NAMES: [(&str, &str); 2] =
-    [("bind_name", "bind_names"), ("show_crashes", "shows_crashes")];
+const FIELD_NAMES: [(&str, &str); 2] = [BIND_NAME, SHOW_CRASHES];
+const BIND_NAME: (&str, &str) = ("bind_name", "bind_names");
+const SHOW_CRASHES: (&str, &str) = ("show_crashes", "shows_crashes");
 
 /// The contents of a settings file.
 #[derive(Debug, Default)]
 pub(crate) struct ConfigFile {
-    /// The settings of the node.
-    settings: Map<String, Value>,
-    /// The entries of `agent`, as flags of the command line.
-    pub(crate) flags: Vec<OsString>,
-    /// The entries of `transport` that have no flag.
-    pub(crate) tuning: TransportTuning,
+    /// The path of the file, for errors.
+    pub(crate) path: PathBuf,
+    /// The settings of the node, without the tables below.
+    pub(crate) settings: Map<String, Value>,
+    pub(crate) encryption: Option<EncryptionTable>,
+    pub(crate) transport: Option<TransportConfig>,
+    /// The entries of `agent`.
+    pub(crate) flags: FileFlags,
     /// Whether the file has no text. Such a TOML file is valid, but usually a mistake.
     pub(crate) is_empty: bool,
 }
 
 impl ConfigFile {
-    pub(crate) fn new(settings: Map<String, Value>, flags: Vec<String>) -> Self {
-        Self { settings, flags: flags.into_iter().map(OsString::from).collect(), ..Self::default() }
+    /// Reads a file, but none of the files that it names. `known` has the names that are allowed in `agent`.
+    pub(crate) fn read(path: &Path, known: &[&str]) -> Result<Self, String> {
+        let mut file = Self { path: path.to_owned(), ..Self::default() };
+        let bytes = std::fs::read(path).map_err(|error| file.error(error))?;
+        let text = text_file::decode(&bytes).map_err(|error| file.error(error))?;
+        file.is_empty = text.trim().is_empty();
+        file.settings = parse(path, text).map_err(|error| file.error(error))?;
+
+        let mut errors = Vec::new();
+        let agent = file.settings.remove("agent").unwrap_or_default();
+        match file.settings.remove("transport").map(|it| transport(it, &agent)).transpose() {
+            Ok(table) => file.transport = table,
+            Err(error) => errors.push(error),
+        }
+        match file.settings.remove("encryption").map(EncryptionTable::deserialize).transpose() {
+            Ok(table) => file.encryption = table,
+            Err(error) => errors.push(format!("`encryption`: {error}")),
+        }
+        match flags(&agent, known) {
+            Ok(flags) => file.flags = flags,
+            Err(error) => errors.push(error),
+        }
+        if errors.is_empty() {
+            return Ok(file);
+        }
+
+        // The message also has the errors of the other settings, so that users can correct all of them at once.
+        errors.extend(file.config(None).err());
+        Err(file.error(errors.join("; ")))
     }
 
-    /// Reads a file. `known` has the names that are allowed in `agent`.
-    pub(crate) fn read(path: &Path, known: &[&str]) -> Result<Self, String> {
-        let named = |error: String| format!("--config {}: {error}", path.display());
-        let bytes = std::fs::read(path).map_err(|error| named(error.to_string()))?;
-        let text = text_file::decode(&bytes).map_err(|error| named(error.to_owned()))?;
-        let mut settings = parse(path, text).map_err(named)?;
-        let agent = settings.remove("agent").unwrap_or_default();
-        let transport = settings.remove("transport");
-        let is_empty = text.trim().is_empty();
-        let mut file = Self { settings, is_empty, ..Self::default() };
-        let transport = transport.map(TransportConfig::deserialize).transpose();
-        let transport = transport.map_err(|error| format!("`transport`: {error}"));
-        match (transport, flags(&agent, known)) {
-            (Ok(None), Ok(flags)) => file.flags = flags,
-            (Ok(Some(transport)), Ok(flags)) => {
-                file.tuning = transport.tuning.clone();
-                file.flags = transport_flags(transport);
-                file.flags.retain(|flag| !is_switched_off(flag, &agent));
-                file.flags.extend(flags);
-            }
-            // The message also has the errors of the other settings, so that users can correct all of them at once.
-            (transport, flags) => {
-                let errors = transport.err().into_iter().chain(flags.err());
-                let rest = file.config(file.name().unwrap_or("a"), None, &[]).err();
-                return Err(named(errors.chain(rest).collect::<Vec<_>>().join("; ")));
-            }
-        }
-        Ok(file)
+    /// Returns the text of an error in this file.
+    pub(crate) fn error(&self, error: impl fmt::Display) -> String {
+        format!("settings file {}: {error}", self.path.display())
     }
 
     /// Returns the name of the node, if the file has it.
@@ -80,27 +84,18 @@ impl ConfigFile {
         self.settings.get("name")?.as_str()
     }
 
-    /// Returns the settings of the node. `name`, `preset` and `keys` override those of the file.
-    pub(crate) fn config(
-        &self,
-        name: &str,
-        preset: Option<&str>,
-        keys: &[&str],
-    ) -> Result<Config, String> {
+    /// Returns the settings of the node, without name and keys. `preset` overrides that of the file.
+    pub(crate) fn config(&self, preset: Option<&str>) -> Result<Config, String> {
         let mut settings = self.settings.clone();
-        settings.insert("name".to_owned(), name.into());
+        settings.remove("name");
         if let Some(preset) = preset {
             let protocol = settings.entry("protocol").or_insert_with(|| Map::new().into());
             if let Value::Object(protocol) = protocol {
                 protocol.insert(PRESET.to_owned(), preset.into());
             }
         }
-        if let Some(Value::Object(encryption)) =
-            settings.get_mut("encryption").filter(|_| !keys.is_empty())
-        {
-            encryption.insert("keys".to_owned(), keys.into());
-        }
-        Config::deserialize(Value::Object(settings)).map_err(|error| error.to_string())
+        let read = SettingsFile::deserialize(Value::Object(settings));
+        read.map(|file| file.config).map_err(|error| error.to_string())
     }
 }
 
@@ -206,120 +201,61 @@ impl<'de> Visitor<'de> for ReadUnique {
     }
 }
 
-/// Converts the table `transport` to flags.
-fn transport_flags(config: TransportConfig) -> Vec<OsString> {
-    let bind = config.tuning.bind_addrs.iter().flatten().next().unwrap_or(&config.bind_addr);
-    let mut flags = vec![format!("--transport={}", config.kind), format!("--bind={bind}")];
-    flags.extend(config.advertise_addr.map(|addr| format!("--advertise={addr}")));
-    // The other transports always show crashes, and reject the flag.
-    if config.shows_crashes && config.kind == TransportKind::Quic {
-        flags.push("--show-crashes".to_owned());
-    }
-    if let Some(tls) = config.tls {
-        let file = |path| tls.dir.is_none().then_some(path);
-        let files = [
-            ("dir", tls.dir.clone()),
-            ("cert", file(tls.cert)),
-            ("key", file(tls.key)),
-            ("ca", file(tls.ca)),
-            ("crl", tls.crl),
-        ];
-        let flag = |(name, path): (&str, Option<PathBuf>)| {
-            Some(format!("--tls-{name}={}", path?.display()))
-        };
-        flags.extend(files.into_iter().filter_map(flag));
-        flags.extend(tls.bind_names.then(|| "--bind-name".to_owned()));
-    }
-    flags.into_iter().map(OsString::from).collect()
-}
+/// Reads the table `transport`. Its `tls` may lack files, which flags then add.
+fn transport(mut table: Value, agent: &Value) -> Result<TransportConfig, String> {
+    let tls = table.as_object_mut().and_then(|table| table.remove("tls")).unwrap_or_default();
+    let mut config =
+        TransportConfig::deserialize(table).map_err(|error| format!("`transport`: {error}"))?;
+    config.tls = Option::deserialize(tls).map_err(|error| format!("`transport.tls`: {error}"))?;
 
-/// Returns whether `agent` sets a flag to `false`.
-fn is_switched_off(flag: &OsString, agent: &Value) -> bool {
-    let name = flag.to_string_lossy().trim_start_matches('-').replace('-', "_");
-    let field = FIELD_NAMES.iter().find(|(flag, _)| *flag == name).map(|(_, field)| *field);
-    [name.as_str()].into_iter().chain(field).any(|name| agent[name] == false)
+    // No flag switches these two off, but `agent` can.
+    let is_off = |(flag, field): (&str, &str)| agent[flag] == false || agent[field] == false;
+    config.shows_crashes &= !is_off(SHOW_CRASHES);
+    if let Some(tls) = &mut config.tls {
+        tls.bind_names &= !is_off(BIND_NAME);
+    }
+    Ok(config)
 }
 
 /// Converts the entries of `agent` to flags.
-fn flags(agent: &Value, known: &[&str]) -> Result<Vec<OsString>, String> {
+fn flags(agent: &Value, known: &[&str]) -> Result<FileFlags, String> {
     let Value::Object(entries) = agent else {
         return if agent.is_null() {
-            Ok(Vec::new())
+            Ok(FileFlags::default())
         } else {
             Err("`agent` is not a table".to_owned())
         };
     };
-    let (mut flags, mut errors) = (Vec::new(), SettingErrors::default());
+    let mut flags = FileFlags::default();
+    let mut errors = SettingErrors::default();
     for (name, value) in entries {
         if name == "name" {
             errors.rule("agent.", name, "stands at the top of the file, not in `agent`");
             continue;
         }
-        if !known.contains(&name.as_str()) && FIELD_NAMES.iter().all(|(_, field)| field != name) {
+        let renamed = FIELD_NAMES.iter().find(|(_, field)| field == name);
+        let flag = renamed.map_or(name.as_str(), |(flag, _)| flag);
+        if !known.contains(&flag) {
             errors.unknown("agent.", name, known);
             continue;
         }
-        let flag = format!("--{}", name.replace('_', "-"));
+
+        let flag = format!("--{}", flag.replace('_', "-"));
+        let entry = format!("`agent.{name}`");
         let values = match value {
             Value::Array(values) => values.as_slice(),
             value => std::slice::from_ref(value),
         };
         for value in values {
             match value {
-                Value::Bool(true) => flags.push(flag.clone()),
+                Value::Bool(true) => flags.push(&entry, flag.clone()),
                 Value::Bool(false) => {}
-                Value::String(text) => flags.push(format!("{flag}={text}")),
-                Value::Number(number) => flags.push(format!("{flag}={number}")),
+                Value::String(text) => flags.push(&entry, format!("{flag}={text}")),
+                Value::Number(number) => flags.push(&entry, format!("{flag}={number}")),
                 _ => errors.rule("agent.", name, "is not a string, a number or a boolean"),
             }
         }
     }
     errors.into_result::<serde_json::Error>().map_err(|error| error.to_string())?;
-    Ok(flags.into_iter().map(OsString::from).collect())
-}
-
-/// Returns a settings file that results in the given settings and flags.
-pub(crate) fn as_toml(
-    config: &Config,
-    tuning: &TransportTuning,
-    flags: toml::Table,
-) -> Result<String, String> {
-    let mut settings = serde_json::to_value(config).map_err(|error| error.to_string())?;
-    if *tuning != TransportTuning::default() {
-        settings["transport"] = serde_json::to_value(tuning).map_err(|error| error.to_string())?;
-    }
-    let Some(toml::Value::Table(mut table)) = toml_value("", settings)? else {
-        return Err("the settings are no table".to_owned());
-    };
-    // TOML requires values before tables. `toml` reorders them.
-    table.insert("agent".to_owned(), toml::Value::Table(flags));
-    toml::to_string(&table).map_err(|error| error.to_string())
-}
-
-/// Converts a JSON value to TOML. Returns `None` for null, which TOML does not have. Errors name the value by `path`.
-fn toml_value(path: &str, value: Value) -> Result<Option<toml::Value>, String> {
-    Ok(Some(match value {
-        Value::Null => return Ok(None),
-        Value::Bool(on) => on.into(),
-        Value::String(text) => text.into(),
-        Value::Number(number) => match (number.as_i64(), number.as_f64()) {
-            (Some(whole), _) => whole.into(),
-            (None, Some(float)) if number.is_f64() => float.into(),
-            _ => return Err(format!("`{path}`: {number} is too large for a TOML file")),
-        },
-        Value::Array(values) => {
-            let values = values.into_iter().filter_map(|value| toml_value(path, value).transpose());
-            toml::Value::Array(values.collect::<Result<_, _>>()?)
-        }
-        Value::Object(entries) => {
-            let mut table = toml::Table::new();
-            for (name, value) in entries {
-                let dot = if path.is_empty() { "" } else { "." };
-                if let Some(value) = toml_value(&format!("{path}{dot}{name}"), value)? {
-                    table.insert(name, value);
-                }
-            }
-            toml::Value::Table(table)
-        }
-    }))
+    Ok(flags)
 }

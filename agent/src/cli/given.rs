@@ -14,7 +14,7 @@ const NOT_IN_FILE: [&str; 7] =
 /// The flags whose values are never printed.
 const SECRET: [&str; 1] = ["key"];
 /// The flags that are listed with their default too.
-const ALWAYS: [&str; 3] = ["join", "json", "transport"];
+const ALWAYS: [&str; 2] = ["join", "json"];
 
 /// Returns the name of a flag in a settings file, unless a file cannot have it.
 pub(super) fn name_in_file(flag: &Arg) -> Option<String> {

@@ -1,16 +1,21 @@
 //! The command line and the settings file. [`Task`] chooses the subcommand.
 //!
 //! A new flag is a field in [`args`], or in its group: [`security`], [`tls`], [`wire`] or [`serf`]. [`config_file`] accepts it in
-//! the table `agent` without further code, and [`given`] lists it for `--print-config`.
+//! the table `agent` without further code, and [`given`] lists it for `--print-config`. [`settings`] applies it to the
+//! library's tables.
 
 mod address;
 pub(crate) mod args;
 mod certs;
 mod config_file;
+mod file_flags;
 mod given;
 mod help;
+mod print_config;
+pub(crate) mod refusal;
 mod security;
 mod serf;
+pub(crate) mod settings;
 mod tls;
 mod wire;
 
@@ -18,9 +23,10 @@ use std::ffi::OsString;
 
 use clap::{CommandFactory, Parser};
 
-use self::args::{Args, Refusal};
+use self::args::Args;
 use self::certs::Certs;
 use self::help::{PRINTS, Print};
+use self::refusal::Refusal;
 use self::security::Keygen;
 use self::serf::spelling;
 use crate::control::remote::Remote;

@@ -11,8 +11,8 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
-use memberlist::security::{KeySize, Keyring, KeyringFileError, Label, RandomnessError, SecretKey};
-use memberlist::{Config, Encryption, InboundLabel};
+use memberlist::security::{KeySize, RandomnessError, SecretKey};
+use memberlist::{Config, EncryptionTable, InboundLabel};
 
 use crate::output::sanitize::is_likely_key;
 
@@ -30,7 +30,7 @@ pub(crate) struct Security {
     #[arg(long, value_name = "FILE")]
     keyring: Option<PathBuf>,
 
-    /// The file with the key that admits hosts, in the format of --keyring. No rotation removes that key, and a new
+    /// The file with the key that admits hosts, as "memberlist-agent keygen" prints it. No rotation removes that key, and a new
     /// member gets the current key with it. The agent follows edits of the file, and never writes it
     #[arg(long, value_name = "FILE")]
     join_key_file: Option<PathBuf>,
@@ -92,16 +92,9 @@ impl fmt::Debug for KeyText {
     }
 }
 
-fn has_only_join_keys(encryption: &Encryption) -> bool {
-    let join_keys: Vec<_> = encryption.join_keys.iter().map(|key| key.fingerprint()).collect();
-    encryption.keyring.list().iter().all(|held| join_keys.contains(&held.fingerprint))
-}
-
 impl Security {
     /// Checks that the flags fit each other. With a settings file, they may also depend on its contents. Opens no file.
     pub(crate) fn check(&self, has_file: bool) -> Result<(), String> {
-        let label = self.label.as_deref().unwrap_or_default();
-        Label::new(label).map_err(|error| format!("--label: {error}"))?;
         // The agent would create a file whose name is the secret, or print it in an error.
         if is_key_as_path(self.keyring.as_deref()) {
             return Err(
@@ -111,13 +104,17 @@ impl Security {
         if is_key_as_path(self.join_key_file.as_deref()) {
             return Err("--join-key-file needs the path of a file, not a key".to_owned());
         }
-        let survives_restarts = self.keyring.is_some() || self.join_key_file.is_some() || has_file;
-        let keyless = self.is_keyless() && !has_file;
-        let labelless = label.is_empty() && !has_file;
-        let (is_scheduled, has_grace) = (self.rotate_every.is_some(), self.grace_period.is_some());
+        if has_file {
+            return Ok(());
+        }
+
+        let keyless = self.is_keyless();
+        let labelless = self.label.as_deref().unwrap_or_default().is_empty();
+        let is_scheduled = self.rotate_every.is_some();
+        let survives_restarts = self.keyring.is_some() || self.join_key_file.is_some();
         let switches = [
             (is_scheduled && !survives_restarts, "--rotate-every", "--keyring or --join-key-file"),
-            (has_grace && !is_scheduled && !has_file, "--grace-period", "--rotate-every"),
+            (self.grace_period.is_some() && !is_scheduled, "--grace-period", "--rotate-every"),
             (self.no_encrypt_outgoing && keyless, "--no-encrypt-outgoing", "--key or --keyring"),
             (self.no_verify_incoming && keyless, "--no-verify-incoming", "--key or --keyring"),
             (self.accept_v0 && keyless, "--accept-v0", "--key or --keyring"),
@@ -126,12 +123,16 @@ impl Security {
         ];
         match switches.iter().find(|(alone, ..)| *alone) {
             Some((_, switch, needs)) => Err(format!("{switch} means nothing without {needs}")),
-            None => self.keys().map(drop),
+            None => Ok(()),
         }
     }
 
-    /// Adds the flags to the settings of the node. Reads the keyring file, or creates it.
-    pub(crate) fn apply(&self, config: &mut Config) -> Result<(), String> {
+    /// Applies the flags to the library's tables. Opens no file.
+    pub(crate) fn apply(
+        &self,
+        config: &mut Config,
+        encryption: &mut Option<EncryptionTable>,
+    ) -> Result<(), String> {
         config.protocol.compression &= !self.no_compress;
         if let Some(label) = &self.label {
             config.label = label.clone();
@@ -140,58 +141,42 @@ impl Security {
         if self.no_require_label {
             config.inbound_label = InboundLabel::Optional;
         }
-        let has_join_key = self.join_key_file.is_some()
-            || config.encryption.as_ref().is_some_and(|it| !it.join_keys.is_empty());
-        match (&mut config.encryption, self.encryption(has_join_key)?) {
-            // `first_keys` has passed the keys to the keyring file of the settings.
-            (Some(settings), _) if settings.keyring_file.is_some() && self.keyring.is_none() => {}
-            (Some(settings), Some(flags)) => {
-                settings.keyring = flags.keyring;
-                settings.keyring_file = flags.keyring_file;
-            }
-            (settings @ None, flags) => *settings = flags,
-            (Some(_), None) => {}
-        }
-        self.apply_join_key_file(config)?;
-        if let Some(encryption) = &mut config.encryption {
-            // With a join key, the node creates a missing keyring file when it gets its first key.
-            if encryption.keyring_file.is_none() {
-                encryption.keyring_file =
-                    self.keyring.as_deref().and_then(|file| std::path::absolute(file).ok());
-            }
-            encryption.encrypt_outgoing &= !self.no_encrypt_outgoing;
-            encryption.verify_incoming &= !self.no_verify_incoming;
-            encryption.accept_v0 |= self.accept_v0;
-            encryption.rotate_every = self.rotate_every.or(encryption.rotate_every);
-            encryption.grace_period = self.grace_period.or(encryption.grace_period);
-        } else if self.rotate_every.or(self.grace_period).is_some() {
-            return Err(
-                "--rotate-every and --grace-period mean nothing without --keyring or --join-key-file".to_owned()
-            );
+
+        let needs_keys = !self.is_keyless() || self.rotate_every.or(self.grace_period).is_some();
+        if needs_keys || encryption.is_some() {
+            self.apply_to_encryption(encryption.get_or_insert_default())?;
         }
         Ok(())
     }
 
-    fn apply_join_key_file(&self, config: &mut Config) -> Result<(), String> {
-        let Some(file) = &self.join_key_file else { return Ok(()) };
-        let replaces_keyring =
-            !self.has_key() && config.encryption.as_ref().is_some_and(has_only_join_keys);
-        let loaded = match config.encryption.take() {
-            Some(encryption) => encryption.with_join_key_file(file),
-            None => Encryption::from_join_key_file(file),
-        };
-
-        let mut encryption = loaded.map_err(|error| format!("--join-key-file: {error}"))?;
-        // Otherwise the node would encrypt with the join key that the flag overrides.
-        if replaces_keyring {
-            encryption.keyring = Encryption::from_join_key(encryption.join_keys[0].clone()).keyring;
+    fn apply_to_encryption(&self, table: &mut EncryptionTable) -> Result<(), String> {
+        if self.has_key() {
+            table.keys = self.keys()?;
         }
-        config.encryption = Some(encryption);
+        if let Some(path) = &self.keyring {
+            table.keyring_file = Some(path.clone());
+        }
+        if let Some(path) = &self.join_key_file {
+            table.join_key_file = Some(path.clone());
+            table.join_keys.clear();
+        }
+
+        if self.no_encrypt_outgoing {
+            table.encrypt_outgoing = Some(false);
+        }
+        if self.no_verify_incoming {
+            table.verify_incoming = Some(false);
+        }
+        if self.accept_v0 {
+            table.accept_v0 = Some(true);
+        }
+        table.rotate_every = self.rotate_every.or(table.rotate_every);
+        table.grace_period = self.grace_period.or(table.grace_period);
         Ok(())
     }
 
     /// Returns whether no flag gives the node keys.
-    pub(crate) fn is_keyless(&self) -> bool {
+    fn is_keyless(&self) -> bool {
         self.keys.is_empty() && self.keyring.is_none() && self.join_key_file.is_none()
     }
 
@@ -199,35 +184,7 @@ impl Security {
         !self.keys.is_empty()
     }
 
-    /// Returns the keys that replace those of a settings file. They create its keyring file, if that is missing.
-    pub(crate) fn first_keys(&self) -> Vec<&str> {
-        self.keys.iter().filter(|_| self.keyring.is_none()).map(|key| key.0.as_str()).collect()
-    }
-
-    fn encryption(&self, has_join_key: bool) -> Result<Option<Encryption>, String> {
-        let keys = self.keys()?;
-        if let Some(file) = &self.keyring {
-            return match Encryption::from_file(file, keys) {
-                Ok(encryption) => Ok(Some(encryption)),
-                Err(
-                    error @ (KeyringFileError::Missing { .. } | KeyringFileError::Empty { .. }),
-                ) => {
-                    if has_join_key {
-                        return Ok(None);
-                    }
-                    Err(format!("--keyring: {error}; add a --key to create it"))
-                }
-                Err(error) => Err(format!("--keyring: {error}")),
-            };
-        }
-        let mut keys = keys.into_iter();
-        let Some(primary) = keys.next() else { return Ok(None) };
-        let keyring =
-            Keyring::with_keys(primary, keys).map_err(|error| format!("--key: {error}"))?;
-        Ok(Some(Encryption::new(keyring)))
-    }
-
-    fn keys(&self) -> Result<Vec<SecretKey>, String> {
+    pub(super) fn keys(&self) -> Result<Vec<SecretKey>, String> {
         let key = |(at, text): (usize, &KeyText)| {
             SecretKey::from_base64(&text.0)
                 .map_err(|error| format!("--key number {}, read as base64: {error}", at + 1))

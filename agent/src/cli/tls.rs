@@ -2,16 +2,10 @@
 
 use std::path::PathBuf;
 
-use memberlist::quic;
+use memberlist::any_transport::TlsPaths;
+use memberlist::{TransportConfig, TransportKind};
 
-use crate::node::tls::TlsFiles;
-use crate::node::transport::TransportKind;
-
-/// The error for QUIC without a way to authenticate peers.
-const NO_PROOF: &str = "--transport quic needs a key or certificates; give --key or --keyring, or give \
-                                   --tls-dir, or --tls-cert, --tls-key and --tls-ca";
-
-#[derive(clap::Args, Debug)]
+#[derive(clap::Args, Debug, Default)]
 #[command(
     next_help_heading = "Certificates for QUIC and TCP; \"memberlist-agent certs\" makes such files"
 )]
@@ -45,74 +39,83 @@ pub(crate) struct TlsFlags {
     /// With QUIC, also listen on the TCP port of the same number, so that other nodes with this flag detect a crash of
     /// this node within half a second. Firewalls must let TCP pass
     #[arg(long, alias = "shows-crashes")]
-    pub(crate) show_crashes: bool,
+    show_crashes: bool,
 }
 
 impl TlsFlags {
-    /// Checks that the flags fit each other and the transport. Opens no file.
-    pub(crate) fn check(
-        &self,
-        transport: TransportKind,
-        may_have_keys: bool,
-    ) -> Result<(), String> {
-        let files = [
+    /// Applies the flags to the settings of the transport. A directory replaces single files, and the reverse.
+    pub(super) fn apply(&self, config: &mut TransportConfig) -> Result<(), String> {
+        config.shows_crashes |= self.show_crashes;
+        let Some(first) = self.first_flag() else { return Ok(()) };
+        if config.kind == TransportKind::Net {
+            return Err(format!("{first} means nothing without the transport quic or tcp"));
+        }
+
+        let paths = config.tls.get_or_insert_with(|| TlsPaths::new("", "", ""));
+        paths.bind_names |= self.bind_name;
+        paths.crl = self.tls_crl.clone().or(paths.crl.take());
+        paths.dir = self.tls_dir.clone().or(paths.dir.take());
+        for (given, path) in [
+            (&self.tls_cert, &mut paths.cert),
+            (&self.tls_key, &mut paths.key),
+            (&self.tls_ca, &mut paths.ca),
+        ] {
+            match (given, &self.tls_dir) {
+                (Some(_), Some(_)) => {
+                    return Err(format!("--tls-dir replaces {first}; give only one of them"));
+                }
+                (Some(given), None) => {
+                    path.clone_from(given);
+                    paths.dir = None;
+                }
+                (None, Some(_)) => *path = PathBuf::new(),
+                (None, None) => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns one of the given flags for certificates. Those for single files come first.
+    fn first_flag(&self) -> Option<&'static str> {
+        let flags = [
             ("--tls-cert", self.tls_cert.is_some()),
             ("--tls-key", self.tls_key.is_some()),
             ("--tls-ca", self.tls_ca.is_some()),
-        ];
-        if let Some((flag, _)) = files.iter().find(|(_, given)| *given && self.tls_dir.is_some()) {
-            return Err(format!("--tls-dir replaces {flag}; give only one of them"));
-        }
-        let missing = files.iter().find(|(_, given)| !given && self.tls_dir.is_none());
-        let has_tls =
-            self.bind_name || self.tls_crl.is_some() || files.iter().any(|(_, given)| *given);
-        match (transport, missing) {
-            (TransportKind::Quic, Some(_)) if !has_tls && !may_have_keys => {
-                Err(NO_PROOF.to_owned())
-            }
-            (TransportKind::Quic, Some((missing, _))) if has_tls => {
-                Err(format!("--transport quic needs {missing}, or --tls-dir instead of the files"))
-            }
-            (TransportKind::Tcp, Some((missing, _))) if has_tls => {
-                Err(format!("TLS over --transport tcp also needs {missing}"))
-            }
-            (TransportKind::Tcp, _) if self.show_crashes => {
-                Err("--show-crashes is for QUIC; --transport tcp always shows crashes".to_owned())
-            }
-            (TransportKind::Net, _) => self.check_unused(&files),
-            _ => Ok(()),
-        }
-    }
-
-    fn check_unused(&self, files: &[(&str, bool)]) -> Result<(), String> {
-        let rest = [
             ("--tls-dir", self.tls_dir.is_some()),
             ("--tls-crl", self.tls_crl.is_some()),
             ("--bind-name", self.bind_name),
-            ("--show-crashes", self.show_crashes),
         ];
-        match files.iter().chain(&rest).find(|(_, given)| *given) {
-            Some(("--show-crashes", _)) => {
-                Err("--show-crashes means nothing without --transport quic".to_owned())
-            }
-            Some((flag, _)) => Err(format!("{flag} means nothing without --transport quic or tcp")),
-            None => Ok(()),
-        }
+        flags.into_iter().find(|(_, is_given)| *is_given).map(|(flag, _)| flag)
     }
 
-    /// Returns the files for the node of this name, if the flags name all of them.
-    pub(crate) fn files(&self, name: &str) -> Option<TlsFiles> {
-        let mut files = match &self.tls_dir {
-            Some(dir) => quic::TlsFiles::in_dir(dir),
-            None => quic::TlsFiles::new(
-                self.tls_cert.as_ref()?,
-                self.tls_key.as_ref()?,
-                self.tls_ca.as_ref()?,
-            ),
-        };
-        if let Some(crl) = &self.tls_crl {
-            files = files.with_crl(crl);
+    /// Rejects a typed flag without an effect. A settings file may have it for any transport.
+    pub(super) fn check_show_crashes(&self, kind: TransportKind) -> Result<(), String> {
+        if self.show_crashes && kind != TransportKind::Quic {
+            return Err(format!(
+                "--show-crashes is for QUIC; the transport {kind} always shows crashes"
+            ));
         }
-        Some(TlsFiles { files: files.bind_names(self.bind_name), name: name.to_owned() })
+        Ok(())
     }
+}
+
+/// Checks that the resulting paths are complete, and fit the transport. Opens no file.
+pub(super) fn check(config: &TransportConfig) -> Result<(), String> {
+    let Some(paths) = &config.tls else { return Ok(()) };
+    if config.kind == TransportKind::Net {
+        return Err("`transport.tls` means nothing without the transport quic or tcp".to_owned());
+    }
+
+    for (name, path) in [("cert", &paths.cert), ("key", &paths.key), ("ca", &paths.ca)] {
+        let is_missing = path.as_os_str().is_empty();
+        if paths.dir.is_some() && !is_missing {
+            return Err(format!("`transport.tls.dir` replaces `{name}`; give only one of them"));
+        }
+        if paths.dir.is_none() && is_missing {
+            return Err(format!(
+                "TLS also needs --tls-{name} or `transport.tls.{name}`, or a directory instead of the files"
+            ));
+        }
+    }
+    Ok(())
 }

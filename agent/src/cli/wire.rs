@@ -77,10 +77,6 @@ impl Wire {
         if let Some(Versions(min, max, current)) = self.delegate_versions {
             protocol.application_versions = (min, max, current);
         }
-        // Nodes with protocol version 1 send the old encryption, so this node must accept it.
-        if let Some(encryption) = &mut config.encryption {
-            encryption.accept_v0 |= config.protocol.protocol_version == 1;
-        }
     }
 
     /// Returns the meta that contains the Serf tags, if there are any.

@@ -133,7 +133,7 @@ impl Http {
             changes: sender.downgrade(),
             viewer_permits: Arc::new(Semaphore::new(MAX_VIEWERS)),
             on_loopback: self.addr.ip().to_canonical().is_loopback(),
-            readiness: Readiness::default(),
+            readiness: Readiness::new(data.node.clone()),
             page,
             policy,
         });

@@ -262,8 +262,17 @@ function showCertificate(dates) {
 function showKey(key) {
   $("key").hidden = !key;
   if (!key) return;
-  const overdue = key.overdue ? ` Its rotation is overdue: ${key.overdue}.` : "";
-  setText($("key"), `Key ${key.fingerprint} has been in use for ${span(key.age_seconds)}.${overdue}`);
+  const isPlanned = key.next_step_seconds !== null && !key.overdue;
+  const next = isPlanned ? ` The next step of its rotation is due in ${span(key.next_step_seconds)}.` : "";
+  setText($("key"), `Key ${key.fingerprint} has been in use for ${span(key.age_seconds)}.${next}`);
+}
+
+// Shows the findings and a broken key file above the members, whose table may be long.
+function showProblems({ health, key }) {
+  const problems = [...health.findings];
+  if (key && key.reload_error) problems.push("the changed key file is not in effect: " + key.reload_error);
+  $("attention").hidden = problems.length === 0;
+  setLines($("problems"), problems.join("\n"));
 }
 
 function counted(stats) {
@@ -273,6 +282,7 @@ function counted(stats) {
   setText($("score"), String(stats.health.score));
   $("score").className = stats.health.healthy ? "alive" : "suspect";
   setLines($("health"), stats.health.text);
+  showProblems(stats);
   showKey(stats.key);
   showCertificate(stats.certificate);
   setText($("dropped"), short(stats.drops_total));

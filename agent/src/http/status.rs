@@ -94,7 +94,11 @@ struct StatsView {
 struct KeyView {
     fingerprint: String,
     age_seconds: u64,
+    /// The time until the next scheduled step of a rotation.
+    next_step_seconds: Option<u64>,
     overdue: Option<String>,
+    /// Why a changed key file is not in effect.
+    reload_error: Option<String>,
 }
 
 /// When this node's certificate and its CA expire, in RFC 3339.
@@ -197,7 +201,9 @@ impl PageData {
         Some(KeyView {
             fingerprint: keys.local().first()?.fingerprint.to_string(),
             age_seconds: status.primary_age.as_secs(),
+            next_step_seconds: status.next_step_in.map(|time| time.as_secs()),
             overdue: status.overdue,
+            reload_error: status.reload_error,
         })
     }
 

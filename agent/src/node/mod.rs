@@ -5,6 +5,7 @@
 
 pub(crate) mod events;
 pub(crate) mod log;
+mod log_queue;
 pub(crate) mod signals;
 #[cfg(unix)]
 pub(crate) mod systemd;
@@ -31,6 +32,9 @@ use crate::serf::{self, tags::TagsFile};
 /// The longest time to send a leave message or new meta to the cluster. A leave message takes a few gossip intervals.
 /// In the presets, an interval is at most 500 ms.
 pub(crate) const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long the other seeds can still reject this node after its first admission, before it is ready.
+const OTHER_SEEDS_GRACE: Duration = Duration::from_secs(2);
 
 /// The properties of the node that come from the flags.
 pub(crate) struct About {
@@ -123,10 +127,26 @@ impl Agent {
     }
 }
 
+/// Waits until the first attempt to join the seeds has ended. A node that has members does not wait for silent seeds.
+pub(crate) async fn wait_for_first_join(node: Memberlist<AnyTransport>) -> Result<(), Closed> {
+    let admitted = async {
+        node.wait_for_members(2, Duration::MAX).await.map_err(|_| Closed)?;
+        tokio::time::sleep(OTHER_SEEDS_GRACE).await;
+        Ok(())
+    };
+    tokio::select! {
+        results = node.seed_results() => results.map(drop),
+        admitted = admitted => admitted,
+    }
+}
+
 /// Returns the counters of the node and its transport.
 pub(crate) async fn counts(node: &Memberlist<AnyTransport>) -> Result<Counts, Closed> {
-    let own_drops =
-        [("messages_dropped", node.drops().messages), ("streams_refused", node.drops().streams)];
+    let own_drops = [
+        ("messages_dropped", node.drops().messages),
+        ("streams_refused", node.drops().streams),
+        ("log_lines_dropped", log::dropped_lines()),
+    ];
     Ok(Counts::new(
         (node.name().to_owned(), node.health_score(), node.member_count()),
         &node.stats().await?,

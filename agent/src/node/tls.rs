@@ -32,7 +32,7 @@ impl TlsFiles {
 
     fn other_name(&self, found: &str) -> String {
         format!(
-            "--bind-name: the certificate in {} is for {found:?}, and this node is {:?}",
+            "names are bound to certificates, but the certificate in {} is for {found:?}, and this node is {:?}",
             self.cert(),
             self.name
         )

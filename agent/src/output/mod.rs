@@ -212,7 +212,7 @@ impl<W: Write> Lines<W> {
 }
 
 /// Writes at least one byte, and returns the number of bytes written.
-fn write_some(output: &mut impl Write, bytes: &[u8]) -> io::Result<usize> {
+pub(crate) fn write_some(output: &mut impl Write, bytes: &[u8]) -> io::Result<usize> {
     loop {
         match output.write(bytes) {
             Ok(0) => return Err(io::ErrorKind::WriteZero.into()),

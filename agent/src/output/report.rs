@@ -422,7 +422,7 @@ impl Counts {
         (name, score, members): (String, u32, usize),
         stats: &Stats,
         transport: Vec<(&'static str, u64)>,
-        own_drops: [(&'static str, u64); 2],
+        own_drops: [(&'static str, u64); 3],
     ) -> Self {
         let counts = [
             ("packets_received", stats.packets_received),

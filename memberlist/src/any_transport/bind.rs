@@ -62,12 +62,7 @@ impl AnyTransport {
         config.tls.iter().try_for_each(TlsPaths::check)?;
         #[cfg(any(feature = "_tcp", feature = "_quic"))]
         if let Some(paths) = &config.tls {
-            let files = match &paths.dir {
-                Some(dir) => TlsFiles::in_dir(dir),
-                None => TlsFiles::new(&paths.cert, &paths.key, &paths.ca),
-            };
-            let files = paths.crl.iter().fold(files, TlsFiles::with_crl);
-            let files = files.bind_names(paths.bind_names);
+            let files = paths.files();
             let transport = Self::bind_with_tls(config, files.load()?)?;
             if let Some(reloader) = transport.reloader() {
                 reloader.watch(files);
@@ -109,6 +104,18 @@ impl AnyTransport {
             }
             _ => Err(BindError::UnusedTls),
         }
+    }
+}
+
+#[cfg(any(feature = "_tcp", feature = "_quic"))]
+impl TlsPaths {
+    /// Returns the files, for a program that loads and watches them itself.
+    pub fn files(&self) -> TlsFiles {
+        let files = match &self.dir {
+            Some(dir) => TlsFiles::in_dir(dir),
+            None => TlsFiles::new(&self.cert, &self.key, &self.ca),
+        };
+        self.crl.iter().fold(files, TlsFiles::with_crl).bind_names(self.bind_names)
     }
 }
 

@@ -252,7 +252,7 @@ impl Encryption {
 
     /// Creates settings for a node that has only the [join keys](Self::join_keys) in this file.
     ///
-    /// The file has the format of a [keyring file](Self::from_file), and may be read-only.
+    /// The file has one key in base64 on each line, or the format of a [keyring file](Self::from_file). It may be read-only.
     ///
     /// # Errors
     /// Fails if the file cannot be read, or has no keys.
@@ -349,7 +349,7 @@ impl Encryption {
 fn read_join_keys(path: PathBuf) -> Result<(PathBuf, Vec<SecretKey>), KeyringFileError> {
     let path =
         std::path::absolute(&path).map_err(|error| KeyringFileError::Unreadable { path, error })?;
-    let file = KeyringFile::load(&path)?;
+    let file = KeyringFile::load_join_keys(&path)?;
     if file.open_to_others {
         warn!(path = %path.display(), "other users can read the file of the join key; set its mode to 0600");
     }

@@ -77,10 +77,16 @@ impl Config {
         require(Label::new(&self.label).is_ok(), "label", "must have at most 255 bytes");
         #[cfg(feature = "encryption")]
         if let Some(encryption) = &self.encryption {
-            errors.extend(join_key_errors(encryption, self.protocol.wire_format));
-            errors.extend(schedule_errors(encryption, self.protocol.wire_format));
+            errors.extend(encryption.errors(self.protocol.wire_format));
         }
         errors
+    }
+}
+
+#[cfg(feature = "encryption")]
+impl super::Encryption {
+    pub(super) fn errors(&self, format: memberlist_protocol::WireFormat) -> Vec<ConfigFault> {
+        join_key_errors(self, format).into_iter().chain(schedule_errors(self, format)).collect()
     }
 }
 

@@ -233,6 +233,7 @@ impl<T: Transport> Driver<T> {
             stats: self.machine.stats(),
             gauges: self.machine.gauges(now),
             has_left: self.machine.has_left(),
+            join_failure: self.shared.hub.join_failure(),
             drops: self.shared.context.drops.snapshot(),
             messages_delayed: self.shared.reliable.delayed(),
             commands: self.commands.len(),
@@ -262,6 +263,7 @@ impl<T: Transport> Driver<T> {
             // of the keys need the first sample. `has_left` stays, since it is still true.
             let nothing = Sample {
                 gauges: Default::default(),
+                join_failure: None,
                 keys: Vec::new(),
                 commands: 0,
                 messages: 0,

@@ -11,11 +11,12 @@
 
 use std::sync::{Arc, Mutex};
 
-use memberlist_protocol::{Event as MembershipEvent, Member, MemberState, NodeId};
+use memberlist_protocol::{Event as MembershipEvent, Finding, Member, MemberState, NodeId};
 use memberlist_transport::lock;
 use tokio::sync::Notify;
 
 use super::Notice;
+use super::join_failure::JoinFailure;
 use super::marks::Followers;
 use super::queue::{Pushed, Queue};
 use super::view::View;
@@ -39,6 +40,7 @@ pub(super) struct HubState {
     pub(super) subscribers: Vec<Arc<Queue>>,
     pub(super) followers: Followers,
     health_score: u32,
+    join_failure: JoinFailure,
     pub(super) closed: bool,
 }
 
@@ -75,6 +77,19 @@ impl Hub {
         lock(&self.state).health_score
     }
 
+    /// Returns the reason why this node has no other members, if a join has failed.
+    pub(crate) fn join_failure(&self) -> Option<Finding> {
+        lock(&self.state).join_failure.finding()
+    }
+
+    /// Changes that reason, unless the node has other members by now.
+    pub(crate) fn note_join_failure(&self, change: impl FnOnce(&mut JoinFailure)) {
+        let mut state = lock(&self.state);
+        if state.view.live() <= 1 {
+            change(&mut state.join_failure);
+        }
+    }
+
     /// Applies the events of one turn of the state machine under one lock, and queues those for subscribers. So no reader
     /// sees a part of a change, such as a live member whose state is already gone.
     pub(crate) fn apply(&self, own: &NodeId, events: &[MembershipEvent]) {
@@ -91,6 +106,10 @@ impl Hub {
                 }
                 MembershipEvent::Refuted { incarnation, .. } => state.view.renew(own, *incarnation),
                 MembershipEvent::HealthChanged(score) => state.health_score = *score,
+                // Another member has arrived, or this node has left.
+                MembershipEvent::Joined(_) | MembershipEvent::Gone(_) => {
+                    state.join_failure = JoinFailure::default()
+                }
                 _ => {}
             }
             if let Some(notice) = Notice::of(event) {

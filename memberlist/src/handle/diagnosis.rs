@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use memberlist_protocol::{Explanation, Finding, Health, Membership, NodeId, NodeState, Stats};
-use memberlist_transport::{Transport, lock};
+use memberlist_transport::Transport;
 
 use super::Memberlist;
 use crate::command::Command;
@@ -17,8 +17,8 @@ use crate::metrics::sample::Drops;
 impl<T: Transport> Memberlist<T> {
     /// Explains the [`health_score`](Self::health_score) of this node.
     ///
-    /// The report contains the causes of changes, stalls of this process, whether packets arrive at all, and whether a
-    /// seed rejects this node.
+    /// The report contains the causes of changes, stalls of this process, whether packets arrive at all, and why this
+    /// node cannot join its seeds.
     ///
     /// # Errors
     /// Fails after shutdown.
@@ -32,9 +32,7 @@ impl<T: Transport> Memberlist<T> {
         });
         replace_causes(&mut health.findings, cause);
 
-        if let Some(rejection) = self.rejected_join() {
-            health.findings.push(rejection);
-        }
+        health.findings.extend(self.inner.shared.hub.join_failure());
         #[cfg(feature = "encryption")]
         if let Some(reason) = self.keys().and_then(|keys| keys.status().overdue) {
             health.findings.push(Finding::RotationOverdue(reason.into()));
@@ -131,16 +129,6 @@ impl<T: Transport> Memberlist<T> {
     /// Returns what this node has dropped since its start.
     pub fn drops(&self) -> Drops {
         self.inner.shared.context.drops.snapshot()
-    }
-
-    /// Returns the rejection of the latest join, while this node is alone.
-    fn rejected_join(&self) -> Option<Finding> {
-        let mut seeds = lock(&self.inner.seed_tasks);
-        if self.member_count() > 1 {
-            // Other nodes have joined this one, so a later loss of all members has another cause.
-            seeds.rejection = None;
-        }
-        seeds.rejection.as_ref().map(|error| Finding::JoinRejected(error.to_string().into()))
     }
 
     /// Returns the largest possible size of the other side of a lockout.

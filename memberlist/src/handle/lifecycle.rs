@@ -15,7 +15,7 @@ use super::weak::WeakMemberlist;
 use crate::command::Command;
 use crate::config::Config;
 use crate::error::{
-    Closed, JoinError, LeaveError, ReconfigureError, SeedError, SeedResult, StartError,
+    Attempt, Closed, JoinError, LeaveError, ReconfigureError, SeedError, SeedResult, StartError,
 };
 use crate::seeds::Seeds;
 use crate::seeds::address::split_lists;
@@ -210,6 +210,12 @@ impl<T: Transport> Memberlist<T> {
                 () = self.inner.alive.closed() => return Err(Closed),
             }
         }
+    }
+
+    /// Returns the contacts that have ended in the latest attempt to join the seeds, which may still run.
+    #[doc(hidden)]
+    pub fn seed_attempts(&self) -> Vec<Attempt> {
+        lock(&self.inner.seed_tasks).attempts.clone()
     }
 
     /// Ends this node's reconnects to a dead member, such as one that an operator has removed for good.

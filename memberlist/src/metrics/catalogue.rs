@@ -6,7 +6,7 @@
 
 use std::time::SystemTime;
 
-use memberlist_protocol::{DropReason, MessageKind, NodeState, PacketKind, Packets};
+use memberlist_protocol::{DropReason, Finding, MessageKind, NodeState, PacketKind, Packets};
 use metrics::Unit::{Bytes, Seconds};
 
 use super::row::MetricKind::{Counter, Gauge, Histogram};
@@ -174,6 +174,18 @@ pub(super) const ROWS: &[Row] = &[
         .help("deferred joins of other nodes, which retry later"),
     counter("memberlist.joins.retried", |s| s.joins_retried)
         .help("retries of this node's own joins"),
+    gauges(
+        "memberlist.joins.failing",
+        &["cause"],
+        &[
+            ("rejected", |s| matches!(s.join_failure, Some(Finding::JoinRejected(_))).into()),
+            ("unreachable", |s| {
+                matches!(s.join_failure, Some(Finding::SeedsUnreachable(_))).into()
+            }),
+            ("invalid", |s| matches!(s.join_failure, Some(Finding::InvalidSeeds(_))).into()),
+        ],
+    )
+    .help("1 while this node is alone and cannot join its seeds: rejected, unreachable, invalid"),
     counter("memberlist.broadcasts.repeated", |s| s.broadcasts_repeated)
         .help("duplicates of user broadcasts; most broadcasts arrive more than once"),
     counter_list("memberlist.messages.delayed", &[], || {
@@ -260,6 +272,11 @@ pub(super) const ROWS: &[Row] = &[
         .help("time since the primary key was activated"),
     gauge("memberlist.keyring.primary_messages", |s| s.keyring.primary_messages as f64)
         .help("estimated messages of all members under the primary key; the limit is 2^32"),
+    gauge("memberlist.keyring.next_step", |s| {
+        s.keyring.next_step_in.unwrap_or_default().as_secs_f64()
+    })
+    .unit(Seconds)
+    .help("time until the next scheduled step of a key rotation, 0 without one"),
     gauge("memberlist.keyring.overdue", |s| f64::from(s.keyring.overdue.is_some()))
         .help("1 if a scheduled step of a key rotation that this node tries is blocked or late"),
     gauge("memberlist.keyring.join_key_mismatches", |s| {

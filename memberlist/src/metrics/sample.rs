@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use memberlist_protocol::{Gauges, Stats};
+use memberlist_protocol::{Finding, Gauges, Stats};
 
 memberlist_transport::counters! {
     /// What a node has dropped since its start, because the application, the network or the node itself was too slow:
@@ -38,6 +38,7 @@ pub(crate) struct Sample<'a> {
     pub(crate) stats: &'a Stats,
     pub(crate) gauges: Gauges,
     pub(crate) has_left: bool,
+    pub(crate) join_failure: Option<Finding>,
     pub(crate) drops: Drops,
     /// Reliable messages that had no receipt after `stream_timeout`.
     pub(crate) messages_delayed: u64,

@@ -10,7 +10,7 @@
 //! This module only parses strings. It does not resolve host names.
 
 use std::fmt;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 /// A parsed join address.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -224,6 +224,20 @@ fn split_host_port(place: &str) -> Result<(&str, &str), &'static str> {
 fn parse_port(port: &str) -> Option<u16> {
     let digits = !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit());
     digits.then(|| port.parse().ok()).flatten()
+}
+
+/// Parses an IP address and its port, which may be missing if there is a default.
+///
+/// Brackets may enclose any IP address, so that a template such as `[$IP]:80` works for IPv4 and IPv6.
+#[doc(hidden)]
+pub fn parse_socket_addr(text: &str, default_port: Option<u16>) -> Option<SocketAddr> {
+    let (ip, port) = match text.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
+        _ if text.parse::<SocketAddr>().is_ok() => return text.parse().ok(),
+        Some((ip, "")) => (ip, default_port?),
+        Some((ip, port)) => (ip, port.strip_prefix(':')?.parse().ok()?),
+        None => (text, default_port?),
+    };
+    Some(SocketAddr::new(ip.parse::<IpAddr>().ok()?, port))
 }
 
 #[cfg(test)]

@@ -18,7 +18,7 @@ pub(crate) fn host_error(host: &str) -> Option<&'static str> {
 }
 
 /// Returns the mistake in a seed, with the way to correct it.
-pub(super) fn mistake_in(seed: &JoinAddress) -> Option<String> {
+pub(crate) fn mistake_in(seed: &JoinAddress) -> Option<String> {
     let host = seed.host();
     if let Some(error) = host_error(host) {
         return Some(error.to_owned());

@@ -214,6 +214,7 @@ impl Health {
     /// - The node is not steady, or has lost its name to another process.
     /// - The node lacks the member state of a member, and has no room for it or cannot load it.
     /// - The node has found a problem with its keys or certificates.
+    /// - The node is alone, and its seeds reject it, stay unreachable, or are invalid.
     pub fn is_healthy(&self) -> bool {
         use Finding::{Isolated, LostAllMembers, NothingArrives, OftenSuspected};
         let is_severe = |finding: &Finding| {
@@ -229,6 +230,8 @@ impl Health {
                     | Finding::WrongKey(_)
                     | Finding::Certificate(_)
                     | Finding::JoinRejected(_)
+                    | Finding::SeedsUnreachable(_)
+                    | Finding::InvalidSeeds(_)
             )
         };
         self.score == 0 && !self.findings.iter().any(is_severe)

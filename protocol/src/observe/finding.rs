@@ -150,6 +150,10 @@ pub enum Finding {
         /// Their number.
         count: usize,
     },
+    /// This node is alone, and its seeds have not answered for some time. The text names their addresses.
+    SeedsUnreachable(Box<str>),
+    /// This node is alone, and none of its seeds can ever have an address. The text names the mistakes.
+    InvalidSeeds(Box<str>),
 }
 
 impl Finding {
@@ -192,6 +196,13 @@ impl fmt::Display for Finding {
             Self::JoinRejected(text) => {
                 write!(f, "a seed runs, but this node could not join it: {}", Shown(text))
             }
+            Self::SeedsUnreachable(text) => write!(
+                f,
+                "this node is alone, and reaches no other seed: {}. If the seeds run, check their addresses, their \
+                 transport and the firewalls",
+                Shown(text)
+            ),
+            Self::InvalidSeeds(text) => write!(f, "this node is alone, and has no valid seed: {}", Shown(text)),
             Self::NothingArrives { last: Some(last) } => write!(
                 f,
                 "no packet has arrived here from any member for {}: this node seems to be cut off. Check its \

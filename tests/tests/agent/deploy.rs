@@ -31,11 +31,11 @@ fn the_systemd_unit_starts_an_agent_with_the_documented_settings() {
     let settings = page.split("```toml\n").nth(1).unwrap().split("```").next().unwrap();
     let (config, keyring, socket) =
         (dir.file("agent.toml"), dir.file("keyring.json"), dir.file("agent.sock"));
-    std::fs::write(&keyring, format!("[\"{}\"]\n", keygen(&[]))).unwrap();
+    std::fs::write(&keyring, keygen(&[])).unwrap();
     let values = [
         ("0.0.0.0:7946", "127.0.0.1:0"),
         ("[\"10.0.0.1\", \"10.0.0.2\"]", "[]"),
-        ("/var/lib/memberlist-agent/join-key.json", &keyring),
+        ("/var/lib/memberlist-agent/cluster.key", &keyring),
     ];
     std::fs::write(&config, replaced(settings, &values)).unwrap();
 
@@ -244,7 +244,15 @@ fn a_foreign_certificate_makes_only_the_joining_pod_not_ready() {
 
 #[test]
 fn the_image_has_the_version_as_its_tag() {
-    let image = format!("memberlist-agent:{}", env!("CARGO_PKG_VERSION"));
+    // Without a registry in the name, podman assumes `localhost`, and Kubernetes assumes `docker.io`.
+    let image = format!("localhost/memberlist-agent:{}", env!("CARGO_PKG_VERSION"));
     assert!(deploy("kubernetes.yaml").contains(&format!("image: {image}\n")));
     assert!(deploy("Containerfile").contains(&format!("-t {image} ")));
+}
+
+#[test]
+fn a_rollout_waits_for_the_cache_of_the_name_server() {
+    let manifest = deploy("kubernetes.yaml");
+    let seconds = manifest.lines().find_map(|line| line.strip_prefix("  minReadySeconds: "));
+    assert!(seconds.unwrap().parse::<u32>().unwrap() >= 30);
 }

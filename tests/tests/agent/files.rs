@@ -105,7 +105,7 @@ fn invalid_entries_of_lists_are_named() {
         let reported = refusal(&file, format!("seeds = [\"b\", {entry:?}]\n{TOML}"), &config);
         assert!(reported.contains("`seeds`") && reported.contains(named), "{reported}");
         let reported = refusal(&file, format!("{TOML}join = [\"b\", {entry:?}]"), &config);
-        assert!(reported.contains("--join") && reported.contains(named), "{reported}");
+        assert!(reported.contains("`agent.join`") && reported.contains(named), "{reported}");
     }
 
     let keyring = dir.file("keyring");
@@ -114,4 +114,22 @@ fn invalid_entries_of_lists_are_named() {
     assert!(reported.contains("key 2: "), "{reported}");
     let reported = refusal(&keyring, KEY, &flags);
     assert!(reported.contains(r#"["KEY"]"#) && !reported.contains("--key "), "{reported}");
+}
+
+#[test]
+#[ignore = "needs root, to change the owner of a file"]
+fn a_renewed_certificate_keeps_its_owner() {
+    use std::os::unix::fs::{MetadataExt, chown};
+
+    let dir = TempDir::new("owner");
+    let issue = ["certs", "--out", &dir.file(""), "--name", "a", "--force"];
+    assert!(run_to_end(&issue).status.success());
+    let key = dir.file("a.key");
+    let old = fs::read(&key).unwrap();
+    chown(&key, Some(54321), Some(54322)).unwrap();
+
+    assert!(run_to_end(&issue).status.success());
+    assert_ne!(fs::read(&key).unwrap(), old);
+    let new = fs::metadata(&key).unwrap();
+    assert_eq!((new.uid(), new.gid(), new.mode() & 0o777), (54321, 54322, 0o600));
 }

@@ -19,10 +19,14 @@ mod narrow_path;
 mod observability;
 mod only_tcp;
 mod output;
+mod overrides;
+mod readiness;
 mod serf;
 mod serf_config;
 mod serf_handlers;
 mod settings;
+#[cfg(target_os = "linux")]
+mod socket_options;
 mod state;
 mod terminal;
 mod tls;
@@ -222,7 +226,7 @@ fn invalid_flags_are_rejected_with_one_line() {
         (&[&name, &bind, &quic, &files[2..]], "needs --tls-cert"),
         (&[&name, &bind, &quic, &files[..2], &files[4..]], "needs --tls-key"),
         (&[&name, &bind, &quic, &files[..4], &["--bind-name"]], "needs --tls-ca"),
-        (&[&name, &bind, &files[..2]], "--tls-cert means nothing without --transport quic"),
+        (&[&name, &bind, &files[..2]], "--tls-cert means nothing without the transport quic"),
         (&[&name, &bind, &["--bind-name"]], "--bind-name means nothing without"),
         (&[&name, &bind, &quic, &files], "could not read no such.pem"),
         (&[&name, &bind, &["--tls-dir", "d"]], "--tls-dir means nothing without"),

@@ -1,11 +1,13 @@
-//! The agent when its standard output is closed.
+//! The agent when its standard output is closed, or its log is not read.
 
 use std::io::{BufRead, BufReader, Read, Write};
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::process::{Child, ChildStderr, Command, Stdio};
 use std::time::Duration;
 
 use memberlist_tests::process::wait_for_end;
-use memberlist_tests::program::program;
+use memberlist_tests::program::{Agent, program};
 
 pub(crate) fn log_of(child: &mut Child) -> BufReader<ChildStderr> {
     BufReader::new(child.stderr.take().unwrap())
@@ -35,4 +37,40 @@ fn a_closed_output_stops_the_agent_with_a_reason() {
     log_of(&mut child).read_to_string(&mut reported).unwrap();
     assert!(reported.contains("standard output is closed"), "{reported}");
     assert_eq!(reported.lines().count(), 1, "{reported}");
+}
+
+/// Starts a member whose log goes to a full socket, and returns the other end of the socket too.
+fn member_with_blocked_log(seed: &mut Agent) -> (Agent, UnixStream) {
+    let (mut log, reader) = UnixStream::pair().unwrap();
+    log.set_nonblocking(true).unwrap();
+    while log.write(b"\n").is_ok() {}
+    log.set_nonblocking(false).unwrap();
+
+    let mut command = Command::new(program());
+    command.args(["--name=a", "--bind=127.0.0.1:0", "--json", "--join", &seed.addr]);
+    command.env("RUST_LOG", "info");
+    let agent = Agent::spawn_with_log("a", command, OwnedFd::from(log).into());
+    seed.event_of("join", "a");
+    (agent, reader)
+}
+
+#[test]
+fn an_agent_whose_log_is_not_read_answers_and_stops() {
+    let mut seed = Agent::start("seed", &[]);
+    let (agent, _reader) = member_with_blocked_log(&mut seed);
+    seed.ping("a");
+
+    agent.signal("TERM");
+    seed.event_of("leave", "a");
+    assert!(agent.end().0.success());
+}
+
+#[test]
+fn a_reader_that_returns_gets_the_log_up_to_the_exit() {
+    let mut seed = Agent::start("seed", &[]);
+    let (agent, reader) = member_with_blocked_log(&mut seed);
+    agent.signal("TERM");
+
+    let log = std::io::read_to_string(reader).unwrap();
+    assert!(log.contains("joined") && log.contains("left"), "{}", log.trim());
 }

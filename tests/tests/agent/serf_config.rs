@@ -80,7 +80,7 @@ fn an_option_that_is_unsafe_to_ignore_is_an_error() {
         (json!({"encrypt": KEY}), "`encrypt`"),
         (json!({"protocol": 2}), "`protocol`"),
         (json!({"tags": {"a": 1}}), "`tags`"),
-        (json!({"tags": {"a": "1"}, "tags_file": "tags.json"}), "--tags-file"),
+        (json!({"tags": {"a": "1"}, "tags_file": "tags.json"}), "`tags_file`"),
     ] {
         fs::write(&file, options.to_string()).unwrap();
         let (status, _, error) = print(&["--config-file", &file]);

@@ -9,6 +9,9 @@ use memberlist::tcp::TcpStats;
 use memberlist_tests::prometheus::Naming;
 use serde_json::Value;
 
+/// The only gauge of a transport that the dashboard uses.
+pub(crate) const QUIC_CONNECTIONS: &str = "memberlist_quic_connections";
+
 pub(crate) fn document_path(name: &str) -> String {
     format!("{}/../docs/{name}", env!("CARGO_MANIFEST_DIR"))
 }
@@ -38,7 +41,8 @@ fn all_series() -> Vec<(String, String)> {
             Naming::ALL.map(|naming| naming.transport_counter(transport, name));
         (plain, recommended)
     });
-    plain.zip(recommended).chain(transports).collect()
+    let connections = (QUIC_CONNECTIONS.to_owned(), QUIC_CONNECTIONS.to_owned());
+    plain.zip(recommended).chain(transports).chain([connections]).collect()
 }
 
 /// Returns the text with the recommended names for the plain ones.

@@ -8,7 +8,7 @@ use memberlist::metrics::{CATALOGUE, Metric, MetricKind};
 use memberlist_tests::prometheus::Naming;
 use serde_json::{Value, json};
 
-use crate::documents::dashboard_queries;
+use crate::documents::{QUIC_CONNECTIONS, dashboard_queries};
 use crate::names::page;
 
 const MINUTES: usize = 30;
@@ -62,6 +62,7 @@ fn every_query_of_the_dashboard_has_data_with_all_names_of_the_metrics() {
     for namings in [&Naming::ALL[..1], &Naming::ALL[1..], &Naming::ALL[..]] {
         let series: Vec<Value> = (namings.iter())
             .flat_map(|naming| CATALOGUE.iter().flat_map(|metric| input_series(metric, *naming)))
+            .chain([json!({"series": QUIC_CONNECTIONS, "values": format!("1+0x{MINUTES}")})])
             .collect();
         let series: std::collections::BTreeMap<String, Value> =
             series.into_iter().map(|one| (one["series"].to_string(), one)).collect();

@@ -7,10 +7,12 @@ use std::fs;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 
+use memberlist::TransportConfig;
 use serde_json::{Map, Value};
 
 use crate::cli::address::{DEFAULT_PORT, parse_bind};
 use crate::cli::config_file::ConfigFile;
+use crate::cli::file_flags::FileFlags;
 use crate::text_file;
 
 /// The flags of the command line on which a translation depends.
@@ -120,19 +122,32 @@ pub(crate) fn read(
         options.remove("encrypt_key");
     }
     let mut translation = Translation { given, ..Translation::default() };
-    translation.flags.push(format!("--bind=0.0.0.0:{DEFAULT_PORT}"));
     translation.settings.extend(host_name().map(|name| ("name".to_owned(), name.into())));
-    let errors: Vec<String> = (options.iter())
-        .filter_map(|(option, value)| {
-            let error = translation.add(option, value, &options).err()?;
-            Some(format!("Serf's option `{option}` {error}"))
-        })
-        .collect();
-    if errors.is_empty() {
-        Ok((ConfigFile::new(translation.settings, translation.flags), translation.warnings))
-    } else {
-        Err(errors.join("; "))
+
+    let mut flags = FileFlags::default();
+    let mut errors = Vec::new();
+    for (option, value) in &options {
+        let entry = format!("Serf's option `{option}`");
+        if let Err(error) = translation.add(option, value, &options) {
+            errors.push(format!("{entry} {error}"));
+        }
+        for word in translation.flags.drain(..) {
+            flags.push(&entry, word);
+        }
     }
+    if !errors.is_empty() {
+        return Err(errors.join("; "));
+    }
+
+    let file = ConfigFile {
+        path: paths.last().cloned().unwrap_or_default(),
+        settings: translation.settings,
+        // Serf has the same default address.
+        transport: Some(TransportConfig::default()),
+        flags,
+        ..ConfigFile::default()
+    };
+    Ok((file, translation.warnings))
 }
 
 fn files_at(path: &Path) -> std::io::Result<Vec<PathBuf>> {

@@ -69,7 +69,8 @@ impl SerfFlags {
         let is_given =
             |flag: &&clap::Arg| name_in_file(flag).is_some_and(|name| given.contains_key(&name));
         let name = own.get_arguments().find(is_given).and_then(clap::Arg::get_long);
-        let name = name.or((!self.config_paths().is_empty()).then_some("config-file"))?;
+        let name = name.or(self.config_file.first().map(|_| "config-file"));
+        let name = name.or(self.config_dir.first().map(|_| "config-dir"))?;
         Some(format!("--{name}"))
     }
 

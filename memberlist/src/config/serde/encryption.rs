@@ -4,10 +4,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use memberlist_protocol::config_serde::DurationString;
-use memberlist_security::{KeyError, Keyring, KeyringFileError, SecretKey};
+use memberlist_security::{KeyError, SecretKey};
 use serde::de::value::{self, StrDeserializer};
 use serde::de::{IgnoredAny, SeqAccess};
 
+use super::encryption_table::EncryptionTable;
 use super::*;
 use crate::config::Encryption;
 
@@ -23,87 +24,18 @@ const FIELDS: &[&str] = &[
     "grace_period",
 ];
 
-#[derive(Default)]
-struct Written {
-    keys: Vec<SecretKey>,
-    keyring_file: Option<PathBuf>,
-    join_keys: Vec<SecretKey>,
-    join_key_file: Option<PathBuf>,
-    encrypt_outgoing: Option<bool>,
-    verify_incoming: Option<bool>,
-    accept_v0: Option<bool>,
-    rotate_every: Option<Duration>,
-    grace_period: Option<Duration>,
-}
-
-impl Written {
-    /// Returns the settings with their keys, and defaults in all other fields.
-    fn load_keys(&self) -> Result<Encryption, Box<dyn std::error::Error>> {
-        let join = match (&self.join_key_file, self.join_keys.first()) {
-            (Some(_), Some(_)) => {
-                return Err("`encryption` has both `join_keys` and a `join_key_file`".into());
-            }
-            (Some(path), None) => Some(Encryption::from_join_key_file(path)?),
-            (None, Some(first)) => {
-                let mut join = Encryption::from_join_key(first.clone());
-                join.join_keys.clone_from(&self.join_keys);
-                Some(join)
-            }
-            (None, None) => None,
-        };
-
-        let own = match (&self.keyring_file, self.keys.split_first()) {
-            (Some(path), _) => match Encryption::from_file(path, self.keys.clone()) {
-                // The node creates the file when it gets its first key from the cluster.
-                Err(KeyringFileError::Missing { .. } | KeyringFileError::Empty { .. })
-                    if join.is_some() =>
-                {
-                    None
-                }
-                loaded => Some(loaded?),
-            },
-            (None, Some((primary, others))) => {
-                Some(Encryption::new(Keyring::with_keys(primary.clone(), others.to_vec())?))
-            }
-            (None, None) => None,
-        };
-
-        match (own, join) {
-            (Some(own), Some(Encryption { join_keys, join_key_file, .. })) => {
-                Ok(Encryption { join_keys, join_key_file, ..own })
-            }
-            (Some(own), None) => Ok(own),
-            (None, Some(join)) => {
-                Ok(Encryption { keyring_file: self.keyring_file.clone(), ..join })
-            }
-            (None, None) => {
-                Err("`encryption` needs `keys` or a `keyring_file`, or a `join_key_file`".into())
-            }
-        }
-    }
-
-    fn into_encryption(self) -> Result<Encryption, String> {
-        let mut encryption = self.load_keys().map_err(|error| error.to_string())?;
-        encryption.encrypt_outgoing = self.encrypt_outgoing.unwrap_or(true);
-        encryption.verify_incoming = self.verify_incoming.unwrap_or(true);
-        encryption.accept_v0 = self.accept_v0.unwrap_or(false);
-        encryption.rotate_every = self.rotate_every;
-        encryption.grace_period = self.grace_period;
-        Ok(encryption)
-    }
-}
-
 struct ReadEncryption;
 
 impl<'de> Visitor<'de> for ReadEncryption {
-    type Value = Encryption;
+    type Value = EncryptionTable;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a table with `keys` or a `keyring_file`")
     }
 
-    fn visit_map<M: MapAccess<'de>>(self, mut map: M) -> Result<Encryption, M::Error> {
-        let (mut written, mut errors) = (Written::default(), SettingErrors::default());
+    fn visit_map<M: MapAccess<'de>>(self, mut map: M) -> Result<EncryptionTable, M::Error> {
+        let mut written = EncryptionTable::default();
+        let mut errors = SettingErrors::default();
         read_map(&mut map, "encryption.", FIELDS, &mut errors, |name, map, errors| {
             let taken = match name {
                 _ if is_key(name) => {
@@ -131,11 +63,10 @@ impl<'de> Visitor<'de> for ReadEncryption {
             }
             Ok(true)
         })?;
-        errors.into_result()?;
-        written.into_encryption().map_err(M::Error::custom)
+        errors.into_result().map(|()| written)
     }
 
-    fn visit_str<E: Error>(self, _: &str) -> Result<Encryption, E> {
+    fn visit_str<E: Error>(self, _: &str) -> Result<EncryptionTable, E> {
         Err(E::custom("`encryption` must be a table with `keys` or a `keyring_file`, not a string"))
     }
 }
@@ -279,6 +210,12 @@ impl<'de> Deserialize<'de> for Entry {
 
 impl<'de> Deserialize<'de> for Encryption {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        EncryptionTable::deserialize(deserializer)?.load().map_err(D::Error::custom)
+    }
+}
+
+impl<'de> Deserialize<'de> for EncryptionTable {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         // With `deserialize_map`, serde would reject a string itself and repeat it in the error.
         deserializer.deserialize_any(ReadEncryption)
     }
@@ -350,6 +287,15 @@ mod tests {
             assert!(error.contains(says), "{encryption}: {error}");
             assert!(!error.contains(&KEY[4..20]), "{encryption}: {error}");
         }
+    }
+
+    #[test]
+    fn invalid_settings_create_no_keyring_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("keyring.json");
+        let table = serde_json::json!({"keys": KEY, "keyring_file": path, "rotate_every": "9s"});
+        assert!(read(&table.to_string()).unwrap_err().contains("at least 10 s"));
+        assert!(!path.exists());
     }
 
     #[test]

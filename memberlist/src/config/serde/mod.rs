@@ -8,6 +8,8 @@
 
 #[cfg(feature = "encryption")]
 mod encryption;
+#[cfg(feature = "encryption")]
+pub(crate) mod encryption_table;
 #[cfg(any(feature = "net", feature = "_tcp", feature = "_quic"))]
 pub(crate) mod settings_file;
 #[cfg(any(feature = "dns", feature = "metrics"))]
@@ -96,7 +98,7 @@ impl<'de> Visitor<'de> for ReadConfig {
     }
 
     fn visit_map<M: MapAccess<'de>>(self, map: M) -> Result<Config, M::Error> {
-        read_config(map, &[], |name, map, errors| {
+        read_config(map, &[], true, |name, map, errors| {
             if !["transport", "agent"].contains(&name) {
                 return Ok(false);
             }
@@ -112,11 +114,14 @@ impl<'de> Visitor<'de> for ReadConfig {
 fn read_config<'de, M: MapAccess<'de>>(
     mut map: M,
     other_names: &[&str],
+    needs_name: bool,
     mut read_other: impl FnMut(&str, &mut M, &mut SettingErrors) -> Result<bool, M::Error>,
 ) -> Result<Config, M::Error> {
     let mut config = Config::lan("");
     let mut errors = SettingErrors::default();
     let mut zone: Option<String> = None;
+    #[cfg(feature = "encryption")]
+    let mut encryption: Option<encryption_table::EncryptionTable> = None;
     let known = [Config::FIELDS, OTHERS, &[ZONE], other_names].concat();
     read_map(&mut map, "", &known, &mut errors, |name, map, errors| {
         match name {
@@ -128,7 +133,7 @@ fn read_config<'de, M: MapAccess<'de>>(
                 config.protocol = map.next_value_seed(seed)?;
             }
             #[cfg(feature = "encryption")]
-            "encryption" => config.encryption = Some(map.next_value()?),
+            "encryption" => encryption = Some(map.next_value()?),
             #[cfg(feature = "metrics")]
             "metrics" => config.metrics = map.next_value()?,
             #[cfg(feature = "dns")]
@@ -145,16 +150,35 @@ fn read_config<'de, M: MapAccess<'de>>(
     if let Some(zone) = zone {
         set_zone(&mut config, zone, &mut errors);
     }
-    // Errors in `seeds` are added below, because their texts name the invalid entry.
-    for error in config.own_errors().into_iter().filter(|error| error.field != "seeds") {
+    check(&config, needs_name, &mut errors);
+    #[cfg(feature = "encryption")]
+    for error in encryption.iter().flat_map(|table| table.errors(config.protocol.wire_format)) {
         errors.rule("", error.field, error.rule);
+    }
+    errors.into_result()?;
+
+    #[cfg(feature = "encryption")]
+    if let Some(table) = encryption {
+        let named = |error| M::Error::custom(format!("`encryption`: {error}"));
+        config.encryption = Some(table.load().map_err(named)?);
+    }
+    Ok(config)
+}
+
+fn check(config: &Config, needs_name: bool, errors: &mut SettingErrors) {
+    for error in config.own_errors() {
+        match error.field {
+            "name" if config.name.is_empty() && !needs_name => {}
+            // The errors below name the invalid entry.
+            "seeds" => {}
+            field => errors.rule("", field, error.rule),
+        }
     }
     for seed in split_lists(&config.seeds) {
         if let Some(error) = seed_error(&seed, config.default_port) {
             errors.rule("", "seeds", &format!("has an invalid entry: {error}"));
         }
     }
-    errors.into_result().map(|()| config)
 }
 
 fn set_zone(config: &mut Config, zone: String, errors: &mut SettingErrors) {

@@ -20,6 +20,8 @@ const NODE_FLAGS: [&str; 7] = ["advertise", "bind", "join", "preset", "transport
 /// skipped. Flags for keys, certificates or a label are an error too, since a program would start
 /// without them. Flags for addresses, seeds or the protocol cause a warning.
 ///
+/// A file that several nodes share can omit `name`. The program then sets `config.name` before the start.
+///
 /// [The manual](crate::guide::operating#loading-the-file-in-a-program) has an example.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
@@ -47,7 +49,7 @@ impl<'de> Visitor<'de> for ReadFile {
 
     fn visit_map<M: MapAccess<'de>>(self, map: M) -> Result<SettingsFile, M::Error> {
         let mut transport = TransportConfig::default();
-        let config = read_config(map, &["transport", "agent"], |name, map, errors| {
+        let config = read_config(map, &["transport", "agent"], false, |name, map, errors| {
             match name {
                 "transport" => transport = map.next_value()?,
                 "agent" => check_flags(&map.next_value()?, errors),

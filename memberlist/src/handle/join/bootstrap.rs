@@ -10,6 +10,7 @@
 //!
 //! A second task resolves the seeds for the checks. The state machine decides which of their addresses to contact.
 
+use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -19,18 +20,24 @@ use memberlist_transport::{Backoff, Transport, lock};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tracing::{Instrument, error_span};
 
 use crate::error::{JoinError, SeedError, SeedResult};
+use crate::events::hub::Hub;
+use crate::events::join_failure::JoinFailure;
 use crate::handle::join::tasks::SeedTasks;
-use crate::handle::join::{Seed, read_seed};
+use crate::handle::join::{Seed, failure, read_seed};
 use crate::handle::{Inner, Memberlist};
 use crate::log::macros::{debug, info, warn};
 use crate::seeds::resolve::Resolver;
 
 /// The backoff after the first attempt. Each further backoff is twice as long.
 const FIRST_BACKOFF: Duration = Duration::from_secs(1);
+/// The longest time for which unreachable seeds cause no warning and no finding.
+const MAX_QUIET_TIME: Duration = Duration::from_secs(30);
+/// The interval at which a running attempt looks for a rejection. Until then, another seed can admit this node.
+const REJECTION_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The interval at which an attempt checks whether the application still has a handle.
 const HANDLE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The number of handles that this task has during an attempt.
@@ -146,6 +153,7 @@ async fn join_while_alone<T: Transport>(
     // The application may wait for the results. So the first attempt is made even if the node is no longer
     // alone.
     let mut is_first = true;
+    let mut attempts = None;
     loop {
         // This reference is dropped before the backoff, so that the node ends with the application's last handle.
         let Some(inner) = node.upgrade().filter(|inner| !inner.alive.is_closed()) else {
@@ -156,9 +164,10 @@ async fn join_while_alone<T: Transport>(
         let tries = is_alone(&node) || is_first;
         is_first = false;
         if tries {
+            let attempts = attempts.get_or_insert_with(|| Attempts::new(longest));
             tokio::select! {
                 biased;
-                () = attempt(&node, &seeds, backoff.peek() >= longest) => {}
+                () = attempts.try_seeds(&node, &seeds) => {}
                 () = abandoned(&inner) => return,
             }
         } else {
@@ -167,7 +176,12 @@ async fn join_while_alone<T: Transport>(
         }
 
         // The backoff grows only while the node is alone. Otherwise it just paces the checks.
-        let delay = if is_alone(&node) { backoff.next_delay() } else { backoff.peek() };
+        let delay = if is_alone(&node) {
+            backoff.next_delay()
+        } else {
+            attempts = None;
+            backoff.peek()
+        };
         drop((node, inner));
         // The jitter keeps nodes that start together from retrying together.
         sleep(delay.mul_f64(rng.random_range(0.75..1.25))).await;
@@ -187,39 +201,87 @@ fn is_alone<T: Transport>(node: &Memberlist<T>) -> bool {
     there && node.member_count() <= 1
 }
 
-/// Tries all seeds once.
-///
-/// A failure is logged as a warning only if the node has been alone for `long`, because the seeds may then be wrong.
-/// While a new cluster starts, failures are normal.
-async fn attempt<T: Transport>(node: &Memberlist<T>, seeds: &[String], long: bool) {
-    let results = match node.join_all(seeds.to_vec(), true).await {
-        Ok(results) => {
-            let joined = results.iter().filter(|seed| SeedResult::is_joined(seed)).count();
-            // A join also succeeds if the node has reached only itself, as the first node does.
-            if !is_alone(node) {
-                info!(
-                    seeds = joined,
-                    members = node.member_count(),
-                    "joined the cluster through the seeds"
-                );
-            }
-            results
-        }
-        Err(error) => {
-            // Any other error means that the node was shut down.
-            let JoinError::NoneReached(results) = &error else { return };
-            let error = Shown(&error);
-            if long {
-                warn!(%error, "could not join any seed; this node is alone and retries");
-            } else {
-                debug!(%error, "could not join any seed; this node retries");
-            }
-            results.clone()
-        }
-    };
+/// The attempts since this node last had other members.
+struct Attempts {
+    /// The time from which unreachable seeds are reported. While a cluster starts or a seed restarts, they are normal.
+    quiet_until: Instant,
+    has_warned: bool,
+}
 
-    lock(&node.inner.seed_tasks).results = Some(results);
-    node.inner.seed_results_changed.notify_waiters();
+impl Attempts {
+    fn new(retry_interval: Duration) -> Self {
+        Self { quiet_until: Instant::now() + retry_interval.min(MAX_QUIET_TIME), has_warned: false }
+    }
+
+    /// Tries all seeds once.
+    async fn try_seeds<T: Transport>(&mut self, node: &Memberlist<T>, seeds: &[String]) {
+        lock(&node.inner.seed_tasks).attempts.clear();
+        let joined = tokio::select! {
+            biased;
+            joined = node.join_all(seeds.to_vec(), true) => joined,
+            never = self.report_early_rejection(node) => match never {},
+        };
+        if let Err(error) = &joined {
+            debug!(error = %Shown(error), "could not join any seed; this node retries");
+        }
+        // Any other error means that the node was shut down.
+        let (Ok(results) | Err(JoinError::NoneReached(results))) = joined else { return };
+
+        // A join also succeeds if the node has reached only itself, as the first node does.
+        let joined = results.iter().filter(|seed| seed.is_joined()).count();
+        if is_alone(node) {
+            self.report_failure(node, seeds, &results);
+        } else if joined > 0 {
+            info!(
+                seeds = joined,
+                members = node.member_count(),
+                "joined the cluster through the seeds"
+            );
+        }
+
+        lock(&node.inner.seed_tasks).results = Some(results);
+        node.inner.seed_results_changed.notify_waiters();
+    }
+
+    /// Reports a rejection while the attempt still waits for silent seeds.
+    async fn report_early_rejection<T: Transport>(&mut self, node: &Memberlist<T>) -> Infallible {
+        while !self.has_warned {
+            sleep(REJECTION_CHECK_INTERVAL).await;
+            let rejection = failure::rejection(&lock(&node.inner.seed_tasks).attempts);
+            if rejection.is_some() {
+                node.inner.shared.hub.note_join_failure(|failure| failure.rejection = rejection);
+                self.warn(&node.inner.shared.hub);
+            }
+        }
+        std::future::pending().await
+    }
+
+    fn report_failure<T: Transport>(
+        &mut self,
+        node: &Memberlist<T>,
+        seeds: &[String],
+        results: &[SeedResult],
+    ) {
+        let is_lasting = Instant::now() >= self.quiet_until;
+        let mut finding = failure::invalid_seeds(seeds, node.inner.config.default_port);
+        if finding.is_none() && is_lasting {
+            finding = failure::unreachable_seeds(results, node.addr());
+        }
+
+        let hub = &node.inner.shared.hub;
+        hub.note_join_failure(|failure| failure.of_seeds = finding);
+        // The first retries follow each other closely, so they do not repeat the warning.
+        if is_lasting || !self.has_warned {
+            self.warn(hub);
+        }
+    }
+
+    fn warn(&mut self, hub: &Hub) {
+        if let Some(error) = hub.join_failure() {
+            warn!(%error, "could not join any seed; this node is alone and retries");
+            self.has_warned = true;
+        }
+    }
 }
 
 impl<T: Transport> Inner<T> {
@@ -235,13 +297,14 @@ impl<T: Transport> Inner<T> {
     /// Starts the tasks for these seeds, and stops those for the former ones.
     pub(crate) fn use_seeds(self: &Arc<Self>, seeds: Vec<String>) {
         let mut running = lock(&self.seed_tasks);
-        let SeedTasks { current, results, rejection, tasks, rng, runtime } = &mut *running;
+        let SeedTasks { current, results, attempts, tasks, rng, runtime } = &mut *running;
         current.clone_from(&seeds);
         // Dropping the former set aborts its tasks.
         *tasks = JoinSet::new();
         // Without seeds, no attempt follows for which `seed_results` could wait.
         *results = if seeds.is_empty() { Some(Vec::new()) } else { None };
-        *rejection = None;
+        attempts.clear();
+        self.shared.hub.note_join_failure(|failure| *failure = JoinFailure::default());
         self.seed_results_changed.notify_waiters();
         if seeds.is_empty() {
             return;

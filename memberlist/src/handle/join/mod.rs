@@ -6,6 +6,7 @@
 //! Nodes that start at the same time may have formed several clusters, and these contacts merge them.
 
 mod bootstrap;
+mod failure;
 pub(crate) mod tasks;
 #[cfg(test)]
 mod tests;
@@ -93,10 +94,10 @@ impl<T: Transport> Memberlist<T> {
         let results: Vec<SeedResult> = results.into_iter().map(|(_, result)| result).collect();
 
         // `health` reports the rejection, unless another seed has admitted this node.
-        let has_joined_others = results.iter().flat_map(|it| &it.attempts).any(reached_a_member);
+        let attempts = || results.iter().flat_map(|seed| &seed.attempts);
         let rejection =
-            if has_joined_others { None } else { results.iter().find_map(SeedResult::rejection) };
-        lock(&self.inner.seed_tasks).rejection = rejection.cloned();
+            if attempts().any(reached_a_member) { None } else { failure::rejection(attempts()) };
+        self.inner.shared.hub.note_join_failure(|failure| failure.rejection = rejection);
 
         if results.iter().any(SeedResult::is_joined) {
             Ok(results)
@@ -213,6 +214,9 @@ impl<T: Transport> Memberlist<T> {
         let was_known =
             by.is_some_and(|by| known.iter().any(|m| m.state.is_live() && m.id() == by));
         let attempt = Attempt { addr, result: answer.map(|answered| answered.records), is_own };
+        if automatic {
+            lock(&self.inner.seed_tasks).attempts.push(attempt.clone());
+        }
         Ok(Contact { attempt, was_known })
     }
 }

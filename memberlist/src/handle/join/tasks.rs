@@ -1,20 +1,19 @@
 //! The current seeds of a node, and their tasks. `join::bootstrap` starts the tasks.
 
-use memberlist_protocol::ExchangeError;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
-use crate::error::SeedResult;
+use crate::error::{Attempt, SeedResult};
 
 /// The tasks for the current seeds.
 pub(crate) struct SeedTasks {
     pub(crate) current: Vec<String>,
     /// The results of the latest attempt to join. `None` until the first attempt has ended.
     pub(crate) results: Option<Vec<SeedResult>>,
-    /// The error of a seed that has rejected the latest join, also one that the application has started.
-    pub(crate) rejection: Option<ExchangeError>,
+    /// The contacts that have ended in the latest attempt, which may still run.
+    pub(crate) attempts: Vec<Attempt>,
     pub(crate) tasks: JoinSet<()>,
     /// Varies the delays, so that nodes that start together do not retry together.
     pub(crate) rng: StdRng,
@@ -26,7 +25,7 @@ impl SeedTasks {
         Self {
             current: Vec::new(),
             results: None,
-            rejection: None,
+            attempts: Vec::new(),
             tasks: JoinSet::new(),
             rng: StdRng::seed_from_u64(random),
             runtime: Handle::current(),

@@ -71,6 +71,23 @@ fn the_state_contains_members_health_and_counters() {
 }
 
 #[test]
+fn the_state_contains_the_next_rotation_and_a_broken_key_file() {
+    let dir = memberlist_tests::program::TempDir::new("page-key");
+    let file = dir.file("join.key");
+    std::fs::write(&file, memberlist_tests::program::KEY).unwrap();
+    let (_a, http) = start("a", &["--join-key-file", &file, "--rotate-every", "30d"]);
+    let until_key = |what: &str, fits: fn(&Value) -> bool| {
+        until(&http, "/state.json", what, |answer| fits(&answer.json()["stats"]["key"]));
+    };
+    until_key("the next rotation", |key| key["next_step_seconds"].is_u64());
+
+    std::fs::write(&file, "no key").unwrap();
+    until_key("the error", |key| key["reload_error"].is_string());
+    std::fs::write(&file, memberlist_tests::program::KEY).unwrap();
+    until_key("the repair", |key| key["reload_error"].is_null());
+}
+
+#[test]
 fn the_state_contains_the_expiry_of_the_current_certificate() {
     let dir = memberlist_tests::program::TempDir::new("page-expiry");
     let out = dir.file("certs");

@@ -73,3 +73,17 @@ async fn a_label_that_is_checked_but_not_sent_is_an_error() {
     config.inbound_label = InboundLabel::Optional;
     started(config).await.unwrap();
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_program_sets_the_name_that_a_shared_file_omits() {
+    let text =
+        r#"{"label": "blue", "transport": {"bind_addr": "10.0.0.1", "advertise_addr": "fd00::1"}}"#;
+    let mut file: memberlist::SettingsFile = serde_json::from_str(text).unwrap();
+    assert_eq!(file.transport.bind_addr.port(), 7946);
+    assert_eq!(file.transport.advertise_addr.unwrap().port(), 0);
+
+    let error = started(file.config.clone()).await.unwrap_err();
+    assert!(error.to_string().contains("name"), "{error}");
+    file.config.name = "a".into();
+    started(file.config).await.unwrap();
+}

@@ -35,6 +35,29 @@ pub(super) async fn halves_that_never_joined_miss_members() -> Scraper {
     scraper
 }
 
+/// Scrapes only the joiner, whose seeds are itself and a node with another label.
+async fn unable_to_join(is_silent: bool) -> Scraper {
+    let mut scraper = Scraper::new(Clock::Virtual);
+    let cluster = Cluster::new(Setup::Memory);
+    let seed = cluster.node("seed").await;
+    if is_silent {
+        cluster.network().vanish(seed.addr());
+    }
+
+    let nodes = scraper.joined_with(&cluster, 1, |config| config.label = "other".into()).await;
+    nodes[0].set_seeds([nodes[0].addr(), seed.addr()]).unwrap();
+    scraper.run(7).await;
+    scraper
+}
+
+pub(super) async fn a_node_whose_other_seed_is_silent_cannot_join() -> Scraper {
+    unable_to_join(true).await
+}
+
+pub(super) async fn a_node_with_another_label_cannot_join() -> Scraper {
+    unable_to_join(false).await
+}
+
 /// Rejects the member `n1`.
 struct Strict;
 

@@ -1,0 +1,134 @@
+//! Prints the resulting settings as a settings file.
+
+use std::io::Write;
+use std::process::ExitCode;
+
+use memberlist::any_transport::TransportTuning;
+use memberlist::{Config, TransportConfig, TransportKind};
+use serde_json::Value;
+
+use super::args::Args;
+use super::refusal::Refusal;
+
+/// The flags that only change the library's `Config`. `--print-config` shows them there, and not in `agent`.
+const IN_CONFIG: [&str; 16] = [
+    "accept_v0",
+    "delegate_versions",
+    "join_key_file",
+    "keyring",
+    "label",
+    "meta",
+    "no_compress",
+    "no_encrypt_outgoing",
+    "no_label_outgoing",
+    "no_require_label",
+    "no_verify_incoming",
+    "preset",
+    "protocol_version",
+    "tag",
+    "wire",
+    "zone",
+];
+
+impl Args {
+    pub(crate) fn print_config(&self) -> Result<ExitCode, Refusal> {
+        let (mut config, transport) = self.settings_to_print()?;
+        if self.is_serf {
+            config = self.serf.config(config, self.wire.tags()).memberlist;
+            // The entry `tag` has the tags.
+            config.meta = Default::default();
+        }
+
+        let text = as_toml(&config, &transport.tuning, self.agent_table(&transport))
+            .map_err(Refusal::bad)?;
+        let mut output = std::io::stdout().lock();
+        write!(output, "{text}")
+            .and_then(|()| output.flush())
+            .map_err(|error| Refusal::bad(format!("could not write the settings: {error}")))?;
+        Ok(ExitCode::SUCCESS)
+    }
+
+    /// Returns the entries of the table `agent`: the flags whose effect is not in the library's `Config`.
+    fn agent_table(&self, transport: &TransportConfig) -> toml::Table {
+        let is_of_transport = |name: &str| name.starts_with("tls_") || name == "show_crashes";
+        let mut table = self.given.clone();
+        table.retain(|name, _| !IN_CONFIG.contains(&name) && !is_of_transport(name));
+        for (name, value) in transport_entries(transport) {
+            table.insert(name.to_owned(), value);
+        }
+        if self.is_serf && self.serf.tags_file.is_none() {
+            table.insert("tag".to_owned(), self.wire.tag_flags().into());
+        }
+        table
+    }
+}
+
+/// Returns the settings of the transport that have flags. Scripts and older agents expect them in the table `agent`.
+fn transport_entries(config: &TransportConfig) -> Vec<(&'static str, toml::Value)> {
+    let mut entries = vec![("transport", config.kind.as_str().into())];
+    entries.push(("bind", config.bind_addr.to_string().into()));
+    entries.extend(config.advertise_addr.map(|addr| ("advertise", addr.to_string().into())));
+    if config.shows_crashes && config.kind == TransportKind::Quic {
+        entries.push(("show_crashes", true.into()));
+    }
+
+    let Some(tls) = &config.tls else { return entries };
+    let mut paths = match &tls.dir {
+        Some(dir) => vec![("tls_dir", dir)],
+        None => vec![("tls_cert", &tls.cert), ("tls_key", &tls.key), ("tls_ca", &tls.ca)],
+    };
+    paths.extend(tls.crl.iter().map(|crl| ("tls_crl", crl)));
+    for (name, path) in paths {
+        entries.push((name, path.display().to_string().into()));
+    }
+    if tls.bind_names {
+        entries.push(("bind_name", true.into()));
+    }
+    entries
+}
+
+/// Returns a settings file that results in the given settings and flags.
+fn as_toml(
+    config: &Config,
+    tuning: &TransportTuning,
+    flags: toml::Table,
+) -> Result<String, String> {
+    let mut settings = serde_json::to_value(config).map_err(|error| error.to_string())?;
+    if *tuning != TransportTuning::default() {
+        settings["transport"] = serde_json::to_value(tuning).map_err(|error| error.to_string())?;
+    }
+    let Some(toml::Value::Table(mut table)) = toml_value("", settings)? else {
+        return Err("the settings are no table".to_owned());
+    };
+    // TOML requires values before tables. `toml` reorders them.
+    table.insert("agent".to_owned(), toml::Value::Table(flags));
+    toml::to_string(&table).map_err(|error| error.to_string())
+}
+
+/// Converts a JSON value to TOML. Returns `None` for null, which TOML does not have. Errors name the value by `path`.
+fn toml_value(path: &str, value: Value) -> Result<Option<toml::Value>, String> {
+    Ok(Some(match value {
+        Value::Null => return Ok(None),
+        Value::Bool(on) => on.into(),
+        Value::String(text) => text.into(),
+        Value::Number(number) => match (number.as_i64(), number.as_f64()) {
+            (Some(whole), _) => whole.into(),
+            (None, Some(float)) if number.is_f64() => float.into(),
+            _ => return Err(format!("`{path}`: {number} is too large for a TOML file")),
+        },
+        Value::Array(values) => {
+            let values = values.into_iter().filter_map(|value| toml_value(path, value).transpose());
+            toml::Value::Array(values.collect::<Result<_, _>>()?)
+        }
+        Value::Object(entries) => {
+            let mut table = toml::Table::new();
+            for (name, value) in entries {
+                let dot = if path.is_empty() { "" } else { "." };
+                if let Some(value) = toml_value(&format!("{path}{dot}{name}"), value)? {
+                    table.insert(name, value);
+                }
+            }
+            toml::Value::Table(table)
+        }
+    }))
+}

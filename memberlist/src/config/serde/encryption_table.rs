@@ -1,0 +1,121 @@
+//! The table `encryption` of a settings file, before its key files are read.
+//!
+//! Loading can create a keyring file, so it follows the validation of all settings. The agent applies its flags before
+//! both steps. These types are not a stable API.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use memberlist_protocol::{ConfigFault, WireFormat};
+use memberlist_security::{Keyring, KeyringError, KeyringFileError, SecretKey};
+
+use crate::config::Encryption;
+
+/// The entries of the table. [`Encryption`] describes them.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+#[allow(missing_docs, reason = "`Encryption` describes the fields")]
+pub struct EncryptionTable {
+    pub keys: Vec<SecretKey>,
+    pub keyring_file: Option<PathBuf>,
+    pub join_keys: Vec<SecretKey>,
+    pub join_key_file: Option<PathBuf>,
+    pub encrypt_outgoing: Option<bool>,
+    pub verify_incoming: Option<bool>,
+    pub accept_v0: Option<bool>,
+    pub rotate_every: Option<Duration>,
+    pub grace_period: Option<Duration>,
+}
+
+/// The reason why the keys of the table were not loaded.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum EncryptionTableError {
+    /// The table has no source of keys.
+    #[error("`encryption` needs `keys` or a `keyring_file`, or a `join_key_file`")]
+    NoKeys,
+    /// The table has two sources of join keys.
+    #[error("`encryption` has both `join_keys` and a `join_key_file`")]
+    TwoJoinKeySources,
+    /// The entry `keys` does not fit a keyring.
+    #[error(transparent)]
+    Keys(KeyringError),
+    /// The `keyring_file` cannot be used.
+    #[error(transparent)]
+    KeyringFile(KeyringFileError),
+    /// The `join_key_file` cannot be used.
+    #[error(transparent)]
+    JoinKeyFile(KeyringFileError),
+}
+
+impl EncryptionTable {
+    /// Returns the errors that show without the keys. Opens no file.
+    pub fn errors(&self, format: WireFormat) -> Vec<ConfigFault> {
+        let placeholder = SecretKey::from_bytes(&[0; 32]).expect("a key can have 32 bytes");
+        let mut encryption = self.with_keyring(Keyring::new(placeholder.clone()));
+        if self.join_key_file.is_some() {
+            encryption.join_keys = vec![placeholder];
+        }
+        encryption.errors(format)
+    }
+
+    /// Reads the key files, and creates a missing keyring file from `keys`.
+    ///
+    /// # Errors
+    /// Fails if a file cannot be used, or if there are no keys.
+    pub fn load(&self) -> Result<Encryption, EncryptionTableError> {
+        let join_keys = self.load_join_keys()?;
+        let keyring = match (self.load_keyring(!join_keys.is_empty())?, join_keys.first()) {
+            (Some(keyring), _) => keyring,
+            (None, Some(join_key)) => Keyring::new(join_key.clone()),
+            (None, None) => return Err(EncryptionTableError::NoKeys),
+        };
+        Ok(Encryption { join_keys, ..self.with_keyring(keyring) })
+    }
+
+    fn load_join_keys(&self) -> Result<Vec<SecretKey>, EncryptionTableError> {
+        match &self.join_key_file {
+            None => Ok(self.join_keys.clone()),
+            Some(_) if !self.join_keys.is_empty() => Err(EncryptionTableError::TwoJoinKeySources),
+            Some(path) => {
+                let loaded = Encryption::from_join_key_file(path);
+                Ok(loaded.map_err(EncryptionTableError::JoinKeyFile)?.join_keys)
+            }
+        }
+    }
+
+    fn load_keyring(&self, has_join_key: bool) -> Result<Option<Keyring>, EncryptionTableError> {
+        let Some(path) = &self.keyring_file else {
+            let Some((primary, others)) = self.keys.split_first() else { return Ok(None) };
+            let keyring = Keyring::with_keys(primary.clone(), others.to_vec());
+            return keyring.map(Some).map_err(EncryptionTableError::Keys);
+        };
+
+        match Encryption::from_file(path, self.keys.clone()) {
+            Ok(loaded) => Ok(Some(loaded.keyring)),
+            // The node creates the file when it gets its first key from the cluster.
+            Err(KeyringFileError::Missing { .. } | KeyringFileError::Empty { .. })
+                if has_join_key =>
+            {
+                Ok(None)
+            }
+            Err(error) => Err(EncryptionTableError::KeyringFile(error)),
+        }
+    }
+
+    fn with_keyring(&self, keyring: Keyring) -> Encryption {
+        // Loading reports a path that has no absolute form.
+        let absolute = |path: &Path| std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+        Encryption {
+            keyring,
+            keyring_file: self.keyring_file.as_deref().map(absolute),
+            join_keys: self.join_keys.clone(),
+            join_key_file: self.join_key_file.as_deref().map(absolute),
+            encrypt_outgoing: self.encrypt_outgoing.unwrap_or(true),
+            verify_incoming: self.verify_incoming.unwrap_or(true),
+            accept_v0: self.accept_v0.unwrap_or(false),
+            rotate_every: self.rotate_every,
+            grace_period: self.grace_period,
+        }
+    }
+}

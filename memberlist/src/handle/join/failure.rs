@@ -1,0 +1,56 @@
+//! Explains why the seeds have left this node alone.
+
+use std::net::SocketAddr;
+
+use memberlist_protocol::Finding;
+
+use crate::error::{Attempt, SeedResult};
+use crate::seeds::address::JoinAddress;
+use crate::seeds::mistakes::mistake_in;
+
+/// The number of seeds or addresses that a finding names.
+const MAX_NAMED: usize = 8;
+
+/// Returns the first rejection.
+pub(super) fn rejection<'a>(attempts: impl IntoIterator<Item = &'a Attempt>) -> Option<Finding> {
+    let mut errors = attempts.into_iter().filter_map(|attempt| attempt.result.as_ref().err());
+    let rejection = errors.find(|error| error.is_rejection())?;
+    Some(Finding::JoinRejected(rejection.to_string().into()))
+}
+
+/// Returns the mistakes, if each seed has one.
+pub(super) fn invalid_seeds(seeds: &[String], default_port: u16) -> Option<Finding> {
+    let mistake = |seed: &String| {
+        let mistake = mistake_in(&JoinAddress::parse(seed, default_port).ok()?)?;
+        Some(format!("{seed}: {mistake}"))
+    };
+    let mistakes = seeds.iter().map(mistake).collect::<Option<_>>()?;
+    list(mistakes).map(Finding::InvalidSeeds)
+}
+
+/// Returns the failed lookups and addresses, except for the addresses of this node.
+pub(super) fn unreachable_seeds(results: &[SeedResult], own_addr: SocketAddr) -> Option<Finding> {
+    let mut failures = Vec::new();
+    for seed in results {
+        failures.extend(seed.error.as_ref().map(ToString::to_string));
+
+        // A name such as `localhost` also has this host's address in the other IP version.
+        let is_own = |addr: SocketAddr| {
+            let has_other_version = addr.is_ipv4() != own_addr.is_ipv4();
+            addr == own_addr || (seed.is_own() && has_other_version)
+        };
+        for attempt in seed.attempts.iter().filter(|attempt| !is_own(attempt.addr)) {
+            failures.extend(attempt.result.as_ref().err().map(ToString::to_string));
+        }
+    }
+    list(failures).map(Finding::SeedsUnreachable)
+}
+
+/// Joins the first items. Returns `None` if there are none.
+fn list(mut items: Vec<String>) -> Option<Box<str>> {
+    if items.len() > MAX_NAMED {
+        let omitted = items.split_off(MAX_NAMED).len();
+        items.push(format!("and {omitted} more"));
+    }
+    if items.is_empty() { None } else { Some(items.join("; ").into()) }
+}

@@ -1,0 +1,50 @@
+//! The readiness of an agent whose seeds are silent or invalid.
+
+use std::net::TcpListener;
+use std::os::unix::net::UnixDatagram;
+use std::process::Command;
+
+use memberlist_tests::process::BOUND;
+use memberlist_tests::program::{Agent, TempDir, program};
+
+use crate::observability::http::{start, until};
+
+#[test]
+fn an_agent_without_a_valid_seed_is_not_ready_while_it_is_alone() {
+    for (seed, mistake) in [("tcp://127.0.0.1:7946", "not a URL"), ("$(SEEDS)", "no '$'")] {
+        let (mut a, http) = start("a", &["--join", seed]);
+        until(&http, "/readyz", mistake, |it| it.status == 503 && it.body.contains(mistake));
+        let health = a.ask("health", "health");
+        assert!(
+            health["healthy"] == false && health["findings"].to_string().contains(seed),
+            "{health}"
+        );
+
+        let _b = Agent::start("b", &["--join", &a.addr]);
+        until(&http, "/readyz", "a member is ready", |it| it.status == 200);
+    }
+}
+
+#[test]
+fn a_member_is_ready_while_it_still_waits_for_a_silent_seed() {
+    let dir = TempDir::new("silent-seed");
+    let manager = UnixDatagram::bind(dir.file("notify")).unwrap();
+    manager.set_read_timeout(Some(BOUND)).unwrap();
+    let seed = Agent::start("seed", &[]);
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let seeds = [seed.addr.clone(), silent.local_addr().unwrap().to_string()];
+    // The attempt outlasts each wait of this test.
+    let timeouts =
+        "protocol.stream_timeout = '1h'\n[transport]\nread_timeout = '1h'\nstream_timeout = 'off'";
+    std::fs::write(dir.file("a.toml"), format!("seeds = {seeds:?}\n{timeouts}")).unwrap();
+
+    let mut command = Command::new(program());
+    command.args(["--name=a", "--bind=127.0.0.1:0", "--http=127.0.0.1:0", "--json"]);
+    command.args(["--config", &dir.file("a.toml")]).env("NOTIFY_SOCKET", dir.file("notify"));
+    let (_agent, ready) = Agent::spawn_with("a", command);
+
+    until(ready["http"].as_str().unwrap(), "/readyz", "a member is ready", |it| it.status == 200);
+    let mut message = [0; 100];
+    manager.recv(&mut message).unwrap();
+    assert!(message.starts_with(b"READY=1\nSTATUS=live members: 2"));
+}
