@@ -6,7 +6,6 @@ mod connections;
 mod crashes;
 mod mixed;
 mod models;
-mod regressions;
 mod returns;
 mod user_states;
 mod world;

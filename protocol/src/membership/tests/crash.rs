@@ -440,3 +440,26 @@ fn the_last_survivor_counts_a_refusal_only_after_a_closed_stream() {
         assert_eq!(one.machine.live_members() - 1, expected, "{end:?}");
     }
 }
+
+/// The last member's update waits for a join. By then, a new process may have the name, and must be able to refute.
+#[test]
+fn the_last_member_queues_a_crash_without_its_proof() {
+    for (others, is_proven) in [(1, false), (2, true)] {
+        let (mut one, member, witnesses) = closed(others);
+        for witness in witnesses {
+            one.advance(ms(10));
+            one.receive(witness, &[check(CrashStep::Refused, member)]);
+        }
+        one.advance(ms(400));
+        answer_dial(&mut one, true);
+        assert_eq!(one.machine.stats().crashes_declared, 1);
+
+        let name = name(member);
+        let queued = one.queued();
+        let is_death = |sent: &&Sent| sent.messages() == [dead(&name, 1, "n0")];
+        let death = queued.iter().find(is_death).expect("a queued death");
+        let mut messages = read_packet(&death.bytes).unwrap().with_extensions();
+        let has_proof = messages.any(|message| message == Ok(crashed(&name, 1, "n0")));
+        assert_eq!(has_proof, is_proven, "{others} other members");
+    }
+}

@@ -129,7 +129,8 @@ impl Net {
         Self::new(n, config, needs_connections, seed).adopt_all()
     }
 
-    fn adopt_all(mut self) -> Self {
+    /// Gives each node the complete records of all other nodes.
+    pub(super) fn adopt_all(mut self) -> Self {
         let nodes: Vec<_> = self.hosts.iter().map(|host| host.machine.own().node).collect();
         for host in &mut self.hosts {
             host.machine.testing_adopt(&nodes, self.now);

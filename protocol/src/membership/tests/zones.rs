@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::net::Net;
 use super::*;
+use crate::membership::peers::SUCCESSORS;
 
 const ZONES: usize = 3;
 
@@ -213,4 +214,35 @@ fn only_a_node_that_stays_alone_in_its_zone_reports_that() {
     net.call(3, |machine, now| machine.leave(now));
     net.run(secs(5));
     assert_eq!(findings(&mut net, 0), []);
+}
+
+/// Members without a zone are on the ring of each zone, but do not forward along these rings.
+///
+/// For example, n11 and n12 without a zone are both predecessors of n15, but their successors end at n14. Links from
+/// other zones reach two members of a zone in any case, so the test has three such gaps in the same zone.
+#[test]
+fn members_without_a_zone_interrupt_no_broadcast() {
+    for without_zone in [[11, 12], [23, 24], [32, 33]] {
+        // Random receivers would hide a gap.
+        let config = Config { gossip_nodes: 0, ..quiet() };
+        let mut net = Net::separate_with_zones(0, ZONES, config, 10);
+        net.released = without_zone.to_vec();
+        net.add_hosts(60);
+        let mut net = net.adopt_all();
+        assert!(net.hosts[0].machine.active_zone().is_some());
+
+        let mut missing: BTreeSet<usize> = (1..60).collect();
+        let mut senders = vec![0];
+        while let Some(sender) = senders.pop() {
+            let machine = &mut net.hosts[sender].machine;
+            let receivers = machine.select(net.now).broadcast(SUCCESSORS);
+            for position in receivers.now {
+                let to = (0..60).find(|i| addr(*i) == machine.peer_at(position).addr).unwrap();
+                if missing.remove(&to) {
+                    senders.push(to);
+                }
+            }
+        }
+        assert!(missing.is_empty(), "{missing:?} are missing if {without_zone:?} have no zone");
+    }
 }
