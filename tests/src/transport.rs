@@ -1,6 +1,6 @@
 //! The one wrapper around the transports of the tests.
 //!
-//! [`Hooks`] inject faults. [`Inner`] is one type for all transports, so that the node is compiled once.
+//! [`Hooks`] inject faults. [`Inner`] is one type for all transports, so that a test can choose one at run time.
 
 use std::io;
 use std::net::SocketAddr;
@@ -12,14 +12,14 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use memberlist::Transport;
-use memberlist::memory::{MemoryProcess, MemoryTransport};
+use memberlist::memory::MemoryTransport;
 use memberlist::net::NetTransport;
 use memberlist::quic::{QuicTransport, TlsConfig, TlsError};
 use memberlist::streams::StreamTransport;
 use memberlist::tcp::TcpTransport;
 use memberlist::transport::{
-    ClusterKeys, Destination, EcoString, IdleStream, OpenError, ReadWrite, RecvError, SendError,
-    Source, StreamInfo, StreamWrapper, Wrapped, Wrapper, lock,
+    Destination, IdleStream, OpenError, ReadWrite, RecvError, SendError, Source, StreamInfo,
+    StreamWrapper, Wrapped, Wrapper, lock,
 };
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -310,21 +310,7 @@ impl Inner {
 impl Transport for Inner {
     type Stream = InnerStream;
 
-    async fn send_packet(&self, to: &Destination, packet: &[u8]) -> Result<(), SendError> {
-        dispatch!(self, |inner| inner.send_packet(to, packet).await)
-    }
-
-    fn poll_recv_packet(
-        &self,
-        cx: &mut Context<'_>,
-        buf: &mut [u8],
-    ) -> Poll<Result<(usize, Source), RecvError>> {
-        dispatch!(self, |inner| inner.poll_recv_packet(cx, buf))
-    }
-
-    fn confirm_packet(&self, source: &Source) {
-        dispatch!(self, |inner| inner.confirm_packet(source));
-    }
+    memberlist::transport::forward_to_variants!(dispatch);
 
     async fn open_stream(
         &self,
@@ -356,95 +342,6 @@ impl Transport for Inner {
             (Inner::Memory(inner), Inner::Memory(stream)) => inner.make_idle(stream, to).await,
             _ => panic!("the stream belongs to another transport"),
         }
-    }
-
-    async fn check_process(&self, to: &Destination, timeout: Duration) -> Result<(), OpenError> {
-        dispatch!(self, |inner| inner.check_process(to, timeout).await)
-    }
-
-    fn safe_packet_bytes(&self) -> Option<usize> {
-        dispatch!(self, |inner| inner.safe_packet_bytes())
-    }
-
-    fn advertise_addr(&self) -> SocketAddr {
-        dispatch!(self, |inner| inner.advertise_addr())
-    }
-
-    fn set_reached(&self, is_reached: Option<bool>) {
-        dispatch!(self, |inner| inner.set_reached(is_reached))
-    }
-
-    fn renew_advertise_addr(&self) -> io::Result<SocketAddr> {
-        dispatch!(self, |inner| inner.renew_advertise_addr())
-    }
-
-    async fn interfaces_changed(&self) {
-        dispatch!(self, |inner| inner.interfaces_changed().await);
-    }
-
-    fn shows_crashes(&self) -> bool {
-        dispatch!(self, |inner| inner.shows_crashes())
-    }
-
-    fn needs_connections(&self) -> bool {
-        dispatch!(self, |inner| inner.needs_connections())
-    }
-
-    fn memory_process(&self) -> Option<MemoryProcess> {
-        dispatch!(self, |inner| inner.memory_process())
-    }
-
-    fn release_connections(&self, except: &[SocketAddr]) {
-        dispatch!(self, |inner| inner.release_connections(except));
-    }
-
-    #[allow(deprecated, reason = "every method is forwarded")]
-    fn streams_need_connections(&self) -> bool {
-        dispatch!(self, |inner| inner.streams_need_connections())
-    }
-
-    fn max_packet_bytes(&self, to: &Destination) -> usize {
-        dispatch!(self, |inner| inner.max_packet_bytes(to))
-    }
-
-    fn assured_packet_bytes(&self) -> usize {
-        dispatch!(self, |inner| inner.assured_packet_bytes())
-    }
-
-    fn rtt(&self, to: &Destination) -> Option<Duration> {
-        dispatch!(self, |inner| inner.rtt(to))
-    }
-
-    fn is_encrypted(&self) -> bool {
-        dispatch!(self, |inner| inner.is_encrypted())
-    }
-
-    fn certificate_status(&self) -> Option<memberlist::transport::CertificateStatus> {
-        dispatch!(self, |inner| inner.certificate_status())
-    }
-
-    fn needs_cluster_keys(&self) -> bool {
-        dispatch!(self, |inner| inner.needs_cluster_keys())
-    }
-
-    fn set_cluster_keys(&self, keys: Arc<dyn ClusterKeys>) {
-        dispatch!(self, |inner| inner.set_cluster_keys(keys));
-    }
-
-    fn own_name(&self) -> Option<EcoString> {
-        dispatch!(self, |inner| inner.own_name())
-    }
-
-    fn write_metrics(&self) {
-        dispatch!(self, |inner| inner.write_metrics());
-    }
-
-    fn set_metrics_labels(&self, labels: &[(String, String)]) {
-        dispatch!(self, |inner| inner.set_metrics_labels(labels));
-    }
-
-    async fn close(&self) {
-        dispatch!(self, |inner| inner.close().await);
     }
 }
 

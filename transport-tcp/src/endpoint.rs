@@ -17,6 +17,65 @@ use crate::stream::TcpStream;
 const MAX_CLOSE_WAIT: Duration = Duration::from_secs(1);
 const CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
+/// Implements the methods of `Transport` that are equal for both transports. The caller imports the names in them.
+macro_rules! forward_to_endpoint {
+    () => {
+        async fn send_packet(&self, to: &Destination, packet: &[u8]) -> Result<(), SendError> {
+            self.endpoint.shared.send(canonical_addr(to.addr), to.name.as_deref(), packet)
+        }
+
+        fn poll_recv_packet(
+            &self,
+            cx: &mut Context<'_>,
+            buf: &mut [u8],
+        ) -> Poll<Result<(usize, Source), RecvError>> {
+            self.endpoint.poll_recv_packet(cx, buf)
+        }
+
+        fn confirm_packet(&self, source: &Source) {
+            self.endpoint.confirm_packet(source);
+        }
+
+        async fn open_stream(
+            &self,
+            to: &Destination,
+            timeout: Duration,
+        ) -> Result<TcpStream, OpenError> {
+            self.endpoint.shared.open(canonical_addr(to.addr), to.name.as_deref(), timeout).await
+        }
+
+        async fn accept_stream(&self) -> Result<(TcpStream, Source), RecvError> {
+            self.endpoint.accept_stream().await
+        }
+
+        async fn make_idle(
+            &self,
+            stream: TcpStream,
+            _: Option<&Destination>,
+        ) -> io::Result<IdleStream> {
+            Ok(Box::new(stream.into_inner().into_idle()))
+        }
+
+        fn needs_connections(&self) -> bool {
+            true
+        }
+
+        fn streams_need_connections(&self) -> bool {
+            true
+        }
+
+        fn max_packet_bytes(&self, _: &Destination) -> usize {
+            MAX_PACKET_BYTES
+        }
+
+        #[cfg(feature = "metrics")]
+        fn set_metrics_labels(&self, labels: &[(String, String)]) {
+            self.endpoint.shared.series.set_labels(labels);
+        }
+    };
+}
+pub(crate) use forward_to_endpoint;
+
 /// Owns the pool. Dropping it ends all connections for packets.
 pub(crate) struct Endpoint {
     pub(crate) shared: Arc<Shared>,

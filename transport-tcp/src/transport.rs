@@ -18,7 +18,7 @@ use tokio::task::AbortHandle;
 use tokio::time::sleep;
 
 use crate::accept::accept_connections;
-use crate::endpoint::Endpoint;
+use crate::endpoint::{Endpoint, forward_to_endpoint};
 use crate::shared::Network;
 use crate::stream::TcpStream;
 use crate::{BindError, Reloader, TcpConfig, TcpStats, TlsConfig, TlsError};
@@ -147,6 +147,8 @@ impl Drop for TcpTransport {
 impl Transport for TcpTransport {
     type Stream = TcpStream;
 
+    forward_to_endpoint!();
+
     fn advertise_addr(&self) -> SocketAddr {
         self.advertised.get()
     }
@@ -173,60 +175,12 @@ impl Transport for TcpTransport {
         self.advertised.interfaces_changed().await;
     }
 
-    async fn send_packet(&self, to: &Destination, packet: &[u8]) -> Result<(), SendError> {
-        self.endpoint.shared.send(canonical_addr(to.addr), to.name.as_deref(), packet)
-    }
-
-    fn poll_recv_packet(
-        &self,
-        cx: &mut Context<'_>,
-        buf: &mut [u8],
-    ) -> Poll<Result<(usize, Source), RecvError>> {
-        self.endpoint.poll_recv_packet(cx, buf)
-    }
-
-    fn confirm_packet(&self, source: &Source) {
-        self.endpoint.confirm_packet(source);
-    }
-
-    async fn open_stream(
-        &self,
-        to: &Destination,
-        timeout: Duration,
-    ) -> Result<TcpStream, OpenError> {
-        self.endpoint.shared.open(canonical_addr(to.addr), to.name.as_deref(), timeout).await
-    }
-
-    async fn accept_stream(&self) -> Result<(TcpStream, Source), RecvError> {
-        self.endpoint.accept_stream().await
-    }
-
     fn shows_crashes(&self) -> bool {
         memberlist_transport::ip::TCP_SHOWS_CRASHES
     }
 
-    async fn make_idle(
-        &self,
-        stream: TcpStream,
-        _: Option<&Destination>,
-    ) -> io::Result<IdleStream> {
-        Ok(Box::new(stream.into_inner().into_idle()))
-    }
-
     async fn check_process(&self, to: &Destination, within: Duration) -> Result<(), OpenError> {
         self.endpoint.shared.check_process(to, within).await
-    }
-
-    fn needs_connections(&self) -> bool {
-        true
-    }
-
-    fn streams_need_connections(&self) -> bool {
-        true
-    }
-
-    fn max_packet_bytes(&self, _: &Destination) -> usize {
-        MAX_PACKET_BYTES
     }
 
     fn is_encrypted(&self) -> bool {
@@ -244,11 +198,6 @@ impl Transport for TcpTransport {
     #[cfg(feature = "metrics")]
     fn write_metrics(&self) {
         self.endpoint.write_metrics(self.own_name(), self.local);
-    }
-
-    #[cfg(feature = "metrics")]
-    fn set_metrics_labels(&self, labels: &[(String, String)]) {
-        self.endpoint.shared.series.set_labels(labels);
     }
 
     async fn close(&self) {

@@ -22,6 +22,7 @@ mod counters;
 #[doc(hidden)]
 pub mod descriptors;
 mod error;
+mod forward;
 mod handshakes;
 pub mod ip;
 mod lock;

@@ -9,14 +9,10 @@ mod tuning;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use memberlist_transport::{
-    CertificateStatus, ClusterKeys, Destination, EcoString, IdleStream, OpenError, RecvError,
-    SendError, Source, Transport,
-};
+use memberlist_transport::{Destination, IdleStream, OpenError, RecvError, Source, Transport};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 pub use self::bind::BindError;
@@ -184,6 +180,8 @@ impl AnyTransport {
 impl Transport for AnyTransport {
     type Stream = AnyStream;
 
+    memberlist_transport::forward_to_variants!(dispatch);
+
     async fn open_stream(
         &self,
         to: &Destination,
@@ -217,111 +215,6 @@ impl Transport for AnyTransport {
             #[allow(unreachable_patterns, reason = "only one transport may be compiled in")]
             _ => Err(io::Error::other("the stream belongs to another transport")),
         }
-    }
-
-    fn advertise_addr(&self) -> SocketAddr {
-        dispatch!(self, |inner| inner.advertise_addr())
-    }
-
-    fn set_reached(&self, is_reached: Option<bool>) {
-        dispatch!(self, |inner| inner.set_reached(is_reached))
-    }
-
-    fn renew_advertise_addr(&self) -> io::Result<SocketAddr> {
-        dispatch!(self, |inner| inner.renew_advertise_addr())
-    }
-
-    async fn interfaces_changed(&self) {
-        dispatch!(self, |inner| inner.interfaces_changed().await);
-    }
-
-    async fn send_packet(&self, to: &Destination, packet: &[u8]) -> Result<(), SendError> {
-        dispatch!(self, |inner| inner.send_packet(to, packet).await)
-    }
-
-    fn poll_recv_packet(
-        &self,
-        cx: &mut Context<'_>,
-        buf: &mut [u8],
-    ) -> Poll<Result<(usize, Source), RecvError>> {
-        dispatch!(self, |inner| inner.poll_recv_packet(cx, buf))
-    }
-
-    fn confirm_packet(&self, source: &Source) {
-        dispatch!(self, |inner| inner.confirm_packet(source));
-    }
-
-    fn shows_crashes(&self) -> bool {
-        dispatch!(self, |inner| inner.shows_crashes())
-    }
-
-    async fn check_process(&self, to: &Destination, timeout: Duration) -> Result<(), OpenError> {
-        dispatch!(self, |inner| inner.check_process(to, timeout).await)
-    }
-
-    fn needs_connections(&self) -> bool {
-        dispatch!(self, |inner| inner.needs_connections())
-    }
-
-    fn memory_process(&self) -> Option<crate::memory::MemoryProcess> {
-        dispatch!(self, |inner| inner.memory_process())
-    }
-
-    fn release_connections(&self, except: &[SocketAddr]) {
-        dispatch!(self, |inner| inner.release_connections(except));
-    }
-
-    #[allow(deprecated, reason = "programs of earlier releases may still call it")]
-    fn streams_need_connections(&self) -> bool {
-        dispatch!(self, |inner| inner.streams_need_connections())
-    }
-
-    fn max_packet_bytes(&self, to: &Destination) -> usize {
-        dispatch!(self, |inner| inner.max_packet_bytes(to))
-    }
-
-    fn assured_packet_bytes(&self) -> usize {
-        dispatch!(self, |inner| inner.assured_packet_bytes())
-    }
-
-    fn safe_packet_bytes(&self) -> Option<usize> {
-        dispatch!(self, |inner| inner.safe_packet_bytes())
-    }
-
-    fn rtt(&self, to: &Destination) -> Option<Duration> {
-        dispatch!(self, |inner| inner.rtt(to))
-    }
-
-    fn is_encrypted(&self) -> bool {
-        dispatch!(self, |inner| inner.is_encrypted())
-    }
-
-    fn needs_cluster_keys(&self) -> bool {
-        dispatch!(self, |inner| inner.needs_cluster_keys())
-    }
-
-    fn set_cluster_keys(&self, keys: Arc<dyn ClusterKeys>) {
-        dispatch!(self, |inner| inner.set_cluster_keys(keys));
-    }
-
-    fn own_name(&self) -> Option<EcoString> {
-        dispatch!(self, |inner| inner.own_name())
-    }
-
-    fn certificate_status(&self) -> Option<CertificateStatus> {
-        dispatch!(self, |inner| inner.certificate_status())
-    }
-
-    fn write_metrics(&self) {
-        dispatch!(self, |inner| inner.write_metrics());
-    }
-
-    fn set_metrics_labels(&self, labels: &[(String, String)]) {
-        dispatch!(self, |inner| inner.set_metrics_labels(labels));
-    }
-
-    async fn close(&self) {
-        dispatch!(self, |inner| inner.close().await);
     }
 }
 

@@ -1,24 +1,19 @@
 //! The transport of a process: the metered one alone, `StreamTransport` on its streams, or QUIC on its packets.
 
 use std::io;
-use std::net::SocketAddr;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use memberlist::Transport;
-use memberlist::memory::MemoryProcess;
 use memberlist::quic::{QuicConfig, QuicStream, QuicTransport};
 use memberlist::streams::{Acceptor, Connection, StreamConfig, StreamTransport};
 use memberlist::tcp::TcpStream;
-use memberlist::transport::{
-    ClusterKeys, Destination, IdleStream, OpenError, RecvError, SendError, Source,
-};
+use memberlist::transport::{Destination, IdleStream, OpenError, RecvError, Source};
 use tokio_util::either::Either;
 
 use super::transport::{Metered, MeteredStream};
 
-/// One type for all transports, so that the node is compiled once.
+/// One type for all transports, so that a scenario can choose one.
 pub(crate) enum ProcessTransport {
     Direct(Metered),
     Pooled(Box<StreamTransport>),
@@ -85,28 +80,11 @@ async fn accept(host: Arc<Metered>, acceptor: Acceptor) {
     }
 }
 
+#[deny(clippy::missing_trait_methods, reason = "a default would hide the transport's method")]
 impl Transport for ProcessTransport {
     type Stream = Stream;
 
-    fn advertise_addr(&self) -> SocketAddr {
-        dispatch!(self, |inner| inner.advertise_addr())
-    }
-
-    async fn send_packet(&self, to: &Destination, packet: &[u8]) -> Result<(), SendError> {
-        dispatch!(self, |inner| inner.send_packet(to, packet).await)
-    }
-
-    fn poll_recv_packet(
-        &self,
-        cx: &mut Context<'_>,
-        buf: &mut [u8],
-    ) -> Poll<Result<(usize, Source), RecvError>> {
-        dispatch!(self, |inner| inner.poll_recv_packet(cx, buf))
-    }
-
-    fn confirm_packet(&self, source: &Source) {
-        dispatch!(self, |inner| inner.confirm_packet(source));
-    }
+    memberlist::transport::forward_to_variants!(dispatch);
 
     async fn open_stream(&self, to: &Destination, timeout: Duration) -> Result<Stream, OpenError> {
         Ok(match self {
@@ -130,10 +108,6 @@ impl Transport for ProcessTransport {
         }
     }
 
-    fn shows_crashes(&self) -> bool {
-        dispatch!(self, |inner| inner.shows_crashes())
-    }
-
     async fn make_idle(&self, stream: Stream, to: Option<&Destination>) -> io::Result<IdleStream> {
         match (self, stream) {
             (Self::Pooled(inner), Either::Right(Either::Left(stream))) => {
@@ -141,49 +115,5 @@ impl Transport for ProcessTransport {
             }
             (_, stream) => Ok(Box::new(stream)),
         }
-    }
-
-    async fn check_process(&self, to: &Destination, timeout: Duration) -> Result<(), OpenError> {
-        dispatch!(self, |inner| inner.check_process(to, timeout).await)
-    }
-
-    fn needs_connections(&self) -> bool {
-        dispatch!(self, |inner| inner.needs_connections())
-    }
-
-    fn max_packet_bytes(&self, to: &Destination) -> usize {
-        dispatch!(self, |inner| inner.max_packet_bytes(to))
-    }
-
-    fn release_connections(&self, except: &[SocketAddr]) {
-        dispatch!(self, |inner| inner.release_connections(except));
-    }
-
-    fn assured_packet_bytes(&self) -> usize {
-        dispatch!(self, |inner| inner.assured_packet_bytes())
-    }
-
-    fn rtt(&self, to: &Destination) -> Option<Duration> {
-        dispatch!(self, |inner| inner.rtt(to))
-    }
-
-    fn is_encrypted(&self) -> bool {
-        dispatch!(self, |inner| inner.is_encrypted())
-    }
-
-    fn needs_cluster_keys(&self) -> bool {
-        dispatch!(self, |inner| inner.needs_cluster_keys())
-    }
-
-    fn set_cluster_keys(&self, keys: Arc<dyn ClusterKeys>) {
-        dispatch!(self, |inner| inner.set_cluster_keys(keys));
-    }
-
-    fn memory_process(&self) -> Option<MemoryProcess> {
-        dispatch!(self, |inner| inner.memory_process())
-    }
-
-    async fn close(&self) {
-        dispatch!(self, |inner| inner.close().await);
     }
 }

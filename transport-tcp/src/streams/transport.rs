@@ -15,7 +15,7 @@ use memberlist_transport::{
 use tokio::runtime::Handle;
 
 use super::{Acceptor, Connection, Dialler, StreamConfig};
-use crate::endpoint::Endpoint;
+use crate::endpoint::{Endpoint, forward_to_endpoint};
 use crate::hello::is_member_addr;
 use crate::shared::Network;
 use crate::{BindError, TcpStats, TcpStream};
@@ -90,48 +90,14 @@ impl fmt::Debug for StreamTransport {
 impl Transport for StreamTransport {
     type Stream = TcpStream;
 
+    forward_to_endpoint!();
+
     fn advertise_addr(&self) -> SocketAddr {
         self.endpoint.shared.network.advertise_addr()
     }
 
-    async fn send_packet(&self, to: &Destination, packet: &[u8]) -> Result<(), SendError> {
-        self.endpoint.shared.send(canonical_addr(to.addr), to.name.as_deref(), packet)
-    }
-
-    fn poll_recv_packet(
-        &self,
-        cx: &mut Context<'_>,
-        buf: &mut [u8],
-    ) -> Poll<Result<(usize, Source), RecvError>> {
-        self.endpoint.poll_recv_packet(cx, buf)
-    }
-
-    fn confirm_packet(&self, source: &Source) {
-        self.endpoint.confirm_packet(source);
-    }
-
-    async fn open_stream(
-        &self,
-        to: &Destination,
-        timeout: Duration,
-    ) -> Result<TcpStream, OpenError> {
-        self.endpoint.shared.open(canonical_addr(to.addr), to.name.as_deref(), timeout).await
-    }
-
-    async fn accept_stream(&self) -> Result<(TcpStream, Source), RecvError> {
-        self.endpoint.accept_stream().await
-    }
-
     fn shows_crashes(&self) -> bool {
         self.config.shows_crashes
-    }
-
-    async fn make_idle(
-        &self,
-        stream: TcpStream,
-        _: Option<&Destination>,
-    ) -> io::Result<IdleStream> {
-        Ok(Box::new(stream.into_inner().into_idle()))
     }
 
     async fn check_process(&self, to: &Destination, within: Duration) -> Result<(), OpenError> {
@@ -142,18 +108,6 @@ impl Transport for StreamTransport {
             }
             checked => checked,
         }
-    }
-
-    fn needs_connections(&self) -> bool {
-        true
-    }
-
-    fn streams_need_connections(&self) -> bool {
-        true
-    }
-
-    fn max_packet_bytes(&self, _: &Destination) -> usize {
-        MAX_PACKET_BYTES
     }
 
     fn is_encrypted(&self) -> bool {
@@ -171,11 +125,6 @@ impl Transport for StreamTransport {
     #[cfg(feature = "metrics")]
     fn write_metrics(&self) {
         self.endpoint.write_metrics(self.own_name(), self.advertise_addr());
-    }
-
-    #[cfg(feature = "metrics")]
-    fn set_metrics_labels(&self, labels: &[(String, String)]) {
-        self.endpoint.shared.series.set_labels(labels);
     }
 
     async fn close(&self) {
