@@ -26,18 +26,28 @@
 //! ```
 //!
 //! The manual is [`guide`]. Its page [two hosts](guide::two_hosts) has a complete program with seeds, a key and a leave
-//! at SIGTERM. The main items of the reference:
+//! at SIGTERM. The names of the reference, by topic:
 //!
-//! - [`Memberlist`]: the handle of a node. It joins, leaves, lists members, sends, broadcasts and subscribes.
-//! - [`Config`]: settings, with presets for LAN, WAN and one machine.
-//! - [`Delegate`]: decisions, state and notifications of the application.
-//! - [`Event`] and [`Subscription`]: changes in the cluster.
-//! - [`MemberState`]: the keys and values that each member publishes.
-//! - [`WireFormat`]: this library's own format, or HashiCorp's for clusters with nodes of Go memberlist.
-//! - [`Encryption`] and [`Keys`]: the keys of a node, and their rotation on all members.
-//! - [`Transport`]: carries packets and streams. [`net`] is UDP and TCP, [`tcp`] is TCP alone, [`quic`] is QUIC,
-//!   [`streams`] uses the application's connections, and [`memory`] is for tests.
-//!   [`AnyTransport`] is chosen at run time.
+//! | topic | start with | further names | errors |
+//! |---|---|---|---|
+//! | the node | [`Memberlist`] | [`Builder`], [`WeakMemberlist`] | [`StartError`], [`Closed`] |
+//! | settings | [`Config`] | [`SettingsFile`], [`WireFormat`], [`InboundLabel`], [`Dns`] | [`ReconfigureError`] |
+//! | transports | [`Transport`] | [`AnyTransport`], [`TransportConfig`], [`TransportKind`], [`Peer`] | [`ExchangeError`] |
+//! | joins and leaves | [`Seeds`] | [`SeedResult`], [`Attempt`], [`Rejection`] | [`JoinError`], [`SeedError`], [`LeaveError`] |
+//! | members | [`Member`] | [`Node`], [`NodeId`], [`NodeState`], [`RunId`], [`Death`], [`Tombstone`] | [`UpdateError`] |
+//! | events | [`Subscription`] | [`Event`], [`MemberWatch`] | [`WaitError`] |
+//! | one value for each member | [`MemberChanges`] | [`MemberChange`], [`MemberValues`], [`ValueChange`] | |
+//! | member state | [`MemberState`] | [`StateBatch`], [`StateWatch`], [`StateChange`] | [`StateError`] |
+//! | sharding | [`Placement`] | [`PlacementWatch`] | |
+//! | messages | [`Messages`] | [`UserMessage`], [`MessageId`], [`Priority`], [`Relation`] | [`SendError`], [`BroadcastError`] |
+//! | requests | [`IncomingRequests`] | [`IncomingRequest`] | [`RequestError`] |
+//! | callbacks | [`Delegate`] | [`RemoteRecord`] | [`Refusal`] |
+//! | encryption | [`Encryption`] | [`KeyringStatus`] | [`LayerError`] |
+//! | key rotation | [`Keys`] | [`KeyReport`], [`KeyAnswer`], [`KeyUse`], [`HeldKey`] | [`KeysError`], [`KeyFailure`] |
+//! | diagnosis | [`Health`] | [`Explanation`], [`Finding`], [`Stats`], [`Drops`] | [`PingError`] |
+//!
+//! Each transport has a module: [`net`] is UDP and TCP, [`tcp`] is TCP alone, [`quic`] is QUIC, [`streams`] uses the
+//! application's connections, and [`memory`] is for tests.
 //!
 //! The [cargo features](guide::first_cluster#cargo-features) `net`, `encryption`, `compression`, `metrics` and
 //! `metrics-0-25` are on by default. `quic`, `tcp`, `quic-aws-lc-rs`, `tcp-aws-lc-rs`, `dev-certs`,

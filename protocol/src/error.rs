@@ -8,6 +8,10 @@ pub use crate::field_error::{MetaError, NameError};
 use crate::node::Peer;
 use crate::rejection::Rejection;
 
+/// The busy answer to peers that can read only a string.
+#[doc(hidden)]
+pub const BUSY_TEXT: &str = "too many exchanges are in progress; retry later";
+
 /// One invalid setting.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ConfigFault {
@@ -222,7 +226,7 @@ impl ExchangeError {
             | Self::MergeRefused { .. }
             | Self::Denied { .. } => true,
             // Go's format has no busy message.
-            Self::Refused { message, .. } => !message.ends_with(crate::membership::BUSY_TEXT),
+            Self::Refused { message, .. } => !message.ends_with(BUSY_TEXT),
             Self::Io { .. } | Self::Timeout { .. } | Self::Busy { .. } | Self::Cancelled => false,
         }
     }

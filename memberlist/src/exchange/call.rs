@@ -7,12 +7,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use memberlist_protocol::{DropReason, ExchangeError, Node, Peer};
-use memberlist_transport::{ReadWrite, Transport};
+use memberlist_transport::ReadWrite;
 use tokio::time::Instant;
 
-use super::Shared;
-use super::multiplex::pool::CallStreams;
-use super::turns::Turns;
 use crate::stream::channel::Channel;
 use crate::stream::error::ChannelError;
 use crate::stream::refused::{Refused, busy_delay};
@@ -23,22 +20,6 @@ pub(super) const ACCEPTED: u8 = 0;
 pub(super) const WRONG_NODE: u8 = 3;
 /// Status of a response: the application reads no calls of this kind.
 pub(super) const NO_APPLICATION: u8 = 4;
-
-/// The parts of a node that send calls.
-pub(crate) struct Caller<'a, T> {
-    pub(crate) transport: &'a Arc<T>,
-    pub(crate) shared: &'a Arc<Shared>,
-    pub(crate) streams: &'a CallStreams,
-    pub(crate) turns: &'a Turns,
-}
-
-impl<T: Transport> Caller<'_, T> {
-    /// Returns the record of a live member.
-    pub(super) fn live_member(&self, name: &str) -> Option<Arc<Node>> {
-        let member = self.shared.hub.member(name)?;
-        member.state.is_live().then_some(member.node)
-    }
-}
 
 /// A call of this node to another member.
 pub(super) struct Call {

@@ -11,6 +11,7 @@
 pub(crate) mod accept;
 pub(crate) mod app_state;
 pub(crate) mod call;
+pub(crate) mod caller;
 pub(crate) mod idle;
 pub(crate) mod large_packet;
 pub(crate) mod multiplex;

@@ -26,7 +26,7 @@ use super::entry::PIECE_BYTES;
 use super::opening::open;
 use super::{MAX_AGE, Purpose};
 use crate::exchange::Shared;
-use crate::exchange::call::{Call, Caller, Failure, Response};
+use crate::exchange::call::{Call, Failure, Response};
 use crate::stream::error::ChannelError;
 use crate::stream::open::catch_panic;
 
@@ -73,19 +73,21 @@ impl CallStreams {
     pub(in crate::exchange) fn is_answering(&self, member: &Node) -> bool {
         lock(&self.0).streams_to(member).iter().any(|it| it.is_answering())
     }
-}
 
-impl<T: Transport> Caller<'_, T> {
     /// Makes one attempt of a call on a multiplexed stream.
-    pub(in crate::exchange) async fn multiplex(
+    pub(in crate::exchange) async fn send<T: Transport>(
         &self,
+        transport: &Arc<T>,
+        shared: &Arc<Shared>,
         call: &Call,
         purpose: Purpose,
     ) -> Result<Response, Failure> {
         let attempt = Attempt { call, purpose, began: Instant::now() };
         let mut may_open_extra = true;
         loop {
-            if let Some(result) = self.place(&attempt, may_open_extra)?.result().await {
+            if let Some(result) =
+                self.place(transport, shared, &attempt, may_open_extra)?.result().await
+            {
                 return result;
             }
             // The stream has not opened. A server that is short of streams would reject another extra one too.
@@ -95,11 +97,17 @@ impl<T: Transport> Caller<'_, T> {
     }
 
     /// Adds a call to the best stream, which may be a new one.
-    fn place(&self, attempt: &Attempt, may_open_extra: bool) -> Result<Ticket, Failure> {
-        let context = &self.shared.context;
-        let own_addr = self.transport.advertise_addr();
+    fn place<T: Transport>(
+        &self,
+        transport: &Arc<T>,
+        shared: &Arc<Shared>,
+        attempt: &Attempt,
+        may_open_extra: bool,
+    ) -> Result<Ticket, Failure> {
+        let context = &shared.context;
+        let own_addr = transport.advertise_addr();
         let to = &attempt.call.to;
-        let pool = &mut *lock(&self.streams.0);
+        let pool = &mut *lock(&self.0);
         let streams = pool.streams_to(to);
         let of_kind = |is_extra| streams.iter().filter(move |stream| stream.is_extra() == is_extra);
         let best = |is_extra: bool| {
@@ -143,9 +151,9 @@ impl<T: Transport> Caller<'_, T> {
         let stream = ClientStream::new(Arc::clone(to), role, own_addr, context);
         let ticket = stream.add(attempt);
         let owner = Owner {
-            transport: Arc::clone(self.transport),
-            shared: Arc::clone(self.shared),
-            pool: Arc::downgrade(&self.streams.0),
+            transport: Arc::clone(transport),
+            shared: Arc::clone(shared),
+            pool: Arc::downgrade(&self.0),
         };
         pool.start(owner, stream, spare, None);
         Ok(ticket)

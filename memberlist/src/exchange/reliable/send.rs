@@ -13,9 +13,8 @@ use tokio::time::{Instant, sleep, timeout};
 use super::id::MessageId;
 use super::{NO_ROOM, single};
 use crate::error::SendError;
-use crate::exchange::call::{
-    ACCEPTED, Call, Caller, Failure, NO_APPLICATION, WRONG_NODE, wrong_node,
-};
+use crate::exchange::call::{ACCEPTED, Call, Failure, NO_APPLICATION, WRONG_NODE, wrong_node};
+use crate::exchange::caller::Caller;
 use crate::exchange::multiplex::{PIECE_BYTES, Purpose};
 use crate::exchange::turns::{Cost, Turn};
 use crate::stream::refused::RETRY_AFTER;
@@ -193,7 +192,11 @@ impl<T: Transport> Caller<'_, T> {
     async fn attempt(&self, message: &Message) -> Result<u8, Failure> {
         let Message { call, dialect, id, may_be_delivered } = message;
         if message.is_multiplexed() {
-            return Ok(self.multiplex(call, Purpose::Message(*id)).await?.status);
+            return Ok(self
+                .streams
+                .send(self.transport, self.shared, call, Purpose::Message(*id))
+                .await?
+                .status);
         }
 
         // The boxes keep the larger futures of the older forms out of each message's future.

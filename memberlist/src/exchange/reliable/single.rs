@@ -8,7 +8,8 @@ use tokio::time::Instant;
 
 use super::state::{MessageForm, RETRY_HEADS_AFTER};
 use super::{GO_ON, Head, MessageId};
-use crate::exchange::call::{ACCEPTED, Call, Caller, Failure};
+use crate::exchange::call::{ACCEPTED, Call, Failure};
+use crate::exchange::caller::Caller;
 use crate::stream::channel::{Channel, WAIT};
 use crate::stream::error::ChannelError;
 use crate::stream::open::unexpected;

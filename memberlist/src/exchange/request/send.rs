@@ -12,7 +12,8 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::{RequestError, result_of, single};
 use crate::command::Command;
 use crate::exchange::Shared;
-use crate::exchange::call::{Call, Caller, Deadline, Failure};
+use crate::exchange::call::{Call, Deadline, Failure};
+use crate::exchange::caller::Caller;
 use crate::exchange::multiplex::Purpose;
 use crate::stream::memory::Share;
 
@@ -82,7 +83,9 @@ impl<T: Transport> Caller<'_, T> {
 
         loop {
             let attempt = if multiplexes {
-                self.multiplex(call, Purpose::Request(deadline)).await
+                self.streams
+                    .send(self.transport, self.shared, call, Purpose::Request(deadline))
+                    .await
             } else {
                 // The box keeps the larger future of the older form out of each call's future.
                 Box::pin(single::ask(self, call, deadline)).await

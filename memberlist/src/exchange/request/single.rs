@@ -12,7 +12,8 @@ use tokio::time::timeout;
 
 use super::{RequestError, response_to};
 use crate::exchange::Shared;
-use crate::exchange::call::{Call, Caller, Deadline, Failure, Response, reject_wrong_node};
+use crate::exchange::call::{Call, Deadline, Failure, Response, reject_wrong_node};
+use crate::exchange::caller::Caller;
 use crate::exchange::turns::Cost;
 use crate::stream::channel::{Channel, WAIT};
 use crate::stream::error::ChannelError;

@@ -14,10 +14,8 @@ use std::time::Duration;
 use memberlist_security::{Fingerprint, KeyInfo, MAX_KEYS};
 use tokio::time::Instant;
 
-use super::summary::{Fate, Record, Summary, Usage};
+use super::summary::{Fate, MAX_RECORDS, Record, Summary, Usage};
 
-/// The number of records that a node stores. With a daily rotation, they cover almost three years.
-pub(super) const MAX_RECORDS: usize = 1024;
 /// A peer whose key is older by this time has used it longer than this node, so its count is more
 /// complete.
 const CLEARLY_OLDER: Duration = Duration::from_secs(60);

@@ -9,9 +9,10 @@ use memberlist_protocol::NodeId;
 use memberlist_security::{Fingerprint, MAX_KEYS};
 
 use super::given_up::GivenUp;
-use super::history::MAX_RECORDS;
 use super::names::{name_from_hex, name_to_hex};
 
+/// The number of records that a node stores. With a daily rotation, they cover almost three years.
+pub(super) const MAX_RECORDS: usize = 1024;
 /// The maximum number of names of each kind.
 pub(crate) const MAX_NAMES: usize = 256;
 const MAX_LINES: usize = MAX_RECORDS + 4 * MAX_NAMES + 16;

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
-use crate::error::ExchangeError;
+use crate::error::{BUSY_TEXT, ExchangeError};
 use crate::membership::Membership;
 use crate::message::Ack;
 use crate::node::{NodeId, Peer};
@@ -12,10 +12,6 @@ use crate::stats::DropReason;
 use crate::wire::stream::{MessageFrames, RemoteState, SnapshotRecord, StreamItem};
 use crate::wire::sync::{SyncBody, SyncLimits};
 use crate::wire::{Dialect, topics};
-
-/// The busy answer to peers that can read only a string.
-#[doc(hidden)]
-pub const BUSY_TEXT: &str = "too many exchanges are in progress; retry later";
 
 /// A request on a stream that [`Membership::answer_stream`] answers.
 #[derive(Debug)]

@@ -182,7 +182,7 @@ impl Membership {
     fn choose_on_ring(&mut self, failures: usize, targets: &mut Vec<usize>, now: Instant) {
         // Reaping and the round robin change positions, so they come first.
         if self.members.len() > self.members.live() {
-            let reaped = self.members.reap(self.is_expired(now), now);
+            let reaped = self.members.reap(self.reap_condition(now), now);
             self.report_reaped(reaped);
         }
         self.prober.schedule.rounds += 1;
@@ -225,7 +225,7 @@ impl Membership {
 
     /// Returns the next member of the round robin, and reaps members at the end of a round.
     pub(crate) fn next_to_probe(&mut self, now: Instant) -> Option<usize> {
-        let expired = self.is_expired(now);
+        let expired = self.reap_condition(now);
         let mut reaped = Vec::new();
         let next =
             self.select(now).next_probe(&mut |members| reaped.extend(members.reap(&expired, now)));

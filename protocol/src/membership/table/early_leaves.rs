@@ -56,8 +56,10 @@ impl Membership {
         leaves.push_back(EarlyLeave { name, incarnation: leave.incarnation, expires_at });
     }
 
-    /// Returns whether a stored leave message beats an announcement. The announced process is then asked to refute it.
-    pub(super) fn has_left_early(&mut self, alive: &Alive<'_>, now: Instant) -> bool {
+    /// Rejects an announcement that a stored leave message beats, and asks its process for a refutation.
+    ///
+    /// Returns whether the announcement is rejected.
+    pub(super) fn reject_if_left_early(&mut self, alive: &Alive<'_>, now: Instant) -> bool {
         let beats = |early: &&EarlyLeave| {
             early.name.as_str() == alive.node
                 && early.incarnation >= alive.incarnation

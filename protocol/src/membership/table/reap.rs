@@ -11,7 +11,7 @@ use crate::node::NodeId;
 
 impl Membership {
     /// Returns the condition that a member has been dead or left long enough.
-    pub(crate) fn is_expired(&self, now: Instant) -> impl Fn(&Record) -> bool + use<> {
+    pub(crate) fn reap_condition(&self, now: Instant) -> impl Fn(&Record) -> bool + use<> {
         let age = self.config.gossip_to_the_dead_time;
         let own = self.local.id().clone();
         move |record: &Record| {
