@@ -75,6 +75,7 @@ mod command;
 mod config;
 mod delegate;
 mod driver;
+mod dyn_transport;
 mod error;
 mod events;
 mod exchange;

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use memberlist_protocol::{Event as MembershipEvent, NodeId, Shown};
-use memberlist_transport::Transport;
 
 use super::Driver;
 use super::now;
@@ -16,7 +15,7 @@ use crate::log::macros::{debug, error, warn};
 /// The capacity that the list of events keeps between two turns.
 const KEPT_EVENTS: usize = 4;
 
-impl<T: Transport> Driver<T> {
+impl Driver {
     /// Publishes all events of the state machine. The builder calls this as well, so that the handle shows this node from
     /// the start.
     pub(crate) fn publish_events(&mut self) {

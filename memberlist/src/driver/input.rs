@@ -9,7 +9,7 @@ use std::task::{Poll, ready};
 use std::time::Instant;
 
 use futures_util::FutureExt;
-use memberlist_transport::{RecvError, Transport};
+use memberlist_transport::RecvError;
 use tokio::task::coop::poll_proceed;
 use tokio::time::sleep_until;
 
@@ -30,7 +30,7 @@ pub(super) enum Input {
     TaskEnded,
 }
 
-impl<T: Transport> Driver<T> {
+impl Driver {
     /// Waits for an input. `due` is the time of the state machine's next timer.
     pub(super) async fn next_input(&mut self, due: Option<Instant>) -> Input {
         let Self { machine, log, transport, shared, commands, streams, first_source, .. } = self;

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use memberlist_protocol::{ExchangeError, NodeState, StreamResponse};
-use memberlist_transport::Transport;
 use tracing::Instrument;
 
 use super::Driver;
@@ -11,7 +10,7 @@ use crate::command::PeerWithOtherKey;
 use crate::keys::{self, mismatches::Mismatch};
 use crate::stream::refused::Refused;
 
-impl<T: Transport> Driver<T> {
+impl Driver {
     /// Starts the task that follows the keyring file, repairs key mismatches and spreads the history of the keys.
     pub(super) fn maintain_keys(&mut self) {
         if self.shared.keys.is_none() {

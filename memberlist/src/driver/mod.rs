@@ -47,6 +47,7 @@ use self::packets::{send_within, take_packet};
 use self::push_pull_queue::PushPullQueue;
 use self::send_errors::SendErrors;
 use crate::command::{Answered, Cancelled, Command};
+use crate::dyn_transport::DynTransport;
 use crate::exchange::large_packet::{self, paths::Route};
 use crate::exchange::reliable::inbox::Inbox;
 use crate::exchange::shared::Shared;
@@ -87,9 +88,9 @@ struct Waiting {
     broadcasts: BTreeMap<OperationId, Vec<oneshot::Sender<()>>>,
 }
 
-pub(crate) struct Driver<T: Transport> {
+pub(crate) struct Driver {
     machine: Membership,
-    transport: Arc<T>,
+    transport: Arc<dyn DynTransport>,
     shared: Arc<Shared>,
     commands: mpsc::Receiver<Box<Command>>,
     deliveries: Deliveries,
@@ -127,10 +128,10 @@ enum Flow {
     Shutdown(Option<oneshot::Sender<()>>),
 }
 
-impl<T: Transport> Driver<T> {
+impl Driver {
     pub(crate) fn new(
         machine: Membership,
-        transport: Arc<T>,
+        transport: Arc<dyn DynTransport>,
         shared: Arc<Shared>,
         commands: mpsc::Receiver<Box<Command>>,
         inbox: Inbox,
@@ -163,11 +164,13 @@ impl<T: Transport> Driver<T> {
 
     /// Runs the node until it is shut down. `self` is boxed, because the future would otherwise store the driver twice:
     /// as its argument and as its state.
-    pub(crate) async fn run(mut self: Box<Self>) {
+    ///
+    /// `sender` is the node's transport with its real type, so that a packet needs no allocation.
+    pub(crate) async fn run(mut self: Box<Self>, sender: Arc<impl Transport>) {
         #[cfg(feature = "encryption")]
         self.maintain_keys();
         let reply = loop {
-            self.handle_outputs().await;
+            self.handle_outputs(&*sender).await;
             match self.turn().await {
                 Flow::Continue => self.publish_metrics(false),
                 Flow::Shutdown(reply) => break reply,
@@ -186,6 +189,7 @@ impl<T: Transport> Driver<T> {
         self.shared.context.meter.write_metrics_of(&*self.transport);
 
         // All resources must be free before the caller continues.
+        drop(sender);
         drop(self);
         if let Some(reply) = reply {
             // The caller may have stopped waiting.
@@ -401,9 +405,9 @@ impl<T: Transport> Driver<T> {
     // ---- outputs ------------------------------------------------------------------------------
 
     /// Handles all outputs of the state machine.
-    async fn handle_outputs(&mut self) {
+    async fn handle_outputs(&mut self, sender: &impl Transport) {
         let wrapping = self.update_wrapping();
-        self.send_packets(wrapping).await;
+        self.send_packets(sender, wrapping).await;
         while let Some(request) = self.machine.poll_stream_request() {
             self.open_stream(request);
         }
@@ -428,7 +432,7 @@ impl<T: Transport> Driver<T> {
     /// If the network has no room, this method waits for a short time, which all packets share. After that, packets
     /// without room are dropped. Gossip is sent repeatedly, so a lost packet does little harm, but a node that waits
     /// cannot answer pings.
-    async fn send_packets(&mut self, wrapping: Wrapping) {
+    async fn send_packets(&mut self, sender: &impl Transport, wrapping: Wrapping) {
         let mut packet = SEND_BUFFER.take();
         let mut wait_budget = MAX_SEND_WAIT;
         let uses_rtt = self.machine.config().probe_timeout_round_trips > 0;
@@ -461,7 +465,7 @@ impl<T: Transport> Driver<T> {
                 }
             }
 
-            let sending = self.transport.send_packet(&to, &packet);
+            let sending = sender.send_packet(&to, &packet);
             match send_within(&mut wait_budget, sending).await {
                 None => self.shared.context.drops.packets.add_one(),
                 // A closed transport shows nothing about the peer. The next receive ends the node.
@@ -502,7 +506,7 @@ impl<T: Transport> Driver<T> {
 }
 
 /// Ends all subscriptions when the node's task ends, even if a panic of the delegate ended it.
-impl<T: Transport> Drop for Driver<T> {
+impl Drop for Driver {
     fn drop(&mut self) {
         self.accepting.abort();
         self.shared.idle_streams.abort();

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use futures_util::future::OptionFuture;
 use memberlist_protocol::{ExchangeError, StreamRequest, StreamRequestKind, StreamResponse};
-use memberlist_transport::Transport;
 use tokio::sync::mpsc::Sender;
 use tokio::sync::oneshot;
 use tracing::{Instrument, debug_span};
@@ -14,7 +13,7 @@ use crate::command::Command;
 use crate::exchange::{self, idle};
 use crate::stream::open::catch_panic;
 
-impl<T: Transport> Driver<T> {
+impl Driver {
     pub(super) fn open_stream(&mut self, request: StreamRequest) {
         let transport = Arc::clone(&self.transport);
         let shared = Arc::clone(&self.shared);

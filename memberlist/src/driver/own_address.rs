@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use memberlist_protocol::Membership;
-use memberlist_transport::Transport;
 use tokio::time::timeout;
 
 use crate::command::Commands;
+use crate::dyn_transport::DynTransport;
 use crate::error::Closed;
 use crate::log::macros::debug;
 
@@ -20,7 +20,7 @@ use crate::log::macros::debug;
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Checks this node's address after each change, and at regular intervals. Ends with the node.
-pub(crate) async fn follow_address(transport: Arc<impl Transport>, commands: Commands) {
+pub(crate) async fn follow_address(transport: Arc<dyn DynTransport>, commands: Commands) {
     loop {
         // A timeout is not an error. The check below then finds changes that were not reported.
         let _ = timeout(CHECK_INTERVAL, transport.interfaces_changed()).await;
@@ -32,7 +32,7 @@ pub(crate) async fn follow_address(transport: Arc<impl Transport>, commands: Com
 
 /// Determines this node's current address, and passes it to the state machine.
 pub(crate) async fn check_address(
-    transport: &impl Transport,
+    transport: &dyn DynTransport,
     commands: &Commands,
 ) -> Result<(), Closed> {
     transport.set_reached(commands.call(|machine, now| machine.is_reached(now)).await?);

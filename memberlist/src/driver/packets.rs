@@ -6,9 +6,10 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use memberlist_protocol::{DropReason, Membership, Peer};
-use memberlist_transport::{RecvError, Transport};
+use memberlist_transport::RecvError;
 
 use super::now;
+use crate::dyn_transport::DynTransport;
 use crate::exchange::shared::Shared;
 use crate::log::RateLimitedLog;
 use crate::stream::open::peer_of;
@@ -24,9 +25,9 @@ thread_local! {
 }
 
 /// Passes the packets that have arrived to the state machine.
-pub(crate) fn receive<T: Transport>(
+pub(crate) fn receive(
     cx: &mut Context<'_>,
-    transport: &T,
+    transport: &dyn DynTransport,
     shared: &Shared,
     machine: &mut Membership,
     log: &RateLimitedLog,

@@ -10,7 +10,6 @@ use std::future::poll_fn;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
-use memberlist_transport::Transport;
 use tokio::task::coop::unconstrained;
 
 use super::Driver;
@@ -27,7 +26,7 @@ const MAX_SOCKET_CHECKS: usize = 2;
 /// state machine.
 const STALLED: Duration = Duration::from_millis(100);
 
-impl<T: Transport> Driver<T> {
+impl Driver {
     /// Handles the due timers. `due` is the time of the next timer when the turn began.
     pub(super) async fn handle_timers(&mut self, due: Option<Instant>, is_woken_by_timer: bool) {
         if let Some(due) = due.filter(|due| *due <= now()) {

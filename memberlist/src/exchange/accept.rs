@@ -28,7 +28,7 @@ use memberlist_protocol::membership::BUSY_TEXT;
 use memberlist_protocol::wire::stream::{Busy, MessageFrames, StreamItem};
 use memberlist_protocol::wire::{Dialect, topics};
 use memberlist_protocol::{DropReason, StreamQuestion};
-use memberlist_transport::{Backoff, RateLimit, ReadWrite, RecvError, Source, Transport};
+use memberlist_transport::{Backoff, RateLimit, RecvError, Source};
 use tokio::sync::SemaphorePermit;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -39,6 +39,7 @@ use super::multiplex::server::Rejection;
 use super::shared::Shared;
 use super::slots::MessageSlots;
 use super::{Server, idle, push_pull};
+use crate::dyn_transport::{DynStream, DynTransport};
 use crate::layers::LayerError;
 use crate::log::macros::{debug, warn};
 use crate::stream::channel::Channel;
@@ -133,8 +134,8 @@ impl Opening {
 }
 
 /// Accepts streams until the transport is closed. If the future is dropped, all open streams end.
-pub(crate) async fn accept_streams<T: Transport>(
-    transport: Arc<T>,
+pub(crate) async fn accept_streams(
+    transport: Arc<dyn DynTransport>,
     server: Server,
     max_streams: usize,
 ) {
@@ -197,12 +198,12 @@ pub(crate) async fn accept_streams<T: Transport>(
 }
 
 /// Reads the first message of a stream, and answers or rejects it.
-async fn serve<T: Transport>(
-    stream: T::Stream,
+async fn serve(
+    stream: DynStream,
     source: Source,
     treatment: Treatment,
     server: Arc<Server>,
-    transport: Arc<T>,
+    transport: Arc<dyn DynTransport>,
 ) {
     let Shared { context, commands, .. } = &*server.shared;
     let Some(peer) = peer_of(&source) else {
@@ -264,11 +265,11 @@ async fn serve<T: Transport>(
     }
 }
 
-async fn read_opening<S: ReadWrite>(
-    stream: S,
+async fn read_opening(
+    stream: DynStream,
     treatment: Treatment,
     mut context: StreamContext,
-) -> (Channel<S>, Opening) {
+) -> (Channel, Opening) {
     let max_time = (context.timeout / 3).min(MAX_BUSY_REQUEST_TIME);
     if treatment == Treatment::AnswerBusy {
         context.timeout = max_time;
@@ -287,7 +288,7 @@ async fn read_opening<S: ReadWrite>(
 
 /// Counts a rejection, and closes the stream so that the peer can read the answer.
 async fn finish(
-    channel: &mut Channel<impl ReadWrite>,
+    channel: &mut Channel,
     shared: &Shared,
     outcome: Result<Option<DropReason>, ChannelError>,
     has_unread_bytes: bool,
@@ -326,10 +327,7 @@ async fn finish(
 ///
 /// This node has not checked for which node the request is meant. The peer may belong to another cluster. So the answer
 /// names no members that the peer could ask instead.
-async fn answer_busy(
-    channel: &mut Channel<impl ReadWrite>,
-    context: &StreamContext,
-) -> Result<(), ChannelError> {
+async fn answer_busy(channel: &mut Channel, context: &StreamContext) -> Result<(), ChannelError> {
     context.drops.streams.add_one();
     let busy = Busy { retry_after: RETRY_AFTER, others: Vec::new() };
     match channel.dialect() {
@@ -343,7 +341,7 @@ async fn answer_busy(
 ///
 /// The peer's users read the text. So the words "the peer" in it mean this node.
 async fn explain_rejection(
-    channel: &mut Channel<impl ReadWrite>,
+    channel: &mut Channel,
     context: &StreamContext,
     error: &LayerError,
 ) -> Result<(), ChannelError> {

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use memberlist_protocol::{DropReason, ExchangeError, Node, Peer};
-use memberlist_transport::ReadWrite;
 use tokio::time::Instant;
 
 use crate::stream::channel::Channel;
@@ -117,7 +116,7 @@ pub(super) fn wrong_node(peer: &Peer) -> ExchangeError {
 
 /// Answers a stream that names another node, and returns the reason to count.
 pub(super) async fn reject_wrong_node(
-    channel: &mut Channel<impl ReadWrite>,
+    channel: &mut Channel,
 ) -> Result<Option<DropReason>, ChannelError> {
     channel.respond(WRONG_NODE, "").await?;
     Ok(Some(DropReason::WrongNode))

@@ -10,13 +10,14 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use memberlist_protocol::wire::topics;
 use memberlist_protocol::{DropReason, ExchangeError, NodeId, Peer, StreamEnd, StreamResponse};
-use memberlist_transport::{IdleStream, Transport, lock};
+use memberlist_transport::{IdleStream, lock};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::Shared;
+use crate::dyn_transport::DynTransport;
 use crate::log::macros::debug;
 use crate::stream::channel::Channel;
 use crate::stream::context::StreamContext;
@@ -62,9 +63,9 @@ impl IdleStreams {
 }
 
 /// Keeps the idle stream of another member, in a task of its own. So the stream does not count as served.
-pub(super) async fn accept<T: Transport>(
-    transport: &T,
-    mut channel: Channel<T::Stream>,
+pub(super) async fn accept(
+    transport: &dyn DynTransport,
+    mut channel: Channel,
     shared: &Shared,
     peer: &Peer,
     name: &[u8],
@@ -102,7 +103,7 @@ pub(super) async fn accept<T: Transport>(
 
 /// Opens an idle stream to a peer, and waits for its end. When the sender of `stop` is dropped, it closes the stream with a goodbye.
 pub(crate) async fn open(
-    transport: &impl Transport,
+    transport: &dyn DynTransport,
     context: &StreamContext,
     peer: Peer,
     stop: oneshot::Receiver<()>,

@@ -32,19 +32,19 @@ use memberlist_protocol::{
     DropReason, ExchangeError, Peer, StreamQuestion, StreamRequest, StreamRequestKind,
     StreamResponse,
 };
-use memberlist_transport::{ReadWrite, Transport};
 
 use self::multiplex::server::CallServer;
 use self::reliable::inbox::Inbox;
 use self::shared::Shared;
 use self::slots::MessageSlots;
+use crate::dyn_transport::DynTransport;
 use crate::stream::channel::Channel;
 use crate::stream::error::ChannelError;
 use crate::stream::refused::UNKNOWN_TOPIC;
 
 /// Runs an exchange that the state machine has requested. `records` is this node's state, for a push/pull.
 pub(crate) async fn start(
-    transport: &impl Transport,
+    transport: &dyn DynTransport,
     shared: &Shared,
     request: StreamRequest,
     records: Vec<SnapshotRecord>,
@@ -90,8 +90,9 @@ impl Server {
     /// The caller counts the reason. If the content was malformed, it also sends the error to the peer.
     async fn answer(
         &self,
-        #[cfg_attr(not(feature = "encryption"), expect(unused_variables))] transport: &impl Transport,
-        channel: &mut Channel<impl ReadWrite>,
+        #[cfg_attr(not(feature = "encryption"), expect(unused_variables))]
+        transport: &dyn DynTransport,
+        channel: &mut Channel,
         peer: &Peer,
         item: StreamItem,
     ) -> Result<Option<DropReason>, ChannelError> {

@@ -6,16 +6,16 @@ use memberlist_protocol::message::{Ping, PingSource};
 use memberlist_protocol::wire::Dialect;
 use memberlist_protocol::wire::stream::{MessageFrames, StreamItem};
 use memberlist_protocol::{ExchangeError, NodeId, Peer, StreamResponse};
-use memberlist_transport::Transport;
 use tokio::time::timeout;
 
+use crate::dyn_transport::DynTransport;
 use crate::stream::context::StreamContext;
 use crate::stream::error::ChannelError;
 use crate::stream::open::{destination, open_failed, unexpected};
 
 /// Pings a peer over a stream.
-pub(super) async fn ask<T: Transport>(
-    transport: &T,
+pub(super) async fn ask(
+    transport: &dyn DynTransport,
     context: &StreamContext,
     peer: &Peer,
     dialect: Dialect,
@@ -49,8 +49,8 @@ pub(super) async fn ask<T: Transport>(
 }
 
 /// Checks whether a process listens at the peer's address.
-pub(super) async fn check_process<T: Transport>(
-    transport: &T,
+pub(super) async fn check_process(
+    transport: &dyn DynTransport,
     peer: &Peer,
     within: Duration,
 ) -> Result<StreamResponse, ExchangeError> {

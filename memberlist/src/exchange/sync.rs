@@ -4,13 +4,13 @@ use bytes::Bytes;
 use memberlist_protocol::wire::sync::SyncBody;
 use memberlist_protocol::wire::{Dialect, topics};
 use memberlist_protocol::{ExchangeError, Peer, StreamResponse};
-use memberlist_transport::Transport;
 
+use crate::dyn_transport::DynTransport;
 use crate::stream::context::StreamContext;
 
 /// Sends one step of a delta sync and reads the answer.
 pub(super) async fn ask(
-    transport: &impl Transport,
+    transport: &dyn DynTransport,
     context: &StreamContext,
     peer: &Peer,
     dialect: Dialect,

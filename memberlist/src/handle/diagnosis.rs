@@ -95,7 +95,7 @@ impl<T: Transport> Memberlist<T> {
     /// Fails if the name is not that of a live member, or the member does not answer within
     /// [`probe_timeout`](memberlist_protocol::Config::probe_timeout).
     pub async fn ping(&self, name: &str) -> Result<Duration, PingError> {
-        self.check_open()?;
+        self.inner.check_open()?;
         let peer = self.live_peer(name).ok_or_else(|| PingError::NotAMember(name.to_owned()))?;
         let addr = peer.addr;
         match self.commands().ask(|reply| Command::Ping(peer, reply)).await? {

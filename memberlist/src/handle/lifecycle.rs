@@ -100,7 +100,7 @@ impl<T: Transport> Memberlist<T> {
     /// Fails if no seed admits this node. Each attempt has its reason, such as
     /// [`ExchangeError::Rejected`](memberlist_protocol::ExchangeError::Rejected).
     pub async fn join<Form>(&self, seeds: impl Seeds<Form>) -> Result<Vec<SeedResult>, JoinError> {
-        self.join_all(split_lists(&seeds.into_texts()), false).await
+        self.inner.join(&seeds.into_texts()).await
     }
 
     /// Leaves the cluster. The other members then report this node as left, not as failed.
@@ -197,7 +197,7 @@ impl<T: Transport> Memberlist<T> {
     /// # Errors
     /// Fails after shutdown.
     pub async fn seed_results(&self) -> Result<Vec<SeedResult>, Closed> {
-        self.check_open()?;
+        self.inner.check_open()?;
         loop {
             // This future exists before the check, so no notification in between is lost.
             let changed = self.inner.seed_results_changed.notified();
@@ -235,7 +235,10 @@ impl<T: Transport> Memberlist<T> {
     /// A node owns its [`Delegate`](crate::Delegate). So a delegate that stores a `Memberlist` keeps its own node running
     /// until [`shutdown`](Self::shutdown). Store this handle instead.
     pub fn downgrade(&self) -> WeakMemberlist<T> {
-        WeakMemberlist(Arc::downgrade(&self.inner))
+        WeakMemberlist {
+            transport: Arc::downgrade(&self.transport),
+            inner: Arc::downgrade(&self.inner),
+        }
     }
 
     /// Returns the current settings of the protocol.

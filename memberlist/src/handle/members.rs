@@ -92,6 +92,6 @@ impl<T: Transport> Memberlist<T> {
 
     /// Returns the transport that this node was started with.
     pub fn transport(&self) -> &T {
-        &self.inner.transport
+        &self.transport
     }
 }

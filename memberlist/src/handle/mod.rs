@@ -33,6 +33,7 @@ use tokio::sync::{Mutex, Notify, Semaphore, mpsc};
 
 use crate::command::{Command, Commands};
 use crate::config::Config;
+use crate::dyn_transport::DynTransport;
 use crate::error::Closed;
 use crate::exchange::multiplex::pool::CallStreams;
 use crate::exchange::shared::Shared;
@@ -77,7 +78,9 @@ macro_rules! handle {
         /// | each new set of owners for keys | [`watch_placement`](Self::watch_placement) |
         /// | a barrier at the start | [`wait_for_members`](Self::wait_for_members), [`wait_until_settled`](Self::wait_until_settled) |
         pub struct Memberlist<T: Transport $($default)*> {
-            pub(crate) inner: Arc<Inner<T>>,
+            /// The transport of `inner`, with its real type.
+            transport: Arc<T>,
+            inner: Arc<Inner>,
         }
     };
 }
@@ -87,8 +90,9 @@ handle!(= memberlist_transport_net::NetTransport);
 #[cfg(not(feature = "net"))]
 handle!();
 
-pub(crate) struct Inner<T: Transport> {
-    pub(crate) transport: Arc<T>,
+/// The part of a handle without a type parameter.
+pub(crate) struct Inner {
+    pub(crate) transport: Arc<dyn DynTransport>,
     pub(crate) shared: Arc<Shared>,
     /// The only strong sender of commands. The node ends when it is dropped.
     pub(crate) alive: mpsc::Sender<Box<Command>>,
@@ -107,7 +111,7 @@ pub(crate) struct Inner<T: Transport> {
 
 impl<T: Transport> Clone for Memberlist<T> {
     fn clone(&self) -> Self {
-        Self { inner: Arc::clone(&self.inner) }
+        Self { transport: Arc::clone(&self.transport), inner: Arc::clone(&self.inner) }
     }
 }
 
@@ -120,27 +124,25 @@ impl<T: Transport> fmt::Debug for Memberlist<T> {
     }
 }
 
-impl<T: Transport> Memberlist<T> {
-    pub(crate) fn of(inner: Arc<Inner<T>>) -> Self {
-        Self { inner }
-    }
-
+impl Inner {
     /// Fails after shutdown. Methods call this first if they do other work before their first command, or send none.
     pub(crate) fn check_open(&self) -> Result<(), Closed> {
-        if self.inner.alive.is_closed() { Err(Closed) } else { Ok(()) }
+        if self.alive.is_closed() { Err(Closed) } else { Ok(()) }
     }
 
     /// Waits for work outside of the node's task, but ends with the node.
     async fn unless_closed<R>(&self, work: impl Future<Output = R>) -> Result<R, Closed> {
         let work = pin!(work);
-        let work = self.inner.shared.context.on_own_runtime(work);
+        let work = self.shared.context.on_own_runtime(work);
         tokio::select! {
             biased;
-            () = self.inner.alive.closed() => Err(Closed),
+            () = self.alive.closed() => Err(Closed),
             result = work => Ok(result),
         }
     }
+}
 
+impl<T: Transport> Memberlist<T> {
     fn commands(&self) -> &Commands {
         &self.inner.shared.commands
     }

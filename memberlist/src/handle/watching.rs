@@ -131,7 +131,7 @@ impl<T: Transport> Memberlist<T> {
         count: usize,
         max_time: Duration,
     ) -> Result<(), WaitError> {
-        self.check_open()?;
+        self.inner.check_open()?;
         let mut watch = self.watch_members();
         let enough = async {
             while let Some(members) = watch.changed().await {
@@ -194,11 +194,11 @@ impl<T: Transport> Memberlist<T> {
     /// # Errors
     /// Fails after shutdown.
     pub async fn wait_for_remote_states(&self) -> Result<(), Closed> {
-        self.check_open()?;
+        self.inner.check_open()?;
         let (fence, mut passed) = mpsc::channel(1);
         self.inner.shared.hub.publish(Notice::Fence(fence));
         // Nothing is ever sent, so this returns when the last clone of the sender is dropped.
         passed.recv().await;
-        self.check_open()
+        self.inner.check_open()
     }
 }

@@ -10,7 +10,10 @@ use super::{Inner, Memberlist};
 macro_rules! weak_handle {
     ($($default:tt)*) => {
         /// A handle that does not keep its node running: see [`Memberlist::downgrade`].
-        pub struct WeakMemberlist<T: Transport $($default)*>(pub(super) Weak<Inner<T>>);
+        pub struct WeakMemberlist<T: Transport $($default)*> {
+            pub(super) transport: Weak<T>,
+            pub(super) inner: Weak<Inner>,
+        }
     };
 }
 
@@ -22,13 +25,13 @@ weak_handle!();
 impl<T: Transport> WeakMemberlist<T> {
     /// Returns a handle to the node, or `None` if all its handles were dropped.
     pub fn upgrade(&self) -> Option<Memberlist<T>> {
-        self.0.upgrade().map(Memberlist::of)
+        Some(Memberlist { inner: self.inner.upgrade()?, transport: self.transport.upgrade()? })
     }
 }
 
 impl<T: Transport> Clone for WeakMemberlist<T> {
     fn clone(&self) -> Self {
-        Self(Weak::clone(&self.0))
+        Self { transport: Weak::clone(&self.transport), inner: Weak::clone(&self.inner) }
     }
 }
 

@@ -10,16 +10,16 @@
 //! So a cluster with one key sends nothing.
 
 use memberlist_protocol::{Member, Peer, Shown};
-use memberlist_transport::Transport;
 
 use super::exchange::history;
 use super::local::LocalKeys;
 use super::state::summary::Summary;
+use crate::dyn_transport::DynTransport;
 use crate::log::macros::debug;
 use crate::stream::context::StreamContext;
 
 /// Starts exchanges until the future is dropped.
-pub(super) async fn run(transport: &impl Transport, context: &StreamContext, keys: &LocalKeys) {
+pub(super) async fn run(transport: &dyn DynTransport, context: &StreamContext, keys: &LocalKeys) {
     let mut has_unknown = false;
     loop {
         let peer = match keys.plan.next().await {

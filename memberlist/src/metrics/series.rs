@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, LazyLock, Mutex};
 use std::time::{Duration, Instant};
 
-use memberlist_transport::{Transport, lock};
+use memberlist_transport::lock;
 use metrics::Gauge;
 
 use super::Metrics;
@@ -19,6 +19,7 @@ use super::keys::KeySeries;
 use super::registry::{CounterSeries, Destination, HistogramSeries, Name, Registry, set_gauge};
 use super::row::{ReadGauge, Row, Series};
 use super::sample::{Role, Sample, StreamCounts};
+use crate::dyn_transport::DynTransport;
 
 /// All counters that are read from a sample. The list is the same for all nodes of a process.
 static COUNTERS: LazyLock<Vec<(&Row, Series)>> = LazyLock::new(|| {
@@ -155,7 +156,7 @@ impl Meter {
         self.0.destination.with_registry(|registry| sampled.write(registry, sample));
     }
 
-    pub(crate) fn write_metrics_of(&self, transport: &impl Transport) {
+    pub(crate) fn write_metrics_of(&self, transport: &dyn DynTransport) {
         self.0.destination.settings.in_scope(|| transport.write_metrics());
     }
 

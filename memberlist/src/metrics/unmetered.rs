@@ -5,6 +5,7 @@ pub(crate) mod sample;
 use std::time::{Duration, Instant};
 
 use self::sample::{Role, Sample, StreamCounts};
+use crate::dyn_transport::DynTransport;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Stamp;
@@ -25,7 +26,7 @@ impl Meter {
         false
     }
     pub(crate) fn publish(&self, _: &Sample<'_>) {}
-    pub(crate) fn write_metrics_of<T>(&self, _: &T) {}
+    pub(crate) fn write_metrics_of(&self, _: &dyn DynTransport) {}
     pub(crate) fn round_trip(&self, _: Duration) {}
     pub(crate) fn converged(&self, _: Duration) {}
     pub(crate) fn stalled(&self, _: Duration) {}

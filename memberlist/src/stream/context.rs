@@ -9,12 +9,12 @@ use memberlist_protocol::NodeId;
 use memberlist_protocol::wire::WireFormat;
 use memberlist_protocol::wire::stream::StreamLimits;
 use memberlist_protocol::wire::sync::SyncLimits;
-use memberlist_transport::Transport;
 use memberlist_transport::descriptors::Spare;
 use tokio::runtime::Handle;
 
 use crate::config::Config;
 use crate::config::validate::stream_limits;
+use crate::dyn_transport::DynTransport;
 use crate::layers::Layers;
 use crate::metrics::Meter;
 use crate::metrics::sample::Counters;
@@ -56,7 +56,7 @@ impl StreamContext {
     pub(crate) fn new(
         config: &Config,
         own: NodeId,
-        transport: &impl Transport,
+        transport: &dyn DynTransport,
         layers: Arc<Layers>,
     ) -> Self {
         // The timers of tokio have a resolution of 1 ms.

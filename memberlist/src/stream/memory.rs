@@ -240,7 +240,7 @@ mod tests {
             .collect()
     }
 
-    type Received = Result<(StreamItem, Channel<DuplexStream>), ChannelError>;
+    type Received = Result<(StreamItem, Channel), ChannelError>;
 
     /// Receives a message over a new stream.
     async fn received(
@@ -249,8 +249,8 @@ mod tests {
         dialect: Dialect,
     ) -> Received {
         let (near, far) = duplex(1 << 16);
-        let mut sender = Channel::dialled(far, context.clone(), dialect, None);
-        let mut receiver = Channel::accepted(near, context.clone());
+        let mut sender = Channel::dialled(Box::new(far), context.clone(), dialect, None);
+        let mut receiver = Channel::accepted(Box::new(near), context.clone());
         let sending = async move { sender.send(message).await };
         let item = tokio::join!(sending, receiver.receive()).1?;
         Ok((item, receiver))
@@ -356,7 +356,7 @@ mod tests {
         let context = context();
         let (near, mut far) = duplex(1 << 16);
         let silent = async {
-            let received = Channel::accepted(near, context.clone()).receive().await;
+            let received = Channel::accepted(Box::new(near), context.clone()).receive().await;
             (received, Instant::now())
         };
         let others = async {
@@ -391,7 +391,7 @@ mod tests {
             }
             began.elapsed()
         };
-        let mut slow = Channel::accepted(near, context.clone());
+        let mut slow = Channel::accepted(Box::new(near), context.clone());
         let (took, received) = tokio::join!(sending, slow.receive());
         received.unwrap();
         assert!(took > 10 * context.timeout);

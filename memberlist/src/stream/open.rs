@@ -10,13 +10,12 @@ use futures_util::FutureExt;
 use memberlist_protocol::wire::Dialect;
 use memberlist_protocol::wire::stream::{MessageFrames, StreamItem};
 use memberlist_protocol::{ExchangeError, NodeId, Peer};
-use memberlist_transport::{
-    Destination, HandshakeRejection, OpenError, ReadWrite, Source, Transport,
-};
+use memberlist_transport::{Destination, HandshakeRejection, OpenError, Source};
 
 use super::channel::Channel;
 use super::context::StreamContext;
 use super::error::ChannelError;
+use crate::dyn_transport::DynTransport;
 use crate::layers::KeyName;
 use crate::log::macros::error;
 
@@ -25,23 +24,23 @@ pub(crate) const DONE: u8 = 0;
 
 impl StreamContext {
     /// Opens a stream to a peer, in the native format.
-    pub(crate) async fn open<T: Transport>(
+    pub(crate) async fn open(
         &self,
-        transport: &T,
+        transport: &dyn DynTransport,
         peer: &Peer,
-    ) -> Result<Channel<T::Stream>, ExchangeError> {
+    ) -> Result<Channel, ExchangeError> {
         self.open_with(transport, peer, Dialect::Native, self.timeout, None).await
     }
 
     /// Opens a stream to a peer. `key` replaces the primary key for encryption.
-    pub(crate) async fn open_with<T: Transport>(
+    pub(crate) async fn open_with(
         &self,
-        transport: &T,
+        transport: &dyn DynTransport,
         peer: &Peer,
         dialect: Dialect,
         within: Duration,
         key: Option<KeyName>,
-    ) -> Result<Channel<T::Stream>, ExchangeError> {
+    ) -> Result<Channel, ExchangeError> {
         let to = destination(peer);
         let opened = self.on_own_runtime(pin!(transport.open_stream(&to, within))).await;
         let stream = opened.map_err(|error| open_failed(peer, &error))?;
@@ -51,7 +50,7 @@ impl StreamContext {
     }
 }
 
-impl<S: ReadWrite> Channel<S> {
+impl Channel {
     /// Sends a message, and reads the peer's answer. An error message is a [`ChannelError::Refused`].
     pub(crate) async fn call(
         &mut self,

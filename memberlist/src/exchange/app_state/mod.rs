@@ -13,9 +13,9 @@ use bytes::Bytes;
 use memberlist_protocol::user_state::{Question, Reply, Request, TOPIC};
 use memberlist_protocol::wire::stream::{StreamError, StreamItem};
 use memberlist_protocol::{DropReason, ExchangeError, Peer, StreamResponse};
-use memberlist_transport::{ReadWrite, Transport};
 
 use super::Shared;
+use crate::dyn_transport::DynTransport;
 use crate::stream::channel::Channel;
 use crate::stream::error::ChannelError;
 use crate::stream::open::{DONE, body_of};
@@ -37,8 +37,8 @@ async fn own_state(shared: &Shared) -> Result<Bytes, ChannelError> {
 }
 
 /// Exchanges the applications' states with a member. A node without a state opens no stream.
-pub(crate) async fn exchange<T: Transport>(
-    transport: &T,
+pub(crate) async fn exchange(
+    transport: &dyn DynTransport,
     shared: &Shared,
     peer: &Peer,
 ) -> Result<StreamResponse, ExchangeError> {
@@ -51,7 +51,7 @@ pub(crate) async fn exchange<T: Transport>(
 }
 
 async fn ask(
-    channel: &mut Channel<impl ReadWrite>,
+    channel: &mut Channel,
     shared: &Shared,
     peer: &Peer,
     state: Bytes,
@@ -91,7 +91,7 @@ async fn ask(
 ///
 /// Returns the reason if the peer was rejected. The caller handles malformed content.
 pub(crate) async fn serve(
-    channel: &mut Channel<impl ReadWrite>,
+    channel: &mut Channel,
     shared: &Shared,
     peer: &Peer,
     body: &[u8],

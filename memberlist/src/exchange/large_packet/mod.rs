@@ -15,11 +15,11 @@ use bytes::Bytes;
 use memberlist_protocol::wire::stream::{MessageFrames, StreamItem};
 use memberlist_protocol::wire::topics;
 use memberlist_protocol::{ExchangeError, Peer, Shown};
-use memberlist_transport::{ReadWrite, Transport};
 use tokio::time::sleep;
 
 use super::Shared;
 use crate::command::Command;
+use crate::dyn_transport::DynTransport;
 use crate::exchange::large_packet::paths::Place;
 use crate::log::macros::debug;
 use crate::stream::channel::Channel;
@@ -38,7 +38,7 @@ const CHECK_AFTER: Duration = Duration::from_millis(200);
 
 /// Handles the copy of a large packet, unless the packet itself has arrived. The answer reports which of the two applies.
 pub(super) async fn serve(
-    channel: &mut Channel<impl ReadWrite>,
+    channel: &mut Channel,
     shared: &Shared,
     peer: &Peer,
     body: Bytes,
@@ -51,8 +51,8 @@ pub(super) async fn serve(
 }
 
 /// Sends a large packet over a stream, instead of the packet or to check whether the packet arrived.
-pub(crate) async fn send<T: Transport>(
-    transport: Arc<T>,
+pub(crate) async fn send(
+    transport: Arc<dyn DynTransport>,
     shared: Arc<Shared>,
     to: Peer,
     packet: Vec<u8>,
@@ -91,8 +91,8 @@ pub(crate) async fn send<T: Transport>(
     }
 }
 
-async fn exchange<T: Transport>(
-    transport: &T,
+async fn exchange(
+    transport: &dyn DynTransport,
     context: &StreamContext,
     to: &Peer,
     body: Bytes,
@@ -122,8 +122,10 @@ mod tests {
 
         let rejecting = async {
             let (stream, _) = b.accept_stream().await.unwrap();
-            let mut channel =
-                Channel::accepted(stream, StreamContext::testing("b", Default::default()));
+            let mut channel = Channel::accepted(
+                Box::new(stream),
+                StreamContext::testing("b", Default::default()),
+            );
             channel.receive().await.unwrap();
             channel.send_error(text).await.unwrap();
             channel

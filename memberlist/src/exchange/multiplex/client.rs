@@ -12,7 +12,7 @@ use bytes::Bytes;
 use memberlist_protocol::wire::stream::StreamError;
 use memberlist_protocol::{Capability, Node};
 use memberlist_transport::descriptors::{self, Spare};
-use memberlist_transport::{ReadWrite, lock};
+use memberlist_transport::lock;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep_until};
 
@@ -348,7 +348,7 @@ impl ClientStream {
     /// Runs an accepted stream until it fails or is no longer used.
     pub(super) async fn exchange(
         &self,
-        channel: Channel<impl ReadWrite>,
+        channel: Channel,
         context: &StreamContext,
         mut spare: Option<Spare>,
         may_be_starved: impl Fn() -> bool,
@@ -434,7 +434,7 @@ impl ClientStream {
 
     async fn read_batches(
         &self,
-        mut reader: BatchReader<impl ReadWrite>,
+        mut reader: BatchReader,
         context: &StreamContext,
         may_be_starved: impl Fn() -> bool,
     ) -> Result<(), ChannelError> {

@@ -33,7 +33,6 @@ use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
-use memberlist_transport::ReadWrite;
 use tokio::time::timeout;
 
 pub(super) use self::entry::PIECE_BYTES;
@@ -89,7 +88,7 @@ async fn read_and_write(
 
 /// Reads the next batch. The streams to one member share a link, and on a full one, a stream can starve for a while.
 async fn receive_batch(
-    reader: &mut BatchReader<impl ReadWrite>,
+    reader: &mut BatchReader,
     max_silence: Duration,
     may_be_starved: impl Fn() -> bool,
 ) -> Result<Bytes, ChannelError> {
@@ -108,7 +107,7 @@ async fn receive_batch(
 ///
 /// `next_batch` passes the waker to [`Outbox::next_batch`](outbox::Outbox::next_batch).
 async fn write_batches(
-    mut writer: BatchWriter<impl ReadWrite>,
+    mut writer: BatchWriter,
     stream_timeout: Duration,
     mut next_batch: impl FnMut(&Waker) -> Vec<u8>,
 ) -> ChannelError {

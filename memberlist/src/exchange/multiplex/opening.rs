@@ -5,10 +5,10 @@ use std::task::Waker;
 use memberlist_protocol::wire::stream::{MessageFrames, StreamItem};
 use memberlist_protocol::wire::{Dialect, topics};
 use memberlist_protocol::{Capability, Peer};
-use memberlist_transport::Transport;
 
 use super::client::{ClientStream, Role};
 use super::entry::Opening;
+use crate::dyn_transport::DynTransport;
 use crate::exchange::call::{Failure, WRONG_NODE, wrong_node};
 use crate::stream::channel::Channel;
 use crate::stream::context::StreamContext;
@@ -23,12 +23,12 @@ use crate::stream::open::{DONE, unexpected};
 ///
 /// Calls also wait if the stream `shares_link` with other large payloads. The opening has a fixed timeout, and a small share
 /// of a thin link cannot carry a batch within it.
-pub(super) async fn open<T: Transport>(
-    transport: &T,
+pub(super) async fn open(
+    transport: &dyn DynTransport,
     context: &StreamContext,
     stream: &ClientStream,
     shares_link: impl Fn() -> bool,
-) -> Result<Channel<T::Stream>, Failure> {
+) -> Result<Channel, Failure> {
     let peer = &Peer::of(&stream.to);
     let failed = |error| Failure::of(error, topics::MULTIPLEX, peer);
     let from = context.own.clone();

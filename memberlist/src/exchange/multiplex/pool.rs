@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use memberlist_protocol::{Node, Peer, RunId};
 use memberlist_transport::descriptors::Spare;
-use memberlist_transport::{Transport, lock};
+use memberlist_transport::lock;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
@@ -25,6 +25,7 @@ use super::client::{Attempt, ClientStream, Readiness, Role, Ticket};
 use super::entry::PIECE_BYTES;
 use super::opening::open;
 use super::{MAX_AGE, Purpose};
+use crate::dyn_transport::DynTransport;
 use crate::exchange::Shared;
 use crate::exchange::call::{Call, Failure, Response};
 use crate::stream::error::ChannelError;
@@ -75,9 +76,9 @@ impl CallStreams {
     }
 
     /// Makes one attempt of a call on a multiplexed stream.
-    pub(in crate::exchange) async fn send<T: Transport>(
+    pub(in crate::exchange) async fn send(
         &self,
-        transport: &Arc<T>,
+        transport: &Arc<dyn DynTransport>,
         shared: &Arc<Shared>,
         call: &Call,
         purpose: Purpose,
@@ -97,9 +98,9 @@ impl CallStreams {
     }
 
     /// Adds a call to the best stream, which may be a new one.
-    fn place<T: Transport>(
+    fn place(
         &self,
-        transport: &Arc<T>,
+        transport: &Arc<dyn DynTransport>,
         shared: &Arc<Shared>,
         attempt: &Attempt,
         may_open_extra: bool,
@@ -183,9 +184,9 @@ impl Pool {
     }
 
     /// Adds a stream, and starts its task. The `predecessor` takes calls until the stream is open.
-    fn start<T: Transport>(
+    fn start(
         &mut self,
-        owner: Owner<T>,
+        owner: Owner,
         stream: Arc<ClientStream>,
         spare: Option<Spare>,
         predecessor: Option<Arc<ClientStream>>,
@@ -227,13 +228,13 @@ async fn fail_opening(stream: &ClientStream, failure: &Failure) {
 }
 
 /// The parts of a node that the task of a stream needs.
-struct Owner<T> {
-    transport: Arc<T>,
+struct Owner {
+    transport: Arc<dyn DynTransport>,
     shared: Arc<Shared>,
     pool: Weak<Mutex<Pool>>,
 }
 
-impl<T: Transport> Owner<T> {
+impl Owner {
     /// Opens a stream, and runs it until it fails or is no longer used.
     async fn run(
         &self,

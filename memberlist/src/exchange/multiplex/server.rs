@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use memberlist_protocol::Peer;
 use memberlist_protocol::wire::stream::StreamError;
-use memberlist_transport::{ReadWrite, descriptors, lock};
+use memberlist_transport::{descriptors, lock};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -125,7 +125,7 @@ impl Drop for Admitted<'_> {
 
 impl Admitted<'_> {
     /// Serves the stream until it closes. Its open calls end with it.
-    pub(crate) async fn serve(self, channel: Channel<impl ReadWrite>) {
+    pub(crate) async fn serve(self, channel: Channel) {
         let error = match self.exchange(channel).await {
             Ok(()) | Err(ChannelError::Eof) => return,
             Err(error) => error,
@@ -140,7 +140,7 @@ impl Admitted<'_> {
         lock(&self.server.streams).retain(|other| !Arc::ptr_eq(other, &self.calls));
     }
 
-    async fn exchange(&self, mut channel: Channel<impl ReadWrite>) -> Result<(), ChannelError> {
+    async fn exchange(&self, mut channel: Channel) -> Result<(), ChannelError> {
         channel.respond(DONE, "").await?;
         let (reader, writer) = channel.split();
         let stream_timeout = self.server.shared.context.timeout;
@@ -185,10 +185,7 @@ impl Admitted<'_> {
         sleep(linger).await;
     }
 
-    async fn read_batches(
-        &self,
-        mut reader: BatchReader<impl ReadWrite>,
-    ) -> Result<(), ChannelError> {
+    async fn read_batches(&self, mut reader: BatchReader) -> Result<(), ChannelError> {
         let mut tasks = JoinSet::new();
         loop {
             let batch = receive_batch(&mut reader, MAX_SILENCE, || self.has_busy_sibling()).await?;

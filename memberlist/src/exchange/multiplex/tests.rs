@@ -8,7 +8,7 @@ use std::task::Waker;
 use bytes::Bytes;
 use memberlist_protocol::wire::stream::{MessageFrames, StreamItem};
 use memberlist_protocol::wire::{Dialect, topics};
-use tokio::io::{DuplexStream, duplex};
+use tokio::io::duplex;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
@@ -103,7 +103,7 @@ struct ScriptedClient {
     server: Arc<Shared>,
     requests: IncomingRequests,
     messages: Messages,
-    writer: BatchWriter<DuplexStream>,
+    writer: BatchWriter,
 }
 
 impl ScriptedClient {
@@ -113,7 +113,7 @@ impl ScriptedClient {
         let (inbox, messages) = mpsc::channel(1 << 20);
         let (near, far) = duplex(STREAM_BYTES);
         let limits = CallServer::new(Arc::clone(&server), inbox, 4);
-        let mut accepted = Channel::accepted(far, server.context.clone());
+        let mut accepted = Channel::accepted(Box::new(far), server.context.clone());
         tokio::spawn(async move {
             let Ok(StreamItem::Request { body, .. }) = accepted.receive().await else {
                 panic!("the stream does not begin with a request");
@@ -123,7 +123,8 @@ impl ScriptedClient {
         });
         let to = server.context.own.clone();
         let opening = Opening { is_extra: false, from: "a".parse().unwrap(), to };
-        let mut channel = Channel::dialled(near, server.context.clone(), Dialect::Native, None);
+        let mut channel =
+            Channel::dialled(Box::new(near), server.context.clone(), Dialect::Native, None);
         channel.call(MessageFrames::request(topics::MULTIPLEX, opening.encode())).await.unwrap();
         Self { server, requests, messages: Messages(messages), writer: channel.split().1 }
     }

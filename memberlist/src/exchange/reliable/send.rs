@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use memberlist_protocol::wire::Dialect;
 use memberlist_protocol::{Capability, ExchangeError, Node, NodeState, Peer};
-use memberlist_transport::{Backoff, Transport};
+use memberlist_transport::Backoff;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::id::MessageId;
@@ -46,7 +46,7 @@ impl Message {
     }
 }
 
-impl<T: Transport> Caller<'_, T> {
+impl Caller<'_> {
     /// See [`Memberlist::send_reliable`](crate::Memberlist::send_reliable). `id` is set if the application has chosen it.
     pub(crate) async fn send_reliable(
         &self,

@@ -4,7 +4,6 @@ use bytes::Bytes;
 use memberlist_protocol::wire::Dialect;
 use memberlist_protocol::wire::stream::{StreamError, StreamItem};
 use memberlist_protocol::{DropReason, Peer};
-use memberlist_transport::ReadWrite;
 
 use super::delivered::Source;
 use super::inbox::{Delivery, Inbox};
@@ -45,7 +44,7 @@ pub(crate) async fn deliver<E>(
 
 /// Receives and delivers the message of a head. Returns the reason if the message was rejected.
 pub(crate) async fn serve(
-    channel: &mut Channel<impl ReadWrite>,
+    channel: &mut Channel,
     shared: &Shared,
     peer: &Peer,
     head: &[u8],
@@ -82,7 +81,7 @@ pub(crate) async fn serve(
 
 /// Delivers a message without a head, as Go nodes and nodes of release 0.1.0 send it.
 pub(crate) async fn serve_without_head(
-    channel: &mut Channel<impl ReadWrite>,
+    channel: &mut Channel,
     peer: &Peer,
     payload: Bytes,
     inbox: &Inbox,

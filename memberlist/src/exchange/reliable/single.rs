@@ -3,7 +3,6 @@
 use memberlist_protocol::Peer;
 use memberlist_protocol::wire::stream::{MessageFrames, StreamItem};
 use memberlist_protocol::wire::{Dialect, topics};
-use memberlist_transport::{ReadWrite, Transport};
 use tokio::time::Instant;
 
 use super::state::{MessageForm, RETRY_HEADS_AFTER};
@@ -19,7 +18,7 @@ use crate::stream::refused::busy_delay;
 ///
 /// If the member may have the message already, the payload waits until the member has checked the identifier.
 pub(super) async fn send_with_head(
-    caller: &Caller<'_, impl Transport>,
+    caller: &Caller<'_>,
     call: &Call,
     id: MessageId,
     may_be_delivered: bool,
@@ -59,7 +58,7 @@ pub(super) async fn send_with_head(
     Ok(status)
 }
 
-async fn next_status(channel: &mut Channel<impl ReadWrite>, peer: &Peer) -> Result<u8, Failure> {
+async fn next_status(channel: &mut Channel, peer: &Peer) -> Result<u8, Failure> {
     loop {
         match channel.receive_answer().await {
             Ok(StreamItem::Response { status: WAIT, .. }) => {}
@@ -74,7 +73,7 @@ async fn next_status(channel: &mut Channel<impl ReadWrite>, peer: &Peer) -> Resu
 ///
 /// The receiver cannot detect a copy of such a message. So each failure counts as a refusal, unless the peer is busy.
 pub(super) async fn send_without_head(
-    caller: &Caller<'_, impl Transport>,
+    caller: &Caller<'_>,
     call: &Call,
     dialect: Dialect,
 ) -> Result<u8, Failure> {

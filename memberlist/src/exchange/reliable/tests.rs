@@ -5,9 +5,8 @@ use memberlist_protocol::wire::Dialect;
 use memberlist_protocol::wire::stream::{MessageFrames, StreamItem};
 use memberlist_protocol::wire::topics::RELIABLE as TOPIC;
 use memberlist_protocol::{DropReason, ExchangeError, Node, Peer, Versions};
-use memberlist_transport::Transport;
 use memberlist_transport::memory::{MemoryNetwork, MemoryTransport};
-use tokio::io::{DuplexStream, duplex};
+use tokio::io::duplex;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -16,6 +15,7 @@ use super::delivered::{Delivered, MAX_REMEMBERED, Source};
 use super::state::{RETRY_HEADS_AFTER, Reliable};
 use super::*;
 use crate::delegate::UserMessage;
+use crate::dyn_transport::DynTransport;
 use crate::error::SendError;
 use crate::events::view::tests::member;
 use crate::events::{Event, Notice};
@@ -63,16 +63,16 @@ impl Receiver {
     }
 
     /// Serves a stream of this peer. Returns the peer's end.
-    fn serve(&self, peer: Peer) -> (Channel<DuplexStream>, Served) {
+    fn serve(&self, peer: Peer) -> (Channel, Served) {
         let (near, far) = duplex(1 << 16);
         let server = Server::new(Arc::clone(&self.shared), self.application.clone(), 2);
         let served = tokio::spawn(async move {
-            let mut channel = Channel::accepted(near, server.shared.context.clone());
+            let mut channel = Channel::accepted(Box::new(near), server.shared.context.clone());
             let item = channel.receive().await?;
             let transport = MemoryNetwork::new(1).bind(([10, 0, 0, 2], 7946).into()).unwrap();
             server.answer(&transport, &mut channel, &peer, item).await
         });
-        (Channel::dialled(far, context("a"), Dialect::Native, None), served)
+        (Channel::dialled(Box::new(far), context("a"), Dialect::Native, None), served)
     }
 
     fn next(&mut self) -> Option<UserMessage> {
@@ -84,16 +84,16 @@ fn head(n: u8) -> Head {
     Head { waits: true, id: message_id(n), from: id("a"), to: id("b") }
 }
 
-async fn send_head(channel: &mut Channel<DuplexStream>, head: &Head) -> u8 {
+async fn send_head(channel: &mut Channel, head: &Head) -> u8 {
     channel.send(MessageFrames::request(TOPIC, head.encode())).await.unwrap();
     status(channel).await
 }
 
-async fn send_message(channel: &mut Channel<DuplexStream>) {
+async fn send_message(channel: &mut Channel) {
     channel.send(MessageFrames::user(Dialect::Native, "hello".into())).await.unwrap();
 }
 
-async fn status(channel: &mut Channel<DuplexStream>) -> u8 {
+async fn status(channel: &mut Channel) -> u8 {
     match channel.receive().await.unwrap() {
         StreamItem::Response { status, .. } => status,
         other => panic!("{other:?}"),
@@ -243,7 +243,7 @@ fn a_busy_source_displaces_only_its_own_identifiers() {
 /// A sender named "a", whose member "b" announces no capabilities.
 struct Sender {
     shared: Arc<Shared>,
-    transport: Arc<MemoryTransport>,
+    transport: Arc<dyn DynTransport>,
     receiver: MemoryTransport,
 }
 
@@ -270,7 +270,7 @@ impl Sender {
     }
 
     /// Accepts the next stream and returns its first message.
-    async fn accept(&self) -> (Channel<<MemoryTransport as Transport>::Stream>, StreamItem) {
+    async fn accept(&self) -> (Channel, StreamItem) {
         let (stream, _) = self.receiver.accept_stream().await.unwrap();
         let mut channel = Channel::accepted(stream, context("b"));
         let item = channel.receive().await.unwrap();

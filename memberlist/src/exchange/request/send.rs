@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use memberlist_protocol::wire::{Dialect, WireFormat};
 use memberlist_protocol::{Capability, ExchangeError, NodeState, Peer};
-use memberlist_transport::{Backoff, Transport};
+use memberlist_transport::Backoff;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{RequestError, result_of, single};
@@ -21,7 +21,7 @@ use crate::stream::memory::Share;
 /// requests.
 const MEMBER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-impl<T: Transport> Caller<'_, T> {
+impl Caller<'_> {
     /// See [`Memberlist::request`](crate::Memberlist::request).
     pub(crate) async fn request(
         &self,
@@ -166,6 +166,7 @@ mod tests {
     use memberlist_transport::memory::{LinkConfig, MemoryNetwork, MemoryTransport};
 
     use super::*;
+    use crate::dyn_transport::DynTransport;
     use crate::events::view::tests::member;
     use crate::events::{Event, Notice};
     use crate::exchange::request::Handler;
@@ -212,7 +213,8 @@ mod tests {
         let network = MemoryNetwork::new(1);
         let delay = Duration::from_millis(5);
         network.set_default_link(LinkConfig { delay, ..LinkConfig::default() });
-        let transport = &Arc::new(network.bind(([10, 0, 0, 1], 7946).into()).unwrap());
+        let transport: Arc<dyn DynTransport> =
+            Arc::new(network.bind(([10, 0, 0, 1], 7946).into()).unwrap());
         let addr = ([10, 0, 0, 2], 7946).into();
         let rejected = spawn_older_member(network.bind(addr).unwrap());
 
@@ -222,8 +224,12 @@ mod tests {
         member.node = Arc::new(node);
         let shared = &Arc::new(Shared::testing("a", ()));
         shared.hub.publish(Notice::Event(Event::Joined(member)));
-        let caller =
-            Caller { transport, shared, streams: &Default::default(), turns: &Default::default() };
+        let caller = Caller {
+            transport: &transport,
+            shared,
+            streams: &Default::default(),
+            turns: &Default::default(),
+        };
         // This leaves time for a few dials, but not for a long backoff.
         let timeout = delay * 20;
         join_all((0..200).map(async |call| {

@@ -7,7 +7,6 @@ use bytes::Bytes;
 use memberlist_protocol::wire::stream::{MessageFrames, StreamError, StreamItem};
 use memberlist_protocol::wire::topics;
 use memberlist_protocol::{DropReason, NodeId, Peer};
-use memberlist_transport::{ReadWrite, Transport};
 use tokio::time::timeout;
 
 use super::{RequestError, response_to};
@@ -62,7 +61,7 @@ impl Head {
 
 /// Makes one attempt of a call.
 pub(super) async fn ask(
-    caller: &Caller<'_, impl Transport>,
+    caller: &Caller<'_>,
     call: &Call,
     deadline: Deadline,
 ) -> Result<Response, Failure> {
@@ -95,7 +94,7 @@ pub(super) async fn ask(
 ///
 /// Returns the reason if the request was rejected.
 pub(crate) async fn serve(
-    channel: &mut Channel<impl ReadWrite>,
+    channel: &mut Channel,
     shared: &Shared,
     peer: &Peer,
     body: Bytes,
@@ -133,6 +132,7 @@ mod tests {
     use tokio::time::sleep;
 
     use super::*;
+    use crate::dyn_transport::DynTransport;
     use crate::exchange::request::Handler;
 
     #[tokio::test(start_paused = true)]
@@ -142,8 +142,10 @@ mod tests {
         let (handler, mut requests) = Handler::new(1);
         let shared = Shared { handler, ..Shared::testing("b", ()) };
         let context = &shared.context;
+        let transport: Arc<dyn DynTransport> =
+            Arc::new(network.bind(([10, 0, 0, 1], 7946).into()).unwrap());
         let caller = Caller {
-            transport: &Arc::new(network.bind(([10, 0, 0, 1], 7946).into()).unwrap()),
+            transport: &transport,
             shared: &Arc::new(Shared::testing("a", ())),
             streams: &Default::default(),
             turns: &Default::default(),

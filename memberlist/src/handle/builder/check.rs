@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 use memberlist_protocol::NodeId;
 use memberlist_security::Label;
-use memberlist_transport::Transport;
 
 use crate::config::{Config, InboundLabel};
+use crate::dyn_transport::DynTransport;
 use crate::error::StartError;
 use crate::layers::{Layers, Reserved, Sealing};
 use crate::log::macros::warn;
@@ -24,7 +24,7 @@ pub(crate) struct Checked {
     pub(crate) layers: Arc<Layers>,
 }
 
-pub(crate) fn check<T: Transport>(config: &Config, transport: &T) -> Result<Checked, StartError> {
+pub(crate) fn check(config: &Config, transport: &dyn DynTransport) -> Result<Checked, StartError> {
     let id = NodeId::new(&config.name)?;
     let layers = Arc::new(layers(config)?);
     config.validate().map_err(memberlist_protocol::StartError::from)?;
@@ -68,7 +68,7 @@ fn check_keyring_file(config: &Config) -> Result<(), StartError> {
 /// The smallest packet size that the protocol supports, in bytes.
 const LEAST_PACKET_BYTES: usize = 1024;
 
-fn assured<T: Transport>(transport: &T) -> Result<usize, StartError> {
+fn assured(transport: &dyn DynTransport) -> Result<usize, StartError> {
     let limit = transport.assured_packet_bytes();
     if limit < LEAST_PACKET_BYTES {
         return Err(StartError::TransportPackets { limit, least: LEAST_PACKET_BYTES });
@@ -77,7 +77,7 @@ fn assured<T: Transport>(transport: &T) -> Result<usize, StartError> {
 }
 
 /// Checks the name against the certificate. If the names differ, peers would reject this node's announcements.
-fn check_name<T: Transport>(id: &NodeId, transport: &T) -> Result<(), StartError> {
+fn check_name(id: &NodeId, transport: &dyn DynTransport) -> Result<(), StartError> {
     match transport.own_name() {
         Some(certified) if *certified != *id.as_str() => {
             Err(StartError::CertifiedName { name: id.clone(), certified: certified.to_string() })
@@ -87,7 +87,7 @@ fn check_name<T: Transport>(id: &NodeId, transport: &T) -> Result<(), StartError
 }
 
 /// Checks that the node has keys and enforces them, if the transport has no other way to authenticate peers.
-fn check_keys<T: Transport>(sealing: &Sealing, transport: &T) -> Result<(), StartError> {
+fn check_keys(sealing: &Sealing, transport: &dyn DynTransport) -> Result<(), StartError> {
     if !transport.needs_cluster_keys() {
         return Ok(());
     }

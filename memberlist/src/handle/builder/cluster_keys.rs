@@ -5,13 +5,14 @@ use std::sync::{Arc, Weak};
 
 use memberlist_protocol::DropReason;
 use memberlist_security::SecretKey;
-use memberlist_transport::{ClusterKeys, Transport};
+use memberlist_transport::ClusterKeys;
 
+use crate::dyn_transport::DynTransport;
 use crate::exchange::shared::Shared;
 use crate::keys::mismatches::Mismatch;
 
 /// Passes the keys to a transport that needs them.
-pub(super) fn share(transport: &impl Transport, shared: &Arc<Shared>) {
+pub(super) fn share(transport: &dyn DynTransport, shared: &Arc<Shared>) {
     if transport.needs_cluster_keys() {
         transport.set_cluster_keys(Arc::new(NodeKeys(Arc::downgrade(shared))));
     }

@@ -15,6 +15,8 @@ use std::sync::Arc;
 use std::task::ready;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use memberlist_protocol::keys::KeyId;
 use memberlist_protocol::wire::stream::RemoteRecord;
 use memberlist_protocol::{Application, Membership, Node, Peer, Refusal};
@@ -34,6 +36,7 @@ use crate::delegate::Delegate;
 use crate::driver::notify::{notify_messages, notify_rest};
 use crate::driver::own_address::follow_address;
 use crate::driver::{Driver, now};
+use crate::dyn_transport::DynTransport;
 use crate::error::StartError;
 use crate::events::queue::{Capacity, OtherLimits};
 use crate::exchange::Server;
@@ -50,6 +53,9 @@ use crate::stream::context::StreamContext;
 
 /// The number of commands that are queued for the node's task. Callers wait when the queue is full.
 const COMMAND_CAPACITY: usize = 256;
+
+/// Returns the driver's future, the only task that depends on the type of the transport.
+type RunDriver = Box<dyn FnOnce(Box<Driver>) -> BoxFuture<'static, ()> + Send>;
 
 /// Starts a node with a delegate, or with queues for messages and requests.
 ///
@@ -140,16 +146,27 @@ impl Builder {
     /// # Errors
     /// Fails if a setting cannot be used. Then the transport is dropped.
     pub async fn start<T: Transport>(self, transport: T) -> Result<Memberlist<T>, StartError> {
+        let transport = Arc::new(transport);
+        let sender = Arc::clone(&transport);
+        let run: RunDriver = Box::new(|driver| Box::pin(driver.run(sender)));
+        let inner = self.start_tasks(Arc::<T>::clone(&transport), run)?;
+        Ok(Memberlist { transport, inner })
+    }
+
+    fn start_tasks(
+        self,
+        transport: Arc<dyn DynTransport>,
+        run: RunDriver,
+    ) -> Result<Arc<Inner>, StartError> {
         let Self { config, delegate, observed, messages, handler } = self;
-        let checked = check(&config, &transport)?;
-        let mut rng = rng_for(&transport)?;
-        let machine = new_machine(&config, &checked, &delegate, &transport, &mut rng)?;
+        let checked = check(&config, &*transport)?;
+        let mut rng = rng_for(&*transport)?;
+        let machine = new_machine(&config, &checked, &delegate, &*transport, &mut rng)?;
         let Checked { id, layers, .. } = checked;
 
         // The span has the level `error`, so that no filter removes the node's name from its log lines.
         let span = error_span!("memberlist", own = %id);
         transport.set_metrics_labels(&config.transport_labels());
-        let transport = Arc::new(transport);
         let (alive, receiver) = mpsc::channel(COMMAND_CAPACITY);
         let commands = Commands(alive.downgrade());
 
@@ -193,7 +210,7 @@ impl Builder {
         );
         // The published view must list this node before the application gets its handle.
         span.in_scope(|| driver.publish_events());
-        let running = Box::new(driver).run().instrument(span);
+        let running = run(Box::new(driver)).instrument(span);
         tokio::spawn(unless_frozen(transport.memory_process(), running));
 
         let inner = Arc::new(Inner {
@@ -214,7 +231,7 @@ impl Builder {
         #[cfg(feature = "encryption")]
         let _ = started.send(Arc::downgrade(&inner));
         inner.use_seeds(split_lists(&inner.config.seeds));
-        Ok(Memberlist::of(inner))
+        Ok(inner)
     }
 }
 
@@ -223,7 +240,7 @@ fn new_machine(
     config: &Config,
     checked: &Checked,
     delegate: &Arc<dyn Delegate>,
-    transport: &impl Transport,
+    transport: &dyn DynTransport,
     rng: &mut StdRng,
 ) -> Result<Membership, StartError> {
     let meta = delegate.node_meta(config.protocol.max_meta_bytes);
@@ -281,12 +298,12 @@ impl Builder {
     }
 }
 
-/// This function is not generic, so this crate compiles the node. Debug builds of programs then reuse that code.
+/// This function is not generic, so this crate also compiles the driver and the futures of the transport.
 #[cfg(feature = "net")]
 fn start_net(
     transport: NetTransport,
     builder: Builder,
-) -> futures_util::future::BoxFuture<'static, Result<Memberlist, StartError>> {
+) -> BoxFuture<'static, Result<Memberlist, StartError>> {
     Box::pin(builder.start(transport))
 }
 
@@ -314,19 +331,18 @@ fn notice_capacity(config: &Config) -> Capacity {
 /// Runs the driver, and pauses it while its simulated process is frozen.
 fn unless_frozen(
     process: Option<MemoryProcess>,
-    driver: impl Future<Output = ()>,
+    mut driver: impl Future<Output = ()> + Unpin,
 ) -> impl Future<Output = ()> {
-    let mut driver = Box::pin(driver);
     poll_fn(move |cx| {
         if let Some(process) = &process {
             ready!(process.poll_running(cx));
         }
-        driver.as_mut().poll(cx)
+        driver.poll_unpin(cx)
     })
 }
 
 /// Returns the source of the node's random choices. Keys and nonces never come from it.
-fn rng_for(transport: &impl Transport) -> Result<StdRng, StartError> {
+fn rng_for(transport: &dyn DynTransport) -> Result<StdRng, StartError> {
     match transport.memory_process() {
         Some(process) => Ok(StdRng::seed_from_u64(process.seed())),
         None => StdRng::try_from_rng(&mut SysRng)
@@ -355,7 +371,7 @@ struct Decisions {
 impl Decisions {
     fn new(
         delegate: Arc<dyn Delegate>,
-        transport: &impl Transport,
+        transport: &dyn DynTransport,
         layers: &Arc<Layers>,
         config: &Config,
     ) -> Self {

@@ -16,7 +16,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use memberlist_protocol::{NodeState, Peer, SeedSchedule, Shown};
-use memberlist_transport::{Backoff, Transport, lock};
+use memberlist_transport::{Backoff, lock};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::task::JoinSet;
@@ -26,9 +26,9 @@ use tracing::{Instrument, error_span};
 use crate::error::{JoinError, SeedError, SeedResult};
 use crate::events::hub::Hub;
 use crate::events::join_failure::JoinFailure;
+use crate::handle::Inner;
 use crate::handle::join::tasks::SeedTasks;
 use crate::handle::join::{Seed, failure, read_seed};
-use crate::handle::{Inner, Memberlist};
 use crate::log::macros::{debug, info, warn};
 use crate::seeds::resolve::Resolver;
 
@@ -40,15 +40,9 @@ const MAX_QUIET_TIME: Duration = Duration::from_secs(30);
 const REJECTION_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The interval at which an attempt checks whether the application still has a handle.
 const HANDLE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// The number of handles that this task has during an attempt.
-const OWN_HANDLES: usize = 2;
 
 /// Resolves the seeds from time to time. The state machine decides which addresses to contact.
-async fn check_periodically<T: Transport>(
-    node: Weak<Inner<T>>,
-    seeds: Vec<String>,
-    mut schedule: SeedSchedule,
-) {
+async fn check_periodically(node: Weak<Inner>, seeds: Vec<String>, mut schedule: SeedSchedule) {
     loop {
         sleep(schedule.next_delay()).await;
         let Some(inner) = node.upgrade().filter(|inner| !inner.alive.is_closed()) else {
@@ -59,8 +53,9 @@ async fn check_periodically<T: Transport>(
         let commands = &shared.commands;
         let port = inner.config.default_port;
         let own_addr = inner.transport.advertise_addr();
-        // This drops the reference, so that a slow lookup does not keep the node alive.
-        let members = Memberlist::of(inner).member_count();
+        let members = shared.hub.live_count();
+        // A slow lookup must not keep the node alive.
+        drop(inner);
 
         let Ok(is_isolated) = commands.call(|machine, now| machine.is_isolated(now)).await else {
             return;
@@ -143,8 +138,8 @@ async fn resolve(
 }
 
 /// Joins the seeds whenever the node is alone.
-async fn join_while_alone<T: Transport>(
-    node: Weak<Inner<T>>,
+async fn join_while_alone(
+    node: Weak<Inner>,
     seeds: Vec<String>,
     longest: Duration,
     mut rng: StdRng,
@@ -156,10 +151,7 @@ async fn join_while_alone<T: Transport>(
     let mut attempts = None;
     loop {
         // This reference is dropped before the backoff, so that the node ends with the application's last handle.
-        let Some(inner) = node.upgrade().filter(|inner| !inner.alive.is_closed()) else {
-            return;
-        };
-        let node = Memberlist::of(Arc::clone(&inner));
+        let Some(node) = node.upgrade().filter(|node| !node.alive.is_closed()) else { return };
 
         let tries = is_alone(&node) || is_first;
         is_first = false;
@@ -168,7 +160,7 @@ async fn join_while_alone<T: Transport>(
             tokio::select! {
                 biased;
                 () = attempts.try_seeds(&node, &seeds) => {}
-                () = abandoned(&inner) => return,
+                () = abandoned(&node) => return,
             }
         } else {
             // If the node loses its members later, its retries begin with a short backoff.
@@ -182,7 +174,7 @@ async fn join_while_alone<T: Transport>(
             attempts = None;
             backoff.peek()
         };
-        drop((node, inner));
+        drop(node);
         // The jitter keeps nodes that start together from retrying together.
         sleep(delay.mul_f64(rng.random_range(0.75..1.25))).await;
     }
@@ -190,15 +182,19 @@ async fn join_while_alone<T: Transport>(
 
 /// Waits until the application has no handle left. A silent seed can delay an attempt for long, and this must not keep
 /// the node's port in use.
-async fn abandoned<T: Transport>(inner: &Arc<Inner<T>>) {
-    while Arc::strong_count(inner) > OWN_HANDLES {
+async fn abandoned(inner: &Arc<Inner>) {
+    while Arc::strong_count(inner) > 1 {
         sleep(HANDLE_CHECK_INTERVAL).await;
     }
 }
 
-fn is_alone<T: Transport>(node: &Memberlist<T>) -> bool {
-    let there = node.local_member().is_some_and(|own| own.state != NodeState::Left);
-    there && node.member_count() <= 1
+fn is_alone(node: &Inner) -> bool {
+    let there = node
+        .shared
+        .hub
+        .member(&node.shared.context.own)
+        .is_some_and(|own| own.state != NodeState::Left);
+    there && node.shared.hub.live_count() <= 1
 }
 
 /// The attempts since this node last had other members.
@@ -214,8 +210,8 @@ impl Attempts {
     }
 
     /// Tries all seeds once.
-    async fn try_seeds<T: Transport>(&mut self, node: &Memberlist<T>, seeds: &[String]) {
-        lock(&node.inner.seed_tasks).attempts.clear();
+    async fn try_seeds(&mut self, node: &Inner, seeds: &[String]) {
+        lock(&node.seed_tasks).attempts.clear();
         let joined = tokio::select! {
             biased;
             joined = node.join_all(seeds.to_vec(), true) => joined,
@@ -234,41 +230,36 @@ impl Attempts {
         } else if joined > 0 {
             info!(
                 seeds = joined,
-                members = node.member_count(),
+                members = node.shared.hub.live_count(),
                 "joined the cluster through the seeds"
             );
         }
 
-        lock(&node.inner.seed_tasks).results = Some(results);
-        node.inner.seed_results_changed.notify_waiters();
+        lock(&node.seed_tasks).results = Some(results);
+        node.seed_results_changed.notify_waiters();
     }
 
     /// Reports a rejection while the attempt still waits for silent seeds.
-    async fn report_early_rejection<T: Transport>(&mut self, node: &Memberlist<T>) -> Infallible {
+    async fn report_early_rejection(&mut self, node: &Inner) -> Infallible {
         while !self.has_warned {
             sleep(REJECTION_CHECK_INTERVAL).await;
-            let rejection = failure::rejection(&lock(&node.inner.seed_tasks).attempts);
+            let rejection = failure::rejection(&lock(&node.seed_tasks).attempts);
             if rejection.is_some() {
-                node.inner.shared.hub.note_join_failure(|failure| failure.rejection = rejection);
-                self.warn(&node.inner.shared.hub);
+                node.shared.hub.note_join_failure(|failure| failure.rejection = rejection);
+                self.warn(&node.shared.hub);
             }
         }
         std::future::pending().await
     }
 
-    fn report_failure<T: Transport>(
-        &mut self,
-        node: &Memberlist<T>,
-        seeds: &[String],
-        results: &[SeedResult],
-    ) {
+    fn report_failure(&mut self, node: &Inner, seeds: &[String], results: &[SeedResult]) {
         let is_lasting = Instant::now() >= self.quiet_until;
-        let mut finding = failure::invalid_seeds(seeds, node.inner.config.default_port);
+        let mut finding = failure::invalid_seeds(seeds, node.config.default_port);
         if finding.is_none() && is_lasting {
-            finding = failure::unreachable_seeds(results, node.addr());
+            finding = failure::unreachable_seeds(results, node.transport.advertise_addr());
         }
 
-        let hub = &node.inner.shared.hub;
+        let hub = &node.shared.hub;
         hub.note_join_failure(|failure| failure.of_seeds = finding);
         // The first retries follow each other closely, so they do not repeat the warning.
         if is_lasting || !self.has_warned {
@@ -284,7 +275,7 @@ impl Attempts {
     }
 }
 
-impl<T: Transport> Inner<T> {
+impl Inner {
     /// Returns the addresses of the current seeds, and the seeds that could not be resolved.
     #[cfg(feature = "encryption")]
     pub(crate) async fn resolve_seeds(&self) -> (Vec<Peer>, Vec<String>) {

@@ -15,17 +15,18 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use memberlist_protocol::{Member, NodeId, Peer};
-use memberlist_transport::{Transport, lock};
+use memberlist_transport::lock;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 use crate::command::Command;
 use crate::driver::own_address::check_address;
 use crate::error::{Attempt, Closed, JoinError, SeedError, SeedResult};
-use crate::handle::Memberlist;
-use crate::seeds::address::JoinAddress;
+use crate::handle::Inner;
+use crate::seeds::address::{JoinAddress, split_lists};
 use crate::seeds::resolve::Resolver;
 use crate::seeds::target::Target;
 
@@ -59,16 +60,24 @@ struct Contact {
     was_known: bool,
 }
 
-impl<T: Transport> Memberlist<T> {
-    /// Joins the seeds, as [`join`](Self::join) does. If `automatic` is set, the join does not undo a leave.
-    pub(crate) async fn join_all(
+impl Inner {
+    /// Implements [`Memberlist::join`](crate::Memberlist::join).
+    pub(super) fn join(
+        &self,
+        seeds: &[String],
+    ) -> BoxFuture<'_, Result<Vec<SeedResult>, JoinError>> {
+        Box::pin(self.join_all(split_lists(seeds), false))
+    }
+
+    /// Joins the seeds. If `automatic` is set, the join does not undo a leave.
+    async fn join_all(
         &self,
         seeds: Vec<String>,
         automatic: bool,
     ) -> Result<Vec<SeedResult>, JoinError> {
         self.check_open()?;
         // The join must announce the current address, which may have just changed.
-        check_address(&*self.inner.transport, self.commands()).await?;
+        check_address(&*self.transport, &self.shared.commands).await?;
 
         let mut running: FuturesUnordered<_> = (seeds.into_iter())
             .enumerate()
@@ -84,7 +93,7 @@ impl<T: Transport> Memberlist<T> {
             let next = tokio::select! {
                 biased;
                 next = running.next() => next,
-                () = self.inner.alive.closed() => return Err(Closed.into()),
+                () = self.alive.closed() => return Err(Closed.into()),
             };
             let Some((at, result)) = next else { break };
             results.push((at, result?));
@@ -97,7 +106,7 @@ impl<T: Transport> Memberlist<T> {
         let attempts = || results.iter().flat_map(|seed| &seed.attempts);
         let rejection =
             if attempts().any(reached_a_member) { None } else { failure::rejection(attempts()) };
-        self.inner.shared.hub.note_join_failure(|failure| failure.rejection = rejection);
+        self.shared.hub.note_join_failure(|failure| failure.rejection = rejection);
 
         if results.iter().any(SeedResult::is_joined) {
             Ok(results)
@@ -108,15 +117,15 @@ impl<T: Transport> Memberlist<T> {
 
     async fn join_seed(&self, seed: String, automatic: bool) -> Result<SeedResult, Closed> {
         let mut attempts = Vec::new();
-        let port = self.inner.config.default_port;
-        let Seed { name, host, groups } = match read_seed(&self.inner.resolver, &seed, port).await {
+        let port = self.config.default_port;
+        let Seed { name, host, groups } = match read_seed(&self.resolver, &seed, port).await {
             Ok(read) => read,
             Err(error) => return Ok(SeedResult { seed, attempts, error: Some(error) }),
         };
 
         let mut error = None;
         for group in groups {
-            match self.inner.resolver.addresses(&group).await {
+            match self.resolver.addresses(&group).await {
                 Ok(addrs) => attempts.extend(self.join_any(addrs, name.as_ref(), automatic).await?),
                 Err(message) => {
                     // For a service, the name of its one target shows best which lookup has failed.
@@ -154,7 +163,7 @@ impl<T: Transport> Memberlist<T> {
         let mut waiting = addrs.into_iter();
         let mut running = FuturesUnordered::new();
         let mut attempts = Vec::new();
-        let max = self.inner.config.join_concurrency;
+        let max = self.config.join_concurrency;
         let mut limit = CONTACTS_AT_ONCE.min(max);
         let mut joined = false;
         let mut known_in_a_row = 0;
@@ -162,7 +171,7 @@ impl<T: Transport> Memberlist<T> {
             // A seed with a node name stands for a single node, so one answer is enough.
             let complete = joined && (known_in_a_row >= CONTACTS_AT_ONCE || name.is_some());
             while running.len() < limit && !complete {
-                let known = self.known_members();
+                let known = self.shared.hub.members();
                 let is_member = |addr| known.iter().any(|m| m.state.is_live() && m.addr() == addr);
                 // The search consumes the addresses that it skips.
                 let is_wanted = |addr: &SocketAddr| !joined || !is_member(*addr);
@@ -200,22 +209,23 @@ impl<T: Transport> Memberlist<T> {
         automatic: bool,
     ) -> Result<Contact, Closed> {
         // The semaphore is never closed.
-        let _permit = self.inner.join_permits.acquire().await.map_err(|_| Closed)?;
+        let _permit = self.join_permits.acquire().await.map_err(|_| Closed)?;
         // Dropping `_alive` cancels the join.
         let (_alive, cancelled) = oneshot::channel();
         let peer = Peer { addr, name };
         let answer = self
-            .commands()
+            .shared
+            .commands
             .ask(|reply| Command::Join { peer, automatic, cancelled, reply })
             .await?;
 
         let by = answer.as_ref().ok().and_then(|answered| answered.by.as_ref());
-        let is_own = by == Some(&self.inner.shared.context.own);
+        let is_own = by == Some(&self.shared.context.own);
         let was_known =
             by.is_some_and(|by| known.iter().any(|m| m.state.is_live() && m.id() == by));
         let attempt = Attempt { addr, result: answer.map(|answered| answered.records), is_own };
         if automatic {
-            lock(&self.inner.seed_tasks).attempts.push(attempt.clone());
+            lock(&self.seed_tasks).attempts.push(attempt.clone());
         }
         Ok(Contact { attempt, was_known })
     }

@@ -5,6 +5,7 @@ use tokio::time::{Instant, timeout};
 
 use super::*;
 use crate::config::Config;
+use crate::handle::Memberlist;
 
 type Node = Memberlist<MemoryTransport>;
 
@@ -45,7 +46,7 @@ async fn a_name_with_all_members_needs_few_contacts() {
     let network = MemoryNetwork::new(1);
     let _members = cluster(&network, 1..61).await;
     let node = start(&network, 61).await;
-    let attempts = node.join_any((1..62).map(addr).collect(), None, false).await.unwrap();
+    let attempts = node.inner.join_any((1..62).map(addr).collect(), None, false).await.unwrap();
     assert_eq!(attempts.len(), CONTACTS_AT_ONCE);
     assert_eq!(node.member_count(), 61);
 }
@@ -57,7 +58,8 @@ async fn clusters_behind_one_name_merge() {
     nodes.extend(cluster(&network, 21..23).await);
     nodes.push(start(&network, 23).await);
     // The addresses of the smaller cluster are last.
-    let attempts = nodes[22].join_any((1..24).map(addr).collect(), None, false).await.unwrap();
+    let attempts =
+        nodes[22].inner.join_any((1..24).map(addr).collect(), None, false).await.unwrap();
     assert!(attempts.len() <= 2 * CONTACTS_AT_ONCE, "{attempts:?}");
     wait_for_members(&nodes, 23).await;
 }
@@ -70,7 +72,7 @@ async fn silent_addresses_delay_a_join_little() {
     let member = start(&network, 10).await;
     let node = start(&network, 11).await;
     let started = Instant::now();
-    let joining = node.join_any((1..11).map(addr).collect(), None, false);
+    let joining = node.inner.join_any((1..11).map(addr).collect(), None, false);
     let joined = async {
         while node.member_count() < 2 {
             sleep(Duration::from_millis(10)).await;
@@ -91,7 +93,7 @@ async fn a_seed_with_a_node_name_needs_one_answer() {
     let node = start(&network, 10).await;
     let name = NodeId::new("n1").unwrap();
     let addrs: Vec<_> = (1..10).map(addr).collect();
-    let attempts = node.join_any(addrs, Some(&name), false).await.unwrap();
+    let attempts = node.inner.join_any(addrs, Some(&name), false).await.unwrap();
     assert!(attempts.len() < 9, "{attempts:?}");
     assert_eq!(node.member_count(), 2);
 }
@@ -109,7 +111,7 @@ async fn nodes_that_start_together_behind_one_name_form_one_cluster() {
         let joins = nodes.iter().map(|node| {
             let mut addrs: Vec<_> = (1..=NODES).map(addr).collect();
             addrs.shuffle(&mut rng);
-            node.join_any(addrs, None, false)
+            node.inner.join_any(addrs, None, false)
         });
         for attempts in futures_util::future::join_all(joins).await {
             assert!(attempts.unwrap().iter().any(reached_a_member));

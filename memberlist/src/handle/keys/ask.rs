@@ -9,10 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::stream::{self, StreamExt};
 use memberlist_protocol::{ExchangeError, Member, NodeId, NodeState, Peer, RunId, keys};
 use memberlist_security::SecretKey;
-use memberlist_transport::Transport;
 use tokio::time::{Instant, sleep};
 
-use super::Keys;
+use super::manager::KeyManager;
 use crate::keys::exchange::{history, requests};
 use crate::keys::mismatches::Mismatch;
 use crate::keys::state::Origin;
@@ -29,7 +28,7 @@ const ROUNDS: usize = 3;
 const RETRY_INTERVALS: u32 = 5;
 const RETRIES_PER_INTERVAL: u32 = 4;
 
-impl<T: Transport> Keys<'_, T> {
+impl KeyManager<'_> {
     /// Sends a request to all live members, and to those that join in the meantime.
     pub(super) async fn ask_all(&self, request: &KeyRequest) -> KeyReport {
         self.ask_each(Requests::new(), request).await

@@ -1,34 +1,27 @@
 //! The methods of [`Keys`], which list, install, activate and remove keys on every live member.
 
 mod ask;
+mod boxed;
 mod joiners;
+mod manager;
 mod needs;
 mod rotate;
 pub(super) mod schedule;
 mod survey;
 
-use std::collections::BTreeMap;
+use std::marker::PhantomData;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use memberlist_protocol::{NodeState, keys};
 use memberlist_security::{Fingerprint, KeyInfo, KeyringError, SecretKey};
 use memberlist_transport::Transport;
 
+use self::manager::KeyManager;
 use super::{Inner, Memberlist};
-use crate::exchange::shared::Shared;
-use crate::keys::local::LocalKeys;
-use crate::keys::state::Origin;
-use crate::keys::{HeldKey, KeyAnswer, KeyFailure, KeyReport, KeyRequest, KeysError};
-use crate::layers::SealingKeys;
+use crate::keys::{HeldKey, KeyFailure, KeyReport, KeyRequest, KeysError};
 use crate::log::macros::warn;
 use crate::metrics::sample::KeyringStatus;
-
-/// The maximum number of times that the keys are listed until two lists in a row agree.
-const MAX_LISTS: usize = 4;
-/// The pause of a rotation if the node does not probe, and so has no probe interval.
-const DEFAULT_PAUSE: Duration = Duration::from_secs(1);
 
 /// The keys of a cluster, managed from one member: see [`Memberlist::keys`](crate::Memberlist::keys).
 ///
@@ -44,18 +37,8 @@ const DEFAULT_PAUSE: Duration = Duration::from_secs(1);
 /// A new key is sent encrypted with the current key. If somebody else may know the current key, replace the keyring
 /// files by hand instead.
 pub struct Keys<'m, T: Transport> {
-    /// A rotation on a schedule must not keep its node alive.
-    node: Weak<Inner<T>>,
-    transport: &'m T,
-    shared: &'m Shared,
-    local: &'m LocalKeys,
-    sealing: &'m SealingKeys,
-    /// The time in which messages arrive: the probe interval.
-    pause: Duration,
-    forced: bool,
-    grace: Duration,
-    /// Whether a failed request to a suspect is repeated after the suspicion.
-    waits_for_suspects: bool,
+    manager: KeyManager<'m>,
+    transport: PhantomData<&'m T>,
 }
 
 /// # Keys
@@ -73,45 +56,22 @@ impl<T: Transport> Memberlist<T> {
     /// ```
     pub fn keys(&self) -> Option<Keys<'_, T>> {
         let Inner { transport, shared, config, .. } = &*self.inner;
-        Keys::new(Arc::downgrade(&self.inner), transport, shared, config.protocol.probe_interval)
+        let node = Arc::downgrade(&self.inner);
+        let manager = KeyManager::new(node, &**transport, shared, config.protocol.probe_interval)?;
+        Some(Keys { manager, transport: PhantomData })
     }
 }
 
-impl<'m, T: Transport> Keys<'m, T> {
-    fn new(
-        node: Weak<Inner<T>>,
-        transport: &'m T,
-        shared: &'m Shared,
-        probe_interval: Duration,
-    ) -> Option<Self> {
-        let (local, sealing) = shared.keys.as_ref().zip(shared.context.layers.sealing.keys())?;
-        let pause = if probe_interval.is_zero() { DEFAULT_PAUSE } else { probe_interval };
-        Some(Self {
-            node,
-            transport,
-            shared,
-            local,
-            sealing,
-            pause,
-            forced: false,
-            grace: Duration::ZERO,
-            waits_for_suspects: true,
-        })
-    }
-
-    /// Returns a handle for calls that report a silent member, and do not depend on it.
-    fn without_waiting(&self) -> Self {
-        Self { node: self.node.clone(), waits_for_suspects: false, ..*self }
-    }
-
+impl<T: Transport> Keys<'_, T> {
     /// Disables the checks of [`activate`](Self::activate) and [`remove`](Self::remove) that keep members
     /// from being cut off.
     ///
     /// A forced rotation still protects live members, but locks out the [failed](KeyReport::failed) ones.
     /// It removes no [join key](crate::Encryption::join_keys), so hosts with that key can still join.
     #[must_use]
-    pub fn forced(self) -> Self {
-        Self { forced: true, ..self }
+    pub fn forced(mut self) -> Self {
+        self.manager.forced = true;
+        self
     }
 
     /// Makes [`rotate`](Self::rotate) and [`rotate_to`](Self::rotate_to) keep the old keys for this time. Default: zero.
@@ -119,23 +79,24 @@ impl<'m, T: Transport> Keys<'m, T> {
     /// A member that has left, and returns within the grace period, gets the new key. The rotation returns after the
     /// activation, and one of the members removes the old keys later. That removal is never forced.
     #[must_use]
-    pub fn with_grace(self, grace: Duration) -> Self {
-        Self { grace, ..self }
+    pub fn with_grace(mut self, grace: Duration) -> Self {
+        self.manager.grace = grace;
+        self
     }
 
     /// Returns the keys of this node, the primary first.
     pub fn local(&self) -> Vec<KeyInfo> {
-        self.local.keyring.list()
+        self.manager.local.keyring.list()
     }
 
     /// Returns the age and the use of this node's primary key, and the state of its keyring file.
     pub fn status(&self) -> KeyringStatus {
-        self.local.status()
+        self.manager.local.status()
     }
 
     /// Returns the [join keys](crate::Encryption::join_keys) of this node.
     pub fn join_keys(&self) -> Vec<Fingerprint> {
-        self.local.state().join_keys().to_vec()
+        self.manager.join_keys()
     }
 
     /// Replaces the join keys of this node by `first` and `others`.
@@ -151,32 +112,32 @@ impl<'m, T: Transport> Keys<'m, T> {
         others: impl IntoIterator<Item = SecretKey>,
     ) -> Result<(), KeyringError> {
         let keys: Vec<_> = [first].into_iter().chain(others).collect();
-        self.local.set_join_keys(&keys)
+        self.manager.local.set_join_keys(&keys)
     }
 
     /// Returns whether this node encrypts what it sends.
     pub fn encrypts_outgoing(&self) -> bool {
-        self.sealing.encrypt_outgoing.load(Ordering::Relaxed)
+        self.manager.sealing.encrypt_outgoing.load(Ordering::Relaxed)
     }
 
     /// Changes [`encrypt_outgoing`](crate::Encryption::encrypt_outgoing) on this node.
     pub fn set_encrypt_outgoing(&self, on: bool) {
-        self.sealing.encrypt_outgoing.store(on, Ordering::Relaxed);
+        self.manager.sealing.encrypt_outgoing.store(on, Ordering::Relaxed);
     }
 
     /// Returns whether this node rejects messages that are not encrypted.
     pub fn verifies_incoming(&self) -> bool {
-        self.sealing.verify_incoming.load(Ordering::Relaxed)
+        self.manager.sealing.verify_incoming.load(Ordering::Relaxed)
     }
 
     /// Changes [`verify_incoming`](crate::Encryption::verify_incoming) on this node.
     ///
     /// Over QUIC without certificates, the check stays on, and the node logs a warning.
     pub fn set_verify_incoming(&self, on: bool) {
-        if !on && self.transport.needs_cluster_keys() {
+        if !on && self.manager.transport.needs_cluster_keys() {
             return warn!("`verify_incoming` stays on, because the transport has no certificates");
         }
-        self.sealing.verify_incoming.store(on, Ordering::Relaxed);
+        self.manager.sealing.verify_incoming.store(on, Ordering::Relaxed);
     }
 
     /// Adds a key to the keyring of this node only.
@@ -188,7 +149,7 @@ impl<'m, T: Transport> Keys<'m, T> {
     /// Returns [`KeyFailure::Refused`] if the keyring is full, and [`KeyFailure::NotSaved`] if its file could not be
     /// written.
     pub async fn install_here(&self, key: SecretKey) -> Result<Vec<HeldKey>, KeyFailure> {
-        self.local.apply(&KeyRequest::Install(key), Origin::Operator).await
+        boxed::apply_here(&self.manager, KeyRequest::Install(key)).await
     }
 
     /// Makes an installed key the primary key of this node only: see [`install_here`](Self::install_here).
@@ -199,7 +160,7 @@ impl<'m, T: Transport> Keys<'m, T> {
     /// Returns [`KeyFailure::Refused`] if the key is not installed on this node, and [`KeyFailure::NotSaved`] if the
     /// keyring file could not be written.
     pub async fn activate_here(&self, key: Fingerprint) -> Result<Vec<HeldKey>, KeyFailure> {
-        self.local.apply(&KeyRequest::Activate(key.to_bytes(), None), Origin::Operator).await
+        boxed::apply_here(&self.manager, KeyRequest::Activate(key.to_bytes(), None)).await
     }
 
     /// Removes a key from the keyring of this node only: see [`install_here`](Self::install_here).
@@ -210,23 +171,73 @@ impl<'m, T: Transport> Keys<'m, T> {
     /// Returns [`KeyFailure::Refused`] for the primary key or a join key, and [`KeyFailure::NotSaved`] if the keyring file
     /// could not be written.
     pub async fn remove_here(&self, key: Fingerprint) -> Result<Vec<HeldKey>, KeyFailure> {
-        self.reject_join_key(key).map_err(|error| KeyFailure::Refused(error.to_string()))?;
-        self.local.apply(&KeyRequest::Remove(key.to_bytes(), None), Origin::Operator).await
+        self.manager
+            .reject_join_key(key)
+            .map_err(|error| KeyFailure::Refused(error.to_string()))?;
+        boxed::apply_here(&self.manager, KeyRequest::Remove(key.to_bytes(), None)).await
     }
 
-    /// Returns the keys of every live member. A member that cannot save a change counts as a failure.
-    async fn list_saved(&self) -> KeyReport {
-        self.ask_all(&KeyRequest::List).await
+    /// Returns the keys of every live member, also of those that [cannot save](KeyReport::unsaved) them.
+    pub async fn list(&self) -> KeyReport {
+        boxed::list(&self.manager).await
+    }
+
+    /// Replaces all keys by a new one of the same size as the primary key.
+    ///
+    /// Returns the fingerprint of the new key and the last answer of each member. After this call, every live member
+    /// uses the new key. The old keys are removed, except during a [grace period](Self::with_grace). A member that joins
+    /// during the rotation can keep them for longer.
+    ///
+    /// A member without a [`keyring_file`](crate::Encryption::keyring_file) has the new key in memory only.
+    /// If it is restarted with its old key, the others reject it. The log and [`KeyReport::unsaved`] name such members.
+    ///
+    /// If an earlier rotation is unfinished, this call finishes it instead, and sets [`KeyReport::resumed`]. It never
+    /// ends with a key that a [given-up](Self::give_up) member may have.
+    ///
+    /// # Errors
+    /// The same as for [`rotate_to`](Self::rotate_to). Call this method again to continue with the same key. If
+    /// failed members have blocked the rotation, a call on any member continues it.
+    pub async fn rotate(&self) -> Result<(Fingerprint, KeyReport), KeysError> {
+        boxed::rotate(&self.manager).await
+    }
+
+    /// Replaces all keys by the given one.
+    ///
+    /// The rotation has these steps:
+    ///
+    /// 1. Install the key on every live member.
+    /// 2. Activate the key when all members have it.
+    /// 3. Retire the other keys when all members encrypt with the new one.
+    /// 4. Wait for one [`probe_interval`](memberlist_protocol::Config::probe_interval), or 1 s if that is
+    ///    zero. Messages that use the old keys arrive in this time.
+    /// 5. Remove the other keys.
+    ///
+    /// With a [grace period](Self::with_grace), the call returns after step 2.
+    ///
+    /// Members may join and leave during the rotation. One that joins during step 5 drops the old keys a few seconds
+    /// later. A rotation that is stopped cuts off no
+    /// member. To continue it, call this method with the same key. If another rotation has retired keys, this
+    /// one waits for it first, for two probe intervals.
+    ///
+    /// # Errors
+    /// - [`KeysError::Incomplete`] if a live member did not carry out a step. The report names the member and
+    ///   the reason. No step is taken that would cut the member off.
+    /// - [`KeysError::WouldLockOut`] if a failed member may lack the new key. The live members then encrypt with the
+    ///   new key, and keep the old ones. A [`forced`](Self::forced) rotation removes them.
+    /// - [`KeysError::Unsettled`] if another rotation reverts steps of this one, or installs another key.
+    ///   This is returned after at most one more interval.
+    /// - [`KeysError::StaleKeyring`] if the cluster has removed this node's primary key, and `key` is another one.
+    /// - [`KeysError::JoinKey`] if `key` is a join key.
+    /// - [`KeysError::Left`] if this node has left the cluster.
+    pub async fn rotate_to(&self, key: SecretKey) -> Result<KeyReport, KeysError> {
+        boxed::rotate_to(&self.manager, key).await
     }
 
     /// Adds a key to the keyring of every live member. The members can then decrypt messages that use the key.
     ///
     /// A [join key](crate::Encryption::join_keys) is never sent, so the call then only lists the keys.
     pub async fn install(&self, key: SecretKey) -> KeyReport {
-        if self.reject_join_key(key.fingerprint()).is_err() {
-            return self.list().await;
-        }
-        self.surveyed(self.ask_all(&KeyRequest::Install(key)).await).await
+        boxed::install(&self.manager, key).await
     }
 
     /// Makes an installed key the primary key of every live member. The members then encrypt with the key.
@@ -245,30 +256,7 @@ impl<'m, T: Transport> Keys<'m, T> {
     /// - [`KeysError::JoinKey`] for a join key, unless the activation is forced.
     /// - [`KeysError::Left`] if this node has left the cluster.
     pub async fn activate(&self, key: Fingerprint) -> Result<KeyReport, KeysError> {
-        self.check_present()?;
-        if self.forced {
-            return Ok(self.without_waiting().force_activation(key).await);
-        }
-        self.reject_join_key(key)?;
-        let report = self.agreed("activate", &key, |answer| answer.may_activate(&key)).await?;
-        self.ask_listed(keys::activate(&key.to_bytes(), &report.table())).await
-    }
-
-    async fn force_activation(&self, key: Fingerprint) -> KeyReport {
-        let mut report = self.ask_all(&KeyRequest::Activate(key.to_bytes(), None)).await;
-        if self.local.state().is_join_key(&key) {
-            // A member may have joined or returned during the last round.
-            let mut unasked = self.live();
-            unasked.retain(|name, _| !report.answers.contains_key(name));
-            report.absent.extend(unasked.into_keys());
-
-            // Each absent member matters for an exclusion, and a new node lacks some of them.
-            let failed = self.surveyed(report.clone()).await.failed;
-            report.absent.extend(failed);
-            report.absent.sort();
-            report.absent.dedup();
-        }
-        report
+        boxed::activate(&self.manager, key).await
     }
 
     /// Removes a key from the keyring of every live member.
@@ -292,76 +280,26 @@ impl<'m, T: Transport> Keys<'m, T> {
     /// - [`KeysError::JoinKey`] for a join key.
     /// - [`KeysError::Left`] if this node has left the cluster.
     pub async fn remove(&self, key: Fingerprint) -> Result<KeyReport, KeysError> {
-        self.check_present()?;
-        self.reject_join_key(key)?;
-        if self.forced {
-            let keys = self.without_waiting();
-            let report = keys.ask_all(&KeyRequest::Remove(key.to_bytes(), None)).await;
-            return Ok(keys.surveyed(report).await);
-        }
-
-        // These checks come before the first change, so a rejected call leaves the key usable.
-        let report = self.list_saved().await;
-        let report = report.check("remove", key, |answer| answer.primary() != Some(key))?;
-        // If no live member has the key, its removal takes nothing from an absent host.
-        let is_held = report.keys().contains_key(&key);
-        if is_held {
-            // Only the error matters here. A new member is in the next list.
-            self.may_remove(key, &report).await?;
-        }
-
-        // No member can activate a retired key between the next list and the removal.
-        let retired = |answer: &KeyAnswer| !answer.may_activate(&key);
-        self.ask_all(&KeyRequest::Retire(key.to_bytes())).await.check("remove", key, retired)?;
-        let report = self.agreed("remove", &key, retired).await?;
-
-        // A member may have failed or joined during the retirement.
-        if is_held && !self.may_remove(key, &report).await? {
-            return Err(KeysError::Unsettled);
-        }
-
-        // The list has no revision for a member that has joined or restarted since.
-        let requests =
-            self.unless_restarted(keys::remove(&key.to_bytes(), &report.table()), &report);
-        let removed = self.ask_each(requests, &KeyRequest::Remove(key.to_bytes(), None)).await;
-        Ok(self.surveyed(removed).await)
+        boxed::remove(&self.manager, key).await
     }
 
-    /// Lists the keys until two lists in a row agree about this key. The agreement proves that the first list was true
-    /// for all members at one moment.
-    async fn agreed(
-        &self,
-        step: &'static str,
-        key: &Fingerprint,
-        fits: impl Fn(&KeyAnswer) -> bool,
-    ) -> Result<KeyReport, KeysError> {
-        let mut seen = BTreeMap::new();
-        for _ in 0..MAX_LISTS {
-            let report = self.list_saved().await.check(step, *key, &fits)?;
-            let revisions = report.revisions(key);
-            // Only the members of both lists count, since a large cluster always has joiners.
-            let is_unchanged = |(name, now)| seen.get(name).is_none_or(|before| before == now);
-            if !seen.is_empty() && revisions.iter().all(is_unchanged) {
-                return Ok(report);
-            }
-            seen = revisions;
-        }
-        Err(KeysError::Unsettled)
-    }
-
-    fn reject_join_key(&self, key: Fingerprint) -> Result<(), KeysError> {
-        if self.local.state().is_join_key(&key) {
-            return Err(KeysError::JoinKey(key));
-        }
-        Ok(())
-    }
-
-    /// Fails if this node has left the cluster. Such a node receives no updates, so its list of members is outdated.
-    fn check_present(&self) -> Result<(), KeysError> {
-        let own = self.shared.hub.member(self.shared.context.own.as_str());
-        if own.is_some_and(|own| own.state == NodeState::Left) {
-            return Err(KeysError::Left);
-        }
-        Ok(())
+    /// Lets key changes on all members ignore these absent hosts, and returns the keys of every live
+    /// member.
+    ///
+    /// Name a failed member, or an unreachable seed as the error of a rotation names it.
+    ///
+    /// The next rotation makes a key that these hosts never had. They are locked out once the older
+    /// keys are removed, which [`KeyReport::still_admit`] lists. Other absent hosts still keep their
+    /// keys from being removed. A member that returns before the removal counts again.
+    ///
+    /// A host with a [join key](crate::Encryption::join_keys) is never locked out in this way.
+    ///
+    /// # Errors
+    /// - [`KeysError::NotFailed`] if a name is not that of a [failed](KeyReport::failed) member or
+    ///   an unreachable seed. Nothing changes then.
+    /// - [`KeysError::Left`] if this node has left the cluster.
+    pub async fn give_up(&self, names: &[impl AsRef<str>]) -> Result<KeyReport, KeysError> {
+        let names: Vec<&str> = names.iter().map(AsRef::as_ref).collect();
+        boxed::give_up(&self.manager, &names).await
     }
 }

@@ -10,9 +10,8 @@ use std::net::SocketAddr;
 use futures_util::stream::{self, StreamExt};
 use memberlist_protocol::{Member, NodeId, Peer};
 use memberlist_security::Fingerprint;
-use memberlist_transport::Transport;
 
-use super::Keys;
+use super::manager::KeyManager;
 use super::survey::{Statuses, has_answered};
 use crate::keys::state::summary::{AbsentMember, MAX_NAMES, Summary};
 use crate::keys::{CONCURRENCY, KeyReport, KeysError};
@@ -78,23 +77,9 @@ impl Needs {
     }
 }
 
-impl<T: Transport> Keys<'_, T> {
-    /// Lets key changes on all members ignore these absent hosts, and returns the keys of every live
-    /// member.
-    ///
-    /// Name a failed member, or an unreachable seed as the error of a rotation names it.
-    ///
-    /// The next rotation makes a key that these hosts never had. They are locked out once the older
-    /// keys are removed, which [`KeyReport::still_admit`] lists. Other absent hosts still keep their
-    /// keys from being removed. A member that returns before the removal counts again.
-    ///
-    /// A host with a [join key](crate::Encryption::join_keys) is never locked out in this way.
-    ///
-    /// # Errors
-    /// - [`KeysError::NotFailed`] if a name is not that of a [failed](KeyReport::failed) member or
-    ///   an unreachable seed. Nothing changes then.
-    /// - [`KeysError::Left`] if this node has left the cluster.
-    pub async fn give_up(&self, names: &[impl AsRef<str>]) -> Result<KeyReport, KeysError> {
+impl KeyManager<'_> {
+    /// Implements [`Keys::give_up`](super::Keys::give_up).
+    pub(super) async fn give_up(&self, names: &[&str]) -> Result<KeyReport, KeysError> {
         self.check_present()?;
         let mut report = self.list_saved().await;
         let statuses = self.survey(&mut report).await;
@@ -102,7 +87,7 @@ impl<T: Transport> Keys<'_, T> {
 
         let mut members = BTreeSet::new();
         let mut seeds = Vec::new();
-        for name in names.iter().map(AsRef::as_ref) {
+        for &name in names {
             let member = report.failed.iter().find(|failed| failed.as_str() == name);
             let seed = needs.seeds.iter().find(|seed| seed.is_named(name));
             if member.is_none() && seed.is_none() {

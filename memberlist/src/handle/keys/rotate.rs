@@ -6,11 +6,10 @@ use std::time::Duration;
 use memberlist_protocol::Shown;
 use memberlist_protocol::keys::{Rotation, Step};
 use memberlist_security::{Fingerprint, SecretKey};
-use memberlist_transport::Transport;
 
-use super::Keys;
 use super::ask::Requests;
 use super::joiners::Joiners;
+use super::manager::KeyManager;
 use crate::keys::{KeyReport, KeyRequest, KeysError, report};
 use crate::log::macros::warn;
 
@@ -20,23 +19,9 @@ use crate::log::macros::warn;
 /// steps for each key: retire the key, list it as retired, and remove it.
 const ROTATION_STEPS: usize = 32 + 3 * memberlist_security::MAX_KEYS;
 
-impl<T: Transport> Keys<'_, T> {
-    /// Replaces all keys by a new one of the same size as the primary key.
-    ///
-    /// Returns the fingerprint of the new key and the last answer of each member. After this call, every live member
-    /// uses the new key. The old keys are removed, except during a [grace period](Self::with_grace). A member that joins
-    /// during the rotation can keep them for longer.
-    ///
-    /// A member without a [`keyring_file`](crate::Encryption::keyring_file) has the new key in memory only.
-    /// If it is restarted with its old key, the others reject it. The log and [`KeyReport::unsaved`] name such members.
-    ///
-    /// If an earlier rotation is unfinished, this call finishes it instead, and sets [`KeyReport::resumed`]. It never
-    /// ends with a key that a [given-up](Self::give_up) member may have.
-    ///
-    /// # Errors
-    /// The same as for [`rotate_to`](Self::rotate_to). Call this method again to continue with the same key. If
-    /// failed members have blocked the rotation, a call on any member continues it.
-    pub async fn rotate(&self) -> Result<(Fingerprint, KeyReport), KeysError> {
+impl KeyManager<'_> {
+    /// Implements [`Keys::rotate`](super::Keys::rotate).
+    pub(super) async fn rotate(&self) -> Result<(Fingerprint, KeyReport), KeysError> {
         // Only a node with several keys can resume a rotation, and it may have missed that a member was given up.
         if self.local.state().traffic_keys().len() > 1 {
             self.exchange_histories(self.live().keys()).await;
@@ -51,35 +36,8 @@ impl<T: Transport> Keys<'_, T> {
         Ok((name, report))
     }
 
-    /// Replaces all keys by the given one.
-    ///
-    /// The rotation has these steps:
-    ///
-    /// 1. Install the key on every live member.
-    /// 2. Activate the key when all members have it.
-    /// 3. Retire the other keys when all members encrypt with the new one.
-    /// 4. Wait for one [`probe_interval`](memberlist_protocol::Config::probe_interval), or 1 s if that is
-    ///    zero. Messages that use the old keys arrive in this time.
-    /// 5. Remove the other keys.
-    ///
-    /// With a [grace period](Self::with_grace), the call returns after step 2.
-    ///
-    /// Members may join and leave during the rotation. One that joins during step 5 drops the old keys a few seconds
-    /// later. A rotation that is stopped cuts off no
-    /// member. To continue it, call this method with the same key. If another rotation has retired keys, this
-    /// one waits for it first, for two probe intervals.
-    ///
-    /// # Errors
-    /// - [`KeysError::Incomplete`] if a live member did not carry out a step. The report names the member and
-    ///   the reason. No step is taken that would cut the member off.
-    /// - [`KeysError::WouldLockOut`] if a failed member may lack the new key. The live members then encrypt with the
-    ///   new key, and keep the old ones. A [`forced`](Self::forced) rotation removes them.
-    /// - [`KeysError::Unsettled`] if another rotation reverts steps of this one, or installs another key.
-    ///   This is returned after at most one more interval.
-    /// - [`KeysError::StaleKeyring`] if the cluster has removed this node's primary key, and `key` is another one.
-    /// - [`KeysError::JoinKey`] if `key` is a join key.
-    /// - [`KeysError::Left`] if this node has left the cluster.
-    pub async fn rotate_to(&self, key: SecretKey) -> Result<KeyReport, KeysError> {
+    /// Implements [`Keys::rotate_to`](super::Keys::rotate_to).
+    pub(super) async fn rotate_to(&self, key: SecretKey) -> Result<KeyReport, KeysError> {
         let name = key.fingerprint();
         self.reject_join_key(name)?;
         let primary = self.local.keyring.primary();

@@ -10,13 +10,14 @@ use std::time::Duration;
 
 use memberlist_protocol::{NodeId, NodeState, Shown};
 use memberlist_security::{Fingerprint, NONCE_WARNING, SecretKey};
-use memberlist_transport::{Backoff, Transport};
+use memberlist_transport::Backoff;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::Keys;
+use super::manager::KeyManager;
 use super::needs::Needs;
 use crate::config::Config;
+use crate::dyn_transport::DynTransport;
 use crate::exchange::shared::Shared;
 use crate::handle::Inner;
 use crate::keys::state::summary::{AbsentMember, Summary};
@@ -47,24 +48,26 @@ impl AbsentHosts {
 }
 
 /// Returns a future that takes the due steps until it is dropped, and the sender that passes it the started node.
-pub(crate) fn prepare<T: Transport>(
-    transport: &Arc<T>,
+pub(crate) fn prepare(
+    transport: &Arc<dyn DynTransport>,
     shared: &Arc<Shared>,
     config: &Config,
-) -> (oneshot::Sender<Weak<Inner<T>>>, impl Future<Output = ()> + use<T>) {
+) -> (oneshot::Sender<Weak<Inner>>, impl Future<Output = ()> + use<>) {
     let transport = Arc::clone(transport);
     let shared = Arc::clone(shared);
     let probe_interval = config.protocol.probe_interval;
     let (started, node) = oneshot::channel();
     let task = async move {
         let Ok(node) = node.await else { return };
-        let Some(keys) = Keys::new(node, &*transport, &shared, probe_interval) else { return };
+        let Some(keys) = KeyManager::new(node, &*transport, &shared, probe_interval) else {
+            return;
+        };
         Box::pin(async { tokio::join!(keys.watch_usage(), keys.take_due_steps()) }).await;
     };
     (started, task)
 }
 
-impl<T: Transport> Keys<'_, T> {
+impl KeyManager<'_> {
     /// Stores the message count for the next run, and warns about it and about an overdue step.
     async fn watch_usage(&self) {
         let mut save_at = Instant::now() + SLOW_INTERVAL;
@@ -72,7 +75,7 @@ impl<T: Transport> Keys<'_, T> {
         let mut overdue_at = None;
         loop {
             sleep(CHECK_INTERVAL).await;
-            let status = self.status();
+            let status = self.local.status();
             if status.primary_messages >= NONCE_WARNING && may_warn(&mut worn_out_at) {
                 warn!(key = %self.local.keyring.primary(), messages = status.primary_messages,
                     "by this node's estimate, the cluster has used half of the 2^32 messages for which its key is safe; \
@@ -306,7 +309,7 @@ impl<T: Transport> Keys<'_, T> {
         }
 
         let members = ended?.answers.len();
-        info!(primary = %name, keys = self.local().len(), members, "took a scheduled step of the key rotation");
+        info!(primary = %name, keys = self.local.keyring.list().len(), members, "took a scheduled step of the key rotation");
         Ok(())
     }
 

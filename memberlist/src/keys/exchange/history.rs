@@ -4,9 +4,9 @@ use memberlist_protocol::Peer;
 use memberlist_protocol::wire::Dialect;
 use memberlist_protocol::wire::topics::KEY_HISTORY;
 use memberlist_security::Fingerprint;
-use memberlist_transport::{ReadWrite, Transport};
 
 use super::{exchange, is_unknown_topic, reject_plaintext};
+use crate::dyn_transport::DynTransport;
 use crate::keys::KeyFailure;
 use crate::keys::local::LocalKeys;
 use crate::keys::state::summary::Summary;
@@ -18,8 +18,8 @@ use crate::stream::open::DONE;
 /// Sends a summary, and merges the peer's. Returns `None` if the peer is of an earlier release.
 ///
 /// `under` replaces the primary key, as for [`requests::ask`](super::requests::ask).
-pub(crate) async fn ask<T: Transport>(
-    transport: &T,
+pub(crate) async fn ask(
+    transport: &dyn DynTransport,
     context: &StreamContext,
     keys: &LocalKeys,
     peer: &Peer,
@@ -44,7 +44,7 @@ pub(crate) async fn ask<T: Transport>(
 
 /// Merges a peer's summary, and answers with this node's.
 pub(crate) async fn serve(
-    channel: &mut Channel<impl ReadWrite>,
+    channel: &mut Channel,
     keys: Option<&LocalKeys>,
     body: &[u8],
 ) -> Result<(), ChannelError> {

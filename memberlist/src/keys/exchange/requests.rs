@@ -5,9 +5,9 @@ use memberlist_protocol::wire::Dialect;
 use memberlist_protocol::wire::stream::StreamItem;
 use memberlist_protocol::{ExchangeError, Peer, Shown};
 use memberlist_security::{Fingerprint, SecretKey};
-use memberlist_transport::{ReadWrite, Transport};
 
 use super::{exchange, reject_plaintext};
+use crate::dyn_transport::DynTransport;
 use crate::keys::local::LocalKeys;
 use crate::keys::state::Origin;
 use crate::keys::{HeldKey, KeyFailure, KeyRequest};
@@ -20,8 +20,8 @@ use crate::stream::error::ChannelError;
 /// Sends a key request to a member over an encrypted stream.
 ///
 /// `key` is used instead of the primary key, as long as it is in the keyring.
-pub(crate) async fn ask<T: Transport>(
-    transport: &T,
+pub(crate) async fn ask(
+    transport: &dyn DynTransport,
     context: &StreamContext,
     peer: &Peer,
     key: Option<Fingerprint>,
@@ -36,7 +36,7 @@ pub(crate) async fn ask<T: Transport>(
 
 /// Sends a request over an open stream: see [`Asking`].
 pub(crate) async fn ask_over(
-    channel: &mut Channel<impl ReadWrite>,
+    channel: &mut Channel,
     peer: &Peer,
     request: &KeyRequest,
 ) -> Result<Vec<HeldKey>, KeyFailure> {
@@ -66,7 +66,7 @@ pub(crate) async fn ask_over(
 
 /// Carries out a peer's key request, which must come over an encrypted stream.
 pub(crate) async fn serve(
-    channel: &mut Channel<impl ReadWrite>,
+    channel: &mut Channel,
     keys: Option<&LocalKeys>,
     peer: &Peer,
     body: &[u8],

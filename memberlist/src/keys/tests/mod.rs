@@ -58,7 +58,7 @@ fn holds(side: &Side, n: u8) -> bool {
 
 /// Answers one key request.
 async fn answer(stream: DuplexStream, side: Side) {
-    let mut channel = Channel::accepted(stream, side.context);
+    let mut channel = Channel::accepted(Box::new(stream), side.context);
     while let Ok(StreamItem::Request { topic: TOPIC, body }) = channel.receive().await {
         if requests::serve(&mut channel, Some(&side.keys), &peer("asker"), &body).await.is_err() {
             return;
@@ -105,7 +105,8 @@ async fn tapped(
     let (near, far, recording) = tap();
     tokio::spawn(answer(far, answerer.clone()));
     let asking = async {
-        let mut channel = Channel::dialled(near, asker.context.clone(), Dialect::Native, None);
+        let mut channel =
+            Channel::dialled(Box::new(near), asker.context.clone(), Dialect::Native, None);
         let answer = requests::ask_over(&mut channel, &peer(as_whom), request).await;
         drop(channel);
         answer
@@ -135,7 +136,8 @@ async fn captured_answers_cannot_be_replayed() {
     let (_, [_, answered]) = tapped(&asker, &member, "member", &KeyRequest::List).await;
     let (near, mut far) = duplex(1 << 16);
     far.write_all(&answered).await.unwrap();
-    let mut channel = Channel::dialled(near, asker.context.clone(), Dialect::Native, None);
+    let mut channel =
+        Channel::dialled(Box::new(near), asker.context.clone(), Dialect::Native, None);
     let answer = requests::ask_over(&mut channel, &peer("member"), &KeyRequest::List).await;
     assert!(answer.is_err(), "{answer:?}");
 }
@@ -154,7 +156,8 @@ async fn a_removed_key_cannot_change_keys() {
     let (thief, member) = (side("thief", &[1]), side("member", &[2, 1]));
     let (near, far) = duplex(1 << 16);
     tokio::spawn(answer(far, member.clone()));
-    let mut channel = Channel::dialled(near, thief.context.clone(), Dialect::Native, Some(name(1)));
+    let mut channel =
+        Channel::dialled(Box::new(near), thief.context.clone(), Dialect::Native, Some(name(1)));
     let request = |body: Vec<u8>| MessageFrames::request(TOPIC, body.into());
     let asking = Asking::new([7; 16]);
     channel.send(request(asking.greeting())).await.unwrap();
@@ -221,7 +224,7 @@ async fn only_an_unknown_topic_shows_an_earlier_release() {
         let rejecting = async {
             for _ in 0..2 {
                 let (stream, _) = far.accept_stream().await.unwrap();
-                let mut channel = Channel::accepted(stream, member.context.clone());
+                let mut channel = Channel::accepted(Box::new(stream), member.context.clone());
                 let Ok(StreamItem::Request { topic, .. }) = channel.receive_fresh().await else {
                     panic!("expected a request");
                 };
@@ -246,7 +249,8 @@ async fn only_an_unknown_topic_shows_an_earlier_release() {
 async fn an_answer_under_another_removed_key_is_rejected() {
     let member = side("member", &[2, 1]);
     let (near, mut far) = duplex(1 << 16);
-    let mut channel = Channel::dialled(near, member.context.clone(), Dialect::Native, None);
+    let mut channel =
+        Channel::dialled(Box::new(near), member.context.clone(), Dialect::Native, None);
     channel.send(MessageFrames::request(TOPIC, "question".into())).await.unwrap();
     let mut request = Vec::new();
     far.read_buf(&mut request).await.unwrap();
@@ -264,7 +268,7 @@ async fn an_answer_under_another_removed_key_is_rejected() {
 
 #[test]
 fn futures_about_keys_can_be_spawned() {
-    fn check<T: Transport>(node: crate::Memberlist<T>, key: SecretKey) {
+    fn check<T: crate::Transport>(node: crate::Memberlist<T>, key: SecretKey) {
         fn spawnable(_: impl Future<Output = ()> + Send + 'static) {}
         let name = key.fingerprint();
         spawnable(async move {

@@ -24,12 +24,13 @@ async fn take(side: &Side, stream: DuplexStream, opens: bool) -> Taken {
     let offers =
         Offers { transport: &unused_transport(), context: &side.context, keys: &side.keys };
     if opens {
-        let mut channel = Channel::dialled(stream, side.context.clone(), Dialect::Native, None);
+        let mut channel =
+            Channel::dialled(Box::new(stream), side.context.clone(), Dialect::Native, None);
         let request = MessageFrames::request(KEY_STATUS, "".into());
         return offers.call(&mut channel, request, true).await.map(drop);
     }
 
-    let mut channel = Channel::accepted(stream, side.context.clone());
+    let mut channel = Channel::accepted(Box::new(stream), side.context.clone());
     let StreamItem::Request { body, .. } = channel.receive_fresh().await? else { unreachable!() };
     offers.serve(&mut channel, &body, false).await
 }
@@ -39,13 +40,13 @@ async fn give(stream: DuplexStream, opens: bool, body: Vec<u8>) -> Taken {
     let context = side("seed", &[1]).context;
     let offer = MessageFrames::request(KEY_OFFER, body.into());
     if opens {
-        return Channel::dialled(stream, context, Dialect::Native, None)
+        return Channel::dialled(Box::new(stream), context, Dialect::Native, None)
             .call(offer)
             .await
             .map(drop);
     }
 
-    let mut channel = Channel::accepted(stream, context);
+    let mut channel = Channel::accepted(Box::new(stream), context);
     channel.receive_fresh().await?;
     channel.call(offer).await?;
     channel.respond(0, "").await

@@ -2,13 +2,12 @@
 
 use memberlist_protocol::wire::Dialect;
 use memberlist_protocol::wire::stream::{FrameNumber, StreamItem};
-use memberlist_transport::ReadWrite;
 
 use super::Channel;
 use crate::layers::KeyName;
 use crate::stream::error::ChannelError;
 
-impl<S: ReadWrite> Channel<S> {
+impl Channel {
     /// Announces that this node takes an offer of keys. Call this before the first message.
     pub(crate) fn announce_taking_keys(&mut self) {
         self.number = FrameNumber::taking_keys();

@@ -28,7 +28,7 @@ async fn an_unopened_frame_must_arrive_within_one_timeout() {
         Ok::<_, io::Error>(())
     };
     let received = async {
-        let received = Channel::accepted(near, context.clone()).receive().await;
+        let received = Channel::accepted(Box::new(near), context.clone()).receive().await;
         (received, began.elapsed())
     };
     let (_, (received, took)) = tokio::join!(trickle, received);
@@ -54,7 +54,7 @@ async fn a_failed_request_reports_the_alert_of_the_peer() {
     let (closed, _) = duplex(64);
     let stream = tokio::io::join(Alert, closed);
     let context = StreamContext::testing("a", Default::default());
-    let mut channel = Channel::dialled(stream, context, Dialect::Native, None);
+    let mut channel = Channel::dialled(Box::new(stream), context, Dialect::Native, None);
     let error = channel.ask(MessageFrames::user(Dialect::Native, "hello".into())).await;
     assert_eq!(error.unwrap_err().to_string(), "certificate rejected");
 }
@@ -70,10 +70,11 @@ async fn a_byte_that_arrives_with_a_response_stays_unread() {
             let sealing = crate::layers::Sealing::new(encryption, Version::V1);
             let context = StreamContext::testing("a", sealing);
             let (near, far) = duplex(1024);
-            let mut opener = Channel::dialled(near, context.clone(), Dialect::Native, None);
+            let mut opener =
+                Channel::dialled(Box::new(near), context.clone(), Dialect::Native, None);
             opener.ask(MessageFrames::request(topics::IDLE, "a".into())).await.unwrap();
 
-            let mut acceptor = Channel::accepted(far, context);
+            let mut acceptor = Channel::accepted(Box::new(far), context);
             acceptor.receive().await.unwrap();
             acceptor.respond(0, "").await.unwrap();
             acceptor.into_stream().write_all(extra).await.unwrap();

@@ -31,7 +31,7 @@ async fn answered(asker: &Side, answers: Vec<MessageFrames>) -> Result<(), Excha
         ask(&mut channel, &asker.shared, &peer("b"), own).await
     };
     let answering = async {
-        let mut channel = Channel::accepted(far, asker.shared.context.clone());
+        let mut channel = Channel::accepted(Box::new(far), asker.shared.context.clone());
         channel.receive().await.unwrap();
         for answer in answers {
             // The other side may have closed the stream.

@@ -7,6 +7,7 @@ use memberlist_protocol::NodeId;
 use memberlist_protocol::user_state::{Answer, Digest};
 use memberlist_protocol::wire::Dialect;
 use memberlist_protocol::wire::stream::MessageFrames;
+use memberlist_transport::ReadWrite;
 use memberlist_transport::memory::MemoryNetwork;
 use tokio::io::duplex;
 
@@ -78,8 +79,8 @@ impl Side {
     }
 
     /// Opens a channel from this side.
-    fn dial<S: ReadWrite>(&self, stream: S) -> Channel<S> {
-        Channel::dialled(stream, self.shared.context.clone(), Dialect::Native, None)
+    fn dial<S: ReadWrite + 'static>(&self, stream: S) -> Channel {
+        Channel::dialled(Box::new(stream), self.shared.context.clone(), Dialect::Native, None)
     }
 }
 
@@ -103,9 +104,9 @@ fn request(body: impl Into<Bytes>) -> MessageFrames {
 /// Answers one request as a node does.
 async fn answer<S>(stream: S, shared: Arc<Shared>, from: Peer) -> Result<(), ChannelError>
 where
-    S: ReadWrite,
+    S: ReadWrite + 'static,
 {
-    let mut channel = Channel::accepted(stream, shared.context.clone());
+    let mut channel = Channel::accepted(Box::new(stream), shared.context.clone());
     let StreamItem::Request { topic: TOPIC, body } = channel.receive().await? else { panic!() };
     let served = serve(&mut channel, &shared, &from, &body).await;
     if let Err(ChannelError::Content(error)) = &served {

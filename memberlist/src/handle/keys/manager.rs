@@ -1,0 +1,184 @@
+//! The part of [`Keys`](super::Keys) without a type parameter, and its single steps.
+
+use std::collections::BTreeMap;
+use std::sync::Weak;
+use std::time::Duration;
+
+use memberlist_protocol::{NodeState, keys};
+use memberlist_security::{Fingerprint, SecretKey};
+
+use crate::dyn_transport::DynTransport;
+use crate::exchange::shared::Shared;
+use crate::handle::Inner;
+use crate::keys::local::LocalKeys;
+use crate::keys::{KeyAnswer, KeyReport, KeyRequest, KeysError};
+use crate::layers::SealingKeys;
+
+/// The maximum number of times that the keys are listed until two lists in a row agree.
+const MAX_LISTS: usize = 4;
+/// The pause of a rotation if the node does not probe, and so has no probe interval.
+const DEFAULT_PAUSE: Duration = Duration::from_secs(1);
+
+/// Carries out the steps that involve all members, for the application and for the schedule.
+pub(super) struct KeyManager<'m> {
+    /// A rotation on a schedule must not keep its node alive.
+    pub(super) node: Weak<Inner>,
+    pub(super) transport: &'m dyn DynTransport,
+    pub(super) shared: &'m Shared,
+    pub(super) local: &'m LocalKeys,
+    pub(super) sealing: &'m SealingKeys,
+    /// The time in which messages arrive: the probe interval.
+    pub(super) pause: Duration,
+    pub(super) forced: bool,
+    pub(super) grace: Duration,
+    /// Whether a failed request to a suspect is repeated after the suspicion.
+    pub(super) waits_for_suspects: bool,
+}
+
+impl<'m> KeyManager<'m> {
+    pub(super) fn new(
+        node: Weak<Inner>,
+        transport: &'m dyn DynTransport,
+        shared: &'m Shared,
+        probe_interval: Duration,
+    ) -> Option<Self> {
+        let (local, sealing) = shared.keys.as_ref().zip(shared.context.layers.sealing.keys())?;
+        let pause = if probe_interval.is_zero() { DEFAULT_PAUSE } else { probe_interval };
+        Some(Self {
+            node,
+            transport,
+            shared,
+            local,
+            sealing,
+            pause,
+            forced: false,
+            grace: Duration::ZERO,
+            waits_for_suspects: true,
+        })
+    }
+
+    /// Returns a handle for calls that report a silent member, and do not depend on it.
+    pub(super) fn without_waiting(&self) -> Self {
+        Self { node: self.node.clone(), waits_for_suspects: false, ..*self }
+    }
+
+    pub(super) fn join_keys(&self) -> Vec<Fingerprint> {
+        self.local.state().join_keys().to_vec()
+    }
+
+    /// Returns the keys of every live member. A member that cannot save a change counts as a failure.
+    pub(super) async fn list_saved(&self) -> KeyReport {
+        self.ask_all(&KeyRequest::List).await
+    }
+
+    /// Implements [`Keys::install`](super::Keys::install).
+    pub(super) async fn install(&self, key: SecretKey) -> KeyReport {
+        if self.reject_join_key(key.fingerprint()).is_err() {
+            return self.list().await;
+        }
+        self.surveyed(self.ask_all(&KeyRequest::Install(key)).await).await
+    }
+
+    /// Implements [`Keys::activate`](super::Keys::activate).
+    pub(super) async fn activate(&self, key: Fingerprint) -> Result<KeyReport, KeysError> {
+        self.check_present()?;
+        if self.forced {
+            return Ok(self.without_waiting().force_activation(key).await);
+        }
+        self.reject_join_key(key)?;
+        let report = self.agreed("activate", &key, |answer| answer.may_activate(&key)).await?;
+        self.ask_listed(keys::activate(&key.to_bytes(), &report.table())).await
+    }
+
+    async fn force_activation(&self, key: Fingerprint) -> KeyReport {
+        let mut report = self.ask_all(&KeyRequest::Activate(key.to_bytes(), None)).await;
+        if self.local.state().is_join_key(&key) {
+            // A member may have joined or returned during the last round.
+            let mut unasked = self.live();
+            unasked.retain(|name, _| !report.answers.contains_key(name));
+            report.absent.extend(unasked.into_keys());
+
+            // Each absent member matters for an exclusion, and a new node lacks some of them.
+            let failed = self.surveyed(report.clone()).await.failed;
+            report.absent.extend(failed);
+            report.absent.sort();
+            report.absent.dedup();
+        }
+        report
+    }
+
+    /// Implements [`Keys::remove`](super::Keys::remove).
+    pub(super) async fn remove(&self, key: Fingerprint) -> Result<KeyReport, KeysError> {
+        self.check_present()?;
+        self.reject_join_key(key)?;
+        if self.forced {
+            let keys = self.without_waiting();
+            let report = keys.ask_all(&KeyRequest::Remove(key.to_bytes(), None)).await;
+            return Ok(keys.surveyed(report).await);
+        }
+
+        // These checks come before the first change, so a rejected call leaves the key usable.
+        let report = self.list_saved().await;
+        let report = report.check("remove", key, |answer| answer.primary() != Some(key))?;
+        // If no live member has the key, its removal takes nothing from an absent host.
+        let is_held = report.keys().contains_key(&key);
+        if is_held {
+            // Only the error matters here. A new member is in the next list.
+            self.may_remove(key, &report).await?;
+        }
+
+        // No member can activate a retired key between the next list and the removal.
+        let retired = |answer: &KeyAnswer| !answer.may_activate(&key);
+        self.ask_all(&KeyRequest::Retire(key.to_bytes())).await.check("remove", key, retired)?;
+        let report = self.agreed("remove", &key, retired).await?;
+
+        // A member may have failed or joined during the retirement.
+        if is_held && !self.may_remove(key, &report).await? {
+            return Err(KeysError::Unsettled);
+        }
+
+        // The list has no revision for a member that has joined or restarted since.
+        let requests =
+            self.unless_restarted(keys::remove(&key.to_bytes(), &report.table()), &report);
+        let removed = self.ask_each(requests, &KeyRequest::Remove(key.to_bytes(), None)).await;
+        Ok(self.surveyed(removed).await)
+    }
+
+    /// Lists the keys until two lists in a row agree about this key. The agreement proves that the first list was true
+    /// for all members at one moment.
+    async fn agreed(
+        &self,
+        step: &'static str,
+        key: &Fingerprint,
+        fits: impl Fn(&KeyAnswer) -> bool,
+    ) -> Result<KeyReport, KeysError> {
+        let mut seen = BTreeMap::new();
+        for _ in 0..MAX_LISTS {
+            let report = self.list_saved().await.check(step, *key, &fits)?;
+            let revisions = report.revisions(key);
+            // Only the members of both lists count, since a large cluster always has joiners.
+            let is_unchanged = |(name, now)| seen.get(name).is_none_or(|before| before == now);
+            if !seen.is_empty() && revisions.iter().all(is_unchanged) {
+                return Ok(report);
+            }
+            seen = revisions;
+        }
+        Err(KeysError::Unsettled)
+    }
+
+    pub(super) fn reject_join_key(&self, key: Fingerprint) -> Result<(), KeysError> {
+        if self.local.state().is_join_key(&key) {
+            return Err(KeysError::JoinKey(key));
+        }
+        Ok(())
+    }
+
+    /// Fails if this node has left the cluster. Such a node receives no updates, so its list of members is outdated.
+    pub(super) fn check_present(&self) -> Result<(), KeysError> {
+        let own = self.shared.hub.member(self.shared.context.own.as_str());
+        if own.is_some_and(|own| own.state == NodeState::Left) {
+            return Err(KeysError::Left);
+        }
+        Ok(())
+    }
+}
