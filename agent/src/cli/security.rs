@@ -112,12 +112,13 @@ impl Security {
         let labelless = self.label.as_deref().unwrap_or_default().is_empty();
         let is_scheduled = self.rotate_every.is_some();
         let survives_restarts = self.keyring.is_some() || self.join_key_file.is_some();
+        let key_flags = "--join-key-file, --key or --keyring";
         let switches = [
             (is_scheduled && !survives_restarts, "--rotate-every", "--keyring or --join-key-file"),
             (self.grace_period.is_some() && !is_scheduled, "--grace-period", "--rotate-every"),
-            (self.no_encrypt_outgoing && keyless, "--no-encrypt-outgoing", "--key or --keyring"),
-            (self.no_verify_incoming && keyless, "--no-verify-incoming", "--key or --keyring"),
-            (self.accept_v0 && keyless, "--accept-v0", "--key or --keyring"),
+            (self.no_encrypt_outgoing && keyless, "--no-encrypt-outgoing", key_flags),
+            (self.no_verify_incoming && keyless, "--no-verify-incoming", key_flags),
+            (self.accept_v0 && keyless, "--accept-v0", key_flags),
             (self.no_label_outgoing && labelless, "--no-label-outgoing", "--label"),
             (self.no_require_label && labelless, "--no-require-label", "--label"),
         ];

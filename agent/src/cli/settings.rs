@@ -5,9 +5,11 @@
 
 use clap::ValueEnum;
 use clap::builder::PossibleValue;
+use memberlist::protocol::ConfigFault;
 use memberlist::security::KeyringFileError;
 use memberlist::{
     Config, EncryptionTable, EncryptionTableError, NodeId, TransportConfig, TransportKind,
+    WireFormat,
 };
 use tracing::warn;
 
@@ -36,8 +38,8 @@ const FLAGS_OF_FIELDS: [(&str, &str); 13] = [
 ];
 
 /// The error for QUIC without a way to authenticate peers.
-const NO_PROOF: &str = "--transport quic needs a key or certificates; give --key or --keyring, or give \
-                        --tls-dir, or --tls-cert, --tls-key and --tls-ca";
+const NO_PROOF: &str = "--transport quic needs a key or certificates; give --join-key-file, --key or --keyring, \
+                        or give --tls-dir, or --tls-cert, --tls-key and --tls-ca";
 
 /// The settings of a node and of its transport.
 pub(crate) struct Settings {
@@ -87,13 +89,22 @@ impl Args {
         self.security.check(self.file.is_some())?;
 
         let mut errors = self.missing_settings(file);
-        match self.merge(file) {
-            Ok(tables) if errors.is_empty() => self.validate(&tables).map(|()| tables),
-            merged => {
-                errors.extend(merged.err());
-                Err(errors.join("; "))
+        let preset = self.preset.as_ref().and_then(Preset::to_possible_value);
+        let config = match file.config(preset.as_ref().map(PossibleValue::get_name)) {
+            Ok(config) => config,
+            Err(error) => {
+                // The defaults let the same message list the errors of the other tables.
+                errors.push(file.error(error));
+                Config::lan("")
             }
+        };
+
+        match self.merge(config, file) {
+            Ok(tables) if errors.is_empty() => return self.validate(&tables).map(|()| tables),
+            Ok(tables) => errors.extend(self.key_errors(&tables)),
+            Err(error) => errors.push(error),
         }
+        Err(errors.join("; "))
     }
 
     fn missing_settings(&self, file: &ConfigFile) -> Vec<String> {
@@ -112,10 +123,7 @@ impl Args {
         errors
     }
 
-    fn merge(&self, file: &ConfigFile) -> Result<Tables, String> {
-        let preset = self.preset.as_ref().and_then(Preset::to_possible_value);
-        let preset = preset.as_ref().map(PossibleValue::get_name);
-        let mut config = file.config(preset).map_err(|error| file.error(error))?;
+    fn merge(&self, mut config: Config, file: &ConfigFile) -> Result<Tables, String> {
         config.name = self.name.as_deref().or(file.name()).unwrap_or_default().to_owned();
         if let Some(meta) = self.wire.meta().or_else(|| self.meta.clone().map(String::into_bytes)) {
             config.meta = meta.into();
@@ -148,7 +156,8 @@ impl Args {
         Ok(config)
     }
 
-    fn validate(&self, Tables { config, encryption, transport }: &Tables) -> Result<(), String> {
+    fn validate(&self, tables: &Tables) -> Result<(), String> {
+        let Tables { config, encryption, transport } = tables;
         self.check_name(&config.name)?;
         tls::check(transport)?;
         // The library reports this in the terms of a settings file.
@@ -157,11 +166,9 @@ impl Args {
             return Err(NO_PROOF.to_owned());
         }
 
-        let mut errors = Vec::new();
-        let of_config = config.validate().err().into_iter().flat_map(|error| error.faults);
-        let of_keys = encryption.iter().flat_map(|table| table.errors(config.protocol.wire_format));
-        for error in of_config.chain(of_keys) {
-            errors.push(format!("{} {}", self.source_of(error.field), error.rule));
+        let mut errors = self.key_errors(tables);
+        if let Err(invalid) = config.validate() {
+            errors.extend(invalid.faults.into_iter().map(|error| self.broken_rule(error)));
         }
 
         let len = config.meta.len();
@@ -179,6 +186,17 @@ impl Args {
             errors.push(format!("{source} {addr}: this is not the address of a single node"));
         }
         if errors.is_empty() { Ok(()) } else { Err(errors.join("; ")) }
+    }
+
+    fn key_errors(&self, tables: &Tables) -> Vec<String> {
+        let format =
+            if self.is_serf { WireFormat::Hashicorp } else { tables.config.protocol.wire_format };
+        let errors = tables.encryption.iter().flat_map(|table| table.errors(format));
+        errors.map(|error| self.broken_rule(error)).collect()
+    }
+
+    fn broken_rule(&self, error: ConfigFault) -> String {
+        format!("{} {}", self.source_of(error.field), error.rule)
     }
 
     /// Checks that the name is one word, since commands separate names by spaces.

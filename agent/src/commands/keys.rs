@@ -104,7 +104,7 @@ impl KeysCommand {
     /// Executes the command on every live member, or with `--here` on this node.
     pub(crate) async fn execute(self, node: &Memberlist<impl Transport>) -> Report {
         let Some(keys) = node.keys() else {
-            let text = "this node has no keys; start it with --key or --keyring";
+            let text = "this node has no keys; start it with --join-key-file, --key or --keyring";
             return Report::error(Some("keys"), text);
         };
         match self.run(keys).await {

@@ -61,7 +61,7 @@ fn a_list_names_members_without_a_join_key_and_an_exclusion_names_absent_ones() 
     let (old_path, old) = key_file(&dir);
     let new = keygen(&[]);
     let both = dir.file("both.json");
-    fs::write(&both, format!("[{old:?}, {new:?}]")).unwrap();
+    fs::write(&both, format!("[{old:?}, {new:?}, {new:?}]")).unwrap();
     let mut a = Agent::start("a", &["--join-key-file", &both]);
     let mut b = Agent::start("b", &["--join-key-file", &old_path, "--join", &a.addr]);
     a.event_of("join", "b");
@@ -69,6 +69,7 @@ fn a_list_names_members_without_a_join_key_and_an_exclusion_names_absent_ones() 
     let listed = a.ask("keys list", "keys");
     let rows = listed["join_keys"].as_array().unwrap();
     let row = rows.iter().find(|row| row["fingerprint"] == fingerprint(&new)).unwrap();
+    assert_eq!(row["held_by"], 1, "{row}");
     assert_eq!(row["missing_at"], serde_json::json!(["b"]));
 
     b.ask("leave", "left");
@@ -98,7 +99,7 @@ fn wrong_uses_of_the_join_key_are_rejected_without_showing_it() {
         (&["--join-key-file", &path, "--keyring", &path], "each rotation overwrites"),
         (&["--join-key-file", "/no/such/file"], "/no/such/file"),
         (&["--join-key-file", &path, "--wire", "hashicorp"], "native wire format"),
-        (&["serf", "--join-key-file", &path], "Serf"),
+        (&["serf", "--join-key-file", &path], "--join-key-file needs the native"),
     ];
     for (flags, says) in cases {
         let output = run_to_end(&[flags, &["--name", "a", "--bind", "127.0.0.1:0"]].concat());

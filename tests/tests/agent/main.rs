@@ -222,7 +222,7 @@ fn invalid_flags_are_rejected_with_one_line() {
         (&[&name, &bind, &["--preset", KEY]], "lan, wan, local"),
         (&[&["keygen", "--bits", "100"]], "128, 192, 256"),
         (&[&name, &bind, &["--transport", "udp"]], "net, quic"),
-        (&[&name, &bind, &quic], "give --key or --keyring, or give --tls-dir"),
+        (&[&name, &bind, &quic], "--key or --keyring, or give --tls-dir"),
         (&[&name, &bind, &quic, &files[2..]], "needs --tls-cert"),
         (&[&name, &bind, &quic, &files[..2], &files[4..]], "needs --tls-key"),
         (&[&name, &bind, &quic, &files[..4], &["--bind-name"]], "needs --tls-ca"),

@@ -73,6 +73,7 @@ fn an_error_names_the_entry_of_the_file_and_no_flag() {
     for (settings, entry) in [
         (SETTINGS.replace(r#""a""#, "'a b'"), "`name`"),
         (SETTINGS.replace("30d", "9s"), "`encryption.rotate_every`"),
+        (SETTINGS.replace("30d", "9s") + "[protocol]\nprset = 1", "`encryption.rotate_every`"),
         (SETTINGS.replace("join.json", "missing"), "`encryption.join_key_file`"),
         (SETTINGS.replace("quic", "net") + "tls = { dir = 'd' }", "`transport.tls`"),
         (format!("meta = '{}'{SETTINGS}", "m".repeat(600)), "`meta`"),
