@@ -46,7 +46,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: agent
-          image: localhost/memberlist-agent:0.1.4
+          image: localhost/memberlist-agent:0.1.5
           imagePullPolicy: IfNotPresent
           args:
             - --name=$(POD_NAME)
