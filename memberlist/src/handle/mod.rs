@@ -24,7 +24,7 @@ mod join;
 pub(crate) mod weak;
 
 use std::fmt;
-use std::pin::pin;
+use std::pin::Pin;
 use std::sync::Arc;
 
 use memberlist_protocol::Peer;
@@ -131,8 +131,9 @@ impl Inner {
     }
 
     /// Waits for work outside of the node's task, but ends with the node.
-    async fn unless_closed<R>(&self, work: impl Future<Output = R>) -> Result<R, Closed> {
-        let work = pin!(work);
+    ///
+    /// The caller pins the work, since this future would otherwise store it twice.
+    async fn unless_closed<F: Future>(&self, work: Pin<&mut F>) -> Result<F::Output, Closed> {
         let work = self.shared.context.on_own_runtime(work);
         tokio::select! {
             biased;

@@ -192,11 +192,9 @@ impl Caller<'_> {
     async fn attempt(&self, message: &Message) -> Result<u8, Failure> {
         let Message { call, dialect, id, may_be_delivered } = message;
         if message.is_multiplexed() {
-            return Ok(self
-                .streams
-                .send(self.transport, self.shared, call, Purpose::Message(*id))
-                .await?
-                .status);
+            let sending =
+                self.streams.send(self.transport, self.shared, call, Purpose::Message(*id));
+            return Ok(sending.await?.status);
         }
 
         // The boxes keep the larger futures of the older forms out of each message's future.

@@ -83,9 +83,8 @@ impl Caller<'_> {
 
         loop {
             let attempt = if multiplexes {
-                self.streams
-                    .send(self.transport, self.shared, call, Purpose::Request(deadline))
-                    .await
+                let purpose = Purpose::Request(deadline);
+                self.streams.send(self.transport, self.shared, call, purpose).await
             } else {
                 // The box keeps the larger future of the older form out of each call's future.
                 Box::pin(single::ask(self, call, deadline)).await
