@@ -321,15 +321,9 @@ impl ServedCalls {
 
     /// Passes a request to the application, and sends its answer. The answer is pending until this future is dropped.
     async fn answer(&self, id: u32, payload: Payload) {
-        let (payload, share) = self
-            .complete(
-                id,
-                payload,
-                &self.quotas.requests,
-                &self.turns.requests,
-                &self.requests_ahead,
-            )
-            .await;
+        let Self { quotas, turns, requests_ahead: ahead, .. } = self;
+        let (payload, share) =
+            self.complete(id, payload, &quotas.requests, &turns.requests, ahead).await;
         let limit = self.shared.context.limits.max_user_bytes;
         let result = self.shared.handler.ask(self.origin.clone(), payload, share, limit).await;
 
@@ -352,15 +346,14 @@ impl ServedCalls {
             return ACCEPTED;
         }
 
-        let (payload, mut share) = self
-            .complete(
-                id,
-                payload,
-                &self.quotas.messages,
-                &self.turns.messages,
-                &self.messages_ahead,
-            )
-            .await;
+        let (payload, mut share) = match payload {
+            Payload::Received(payload, share) => (payload, share),
+            // The box keeps the waits for memory out of each small message's future.
+            missing => {
+                let Self { quotas, turns, messages_ahead: ahead, .. } = self;
+                Box::pin(self.complete(id, missing, &quotas.messages, &turns.messages, ahead)).await
+            }
+        };
         // In the application's queue, the first bytes of a message do not count, since the queue's capacity limits them.
         let _until_queued = share.split_off(FREE_BYTES);
         let origin = Some(self.origin.clone());
@@ -374,11 +367,11 @@ impl ServedCalls {
         // Unlike a wait, these attempts do not use up the task's budget, after which each message needs a task.
         let _turn = match self.turns.inbox.try_lock() {
             Ok(turn) => turn,
-            Err(_) => self.turns.inbox.lock().await,
+            Err(_) => Box::pin(self.turns.inbox.lock()).await,
         };
         let place = match self.inbox.try_reserve() {
             Ok(place) => place,
-            Err(_) => self.inbox.reserve().await?,
+            Err(_) => Box::pin(self.inbox.reserve()).await?,
         };
         place.send(message);
         Ok(())

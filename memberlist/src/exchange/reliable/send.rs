@@ -83,7 +83,7 @@ impl Caller<'_> {
                 tokio::select! {
                     biased;
                     sent = sending => sent,
-                    error = self.until_lost(&to), if is_multiplexed => Err(error),
+                    error = Box::pin(self.until_lost(&to)), if is_multiplexed => Err(error),
                 }
             }
         };
