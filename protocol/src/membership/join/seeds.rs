@@ -98,7 +98,8 @@ impl Membership {
                     } else {
                         Some(former.node.id.clone())
                     };
-                    let expiry = now + self.config.probe_timeout;
+                    // The ping waits as long as a join would, since a slow path can exceed the probe timeout.
+                    let expiry = now + self.config.stream_timeout.max(self.config.probe_timeout);
                     self.send_ping(Peer { addr, name }, None, expiry, Purpose::Seed);
                 }
                 None => self.join_seed(seed),

@@ -80,6 +80,21 @@ fn an_abandoned_member_is_not_contacted_until_it_has_returned() {
     }
 }
 
+#[test]
+fn a_former_seed_is_joined_even_if_its_ack_exceeds_the_probe_timeout() {
+    let mut one = with_tombstone(quiet());
+    one.healthy = false;
+    one.machine.check_seeds(vec![Peer { addr: addr(1), name: None }], one.now);
+    one.drain();
+    let question = questions(&mut one).remove(0);
+    let Message::Ping(ping) = question.messages()[0] else { panic!("no ping") };
+
+    one.advance(quiet().probe_timeout * 3);
+    assert!(!one.machine.io.is_joining(addr(1)));
+    one.receive(1, &[ack(ping.sequence)]);
+    assert!(one.machine.io.is_joining(addr(1)));
+}
+
 /// Members that are really dead must not delay the end of a partition.
 #[test]
 fn a_lone_node_pings_up_to_eight_failed_members_in_each_interval() {
