@@ -8,7 +8,7 @@ use memberlist::memory::LinkConfig;
 use memberlist::security::Fingerprint;
 use memberlist::{Builder, Config, Encryption, NodeState};
 use memberlist_tests::cluster::{addr, until_state};
-use memberlist_tests::keys::key;
+use memberlist_tests::keys::{key, keyring};
 use memberlist_tests::{Cluster, Setup, TestNode, agree};
 use tokio::time::Instant;
 use tracing::field::{Field, Visit};
@@ -206,6 +206,45 @@ async fn restarts_after_a_rotation_cause_no_warning() {
     }
     let lines = log.take(Level::WARN);
     assert!(lines.is_empty(), "{lines:#?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_first_step_to_encryption_causes_no_warning() {
+    let (log, _guard) = record_log();
+    let cluster = Cluster::in_memory(1);
+    let _without_keys = cluster.numbered(1).await;
+
+    let mut encryption = Encryption::new(keyring(&[1]));
+    encryption.encrypt_outgoing = false;
+    encryption.verify_incoming = false;
+    let mut config = Config::lan("n1");
+    config.encryption = Some(encryption);
+    let _with_key = cluster.start_and_join(1, Builder::new(config)).await;
+    tokio::time::sleep(Duration::from_secs(100)).await;
+
+    let lines = log.take(Level::WARN);
+    assert!(lines.is_empty(), "{lines:#?}");
+}
+
+/// At some moments, the member returns during the reload, and the history of its peer removes the old key first.
+#[tokio::test(start_paused = true)]
+async fn a_copied_keyring_file_that_ends_a_lockout_is_not_reported_as_failed() {
+    let (log, _guard) = record_log();
+    for seconds in 0..8 {
+        let mut cluster = Cluster::in_memory(1).with_keyring_files(|_| {}).with_members(2).await;
+        cluster.stop(1).await;
+        cluster.keys(0).rotate().await.unwrap();
+        cluster.start_member(1).await;
+        tokio::time::sleep(Duration::from_secs(seconds)).await;
+
+        std::fs::copy(cluster.keyring_file(0), cluster.keyring_file(1)).unwrap();
+        cluster.until_whole().await;
+        tokio::time::sleep(Duration::from_secs(5)).await;
+
+        assert_eq!(cluster.held(1), cluster.held(0));
+        let lines = log.take(Level::WARN);
+        assert!(lines.iter().all(|line| !line.message.contains("not in effect")), "{lines:#?}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -28,6 +28,13 @@ pub(super) async fn run(transport: &dyn DynTransport, context: &StreamContext, k
         };
         let Some(peer) = peer else { continue };
 
+        // An exchange is always encrypted, and while a cluster gets its first key, the peer may have none.
+        let is_introducing_key =
+            !context.layers.sealing.seals_outgoing() && keys.state().traffic_keys().len() <= 1;
+        if is_introducing_key {
+            continue;
+        }
+
         let exchange = async {
             if !keys.roster.may_be_native(&peer).await {
                 return Ok(None);
