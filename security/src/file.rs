@@ -18,18 +18,18 @@ const MAX_FILE_BYTES: u64 = 64 * 1024;
 /// The bytes for one key in the file: quotes, comma, indentation and line end.
 const BYTES_PER_KEY: usize = 52;
 
-/// The reason why a keyring file was not read or written.
+/// The reason why a keyring file or a join key file was not read or written.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum KeyringFileError {
     /// The file does not exist.
-    #[error("no keyring file at {}", path.display())]
+    #[error("no key file at {}", path.display())]
     Missing {
         /// The path of the file.
         path: PathBuf,
     },
     /// The file cannot be read.
-    #[error("keyring file {} cannot be read: {error}", path.display())]
+    #[error("key file {} cannot be read: {error}", path.display())]
     Unreadable {
         /// The path of the file.
         path: PathBuf,
@@ -38,7 +38,7 @@ pub enum KeyringFileError {
         error: io::Error,
     },
     /// The file is larger than any keyring.
-    #[error("keyring file {} exceeds the limit of {limit} bytes", path.display())]
+    #[error("key file {} exceeds the limit of {limit} bytes", path.display())]
     TooLarge {
         /// The path of the file.
         path: PathBuf,
@@ -47,7 +47,7 @@ pub enum KeyringFileError {
     },
     /// The file is not a JSON array of strings.
     #[error(
-        "keyring file {} is not a JSON array of strings: line {line}, column {column}; write a single key as [\"KEY\"], \
+        "key file {} is not a JSON array of strings: line {line}, column {column}; write a single key as [\"KEY\"], \
          with the brackets and the quotes",
         path.display()
     )]
@@ -60,25 +60,25 @@ pub enum KeyringFileError {
         column: usize,
     },
     /// The file is encoded in UTF-16, as some Windows editors do.
-    #[error("keyring file {} is saved as UTF-16; save it as UTF-8", path.display())]
+    #[error("key file {} is saved as UTF-16; save it as UTF-8", path.display())]
     Utf16 {
         /// The path of the file.
         path: PathBuf,
     },
     /// There are no keys in the file, or none to save.
-    #[error("keyring file {} has no keys", path.display())]
+    #[error("key file {} has no keys", path.display())]
     Empty {
         /// The path of the file.
         path: PathBuf,
     },
     /// The file has more keys than a keyring can hold.
-    #[error("keyring file {} has more than {MAX_KEYS} keys", path.display())]
+    #[error("key file {} has more than {MAX_KEYS} keys", path.display())]
     TooMany {
         /// The path of the file.
         path: PathBuf,
     },
     /// One of the keys is invalid.
-    #[error("keyring file {}, key {}: {error}", path.display(), index + 1)]
+    #[error("key file {}, key {}: {error}", path.display(), index + 1)]
     BadKey {
         /// The path of the file.
         path: PathBuf,
