@@ -247,6 +247,23 @@ async fn members_stay_and_join_with_round_trips_of_up_to_three_seconds() {
     }
 }
 
+/// The proof of the key overtakes the end of about every second handshake, and must be sent again.
+#[tokio::test(start_paused = true)]
+async fn a_slow_path_that_reorders_packets_connects() {
+    let cluster = cluster();
+    let delay = Duration::from_millis(600);
+    let jitter = Duration::from_micros(500);
+    cluster.network().set_default_link(LinkConfig { delay, jitter, ..LinkConfig::default() });
+    let seed = bind(&cluster, 0);
+    seed.set_cluster_keys(Arc::new(FirstKey));
+
+    for number in 1..=20 {
+        let joiner = bind(&cluster, number);
+        joiner.set_cluster_keys(Arc::new(FirstKey));
+        joiner.open_stream(&addr(0).into(), 30 * SECOND).await.unwrap();
+    }
+}
+
 /// Counts the bytes of all datagrams, with their IPv4 and UDP headers.
 #[derive(Default)]
 pub(super) struct SentBytes(pub(super) AtomicUsize);
