@@ -146,6 +146,15 @@ async fn calls_of_mixed_sizes_wait_for_each_other_on_a_thin_link() {
     }
 }
 
+/// A stream's share of the link cannot carry a request within the timeout of its opening.
+#[tokio::test(start_paused = true)]
+async fn a_burst_opens_many_streams_on_a_thin_link() {
+    let distant = Distant::start(Over::Memory, 2, |name| Config::lan(name)).await;
+    distant.cluster.network().set_bandwidth(addr(1), Some(40_000));
+    let payload = noise(0, 60_000);
+    join_all((0..140).map(|_| distant.call(Kind::Request, payload.clone()))).await;
+}
+
 /// The transport closes each stream after five minutes.
 #[tokio::test(start_paused = true)]
 async fn a_message_waits_for_its_reader_over_several_streams() {
