@@ -188,13 +188,11 @@ async fn abandoned(inner: &Arc<Inner>) {
     }
 }
 
+/// Returns whether the node has no other members, and has not left.
 fn is_alone(node: &Inner) -> bool {
-    let there = node
-        .shared
-        .hub
-        .member(&node.shared.context.own)
-        .is_some_and(|own| own.state != NodeState::Left);
-    there && node.shared.hub.live_count() <= 1
+    let hub = &node.shared.hub;
+    let own = hub.member(&node.shared.context.own);
+    own.is_some_and(|own| own.state != NodeState::Left) && hub.live_count() <= 1
 }
 
 /// The attempts since this node last had other members.
