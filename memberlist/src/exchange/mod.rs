@@ -100,7 +100,7 @@ impl Server {
         match StreamQuestion::read(item, &shared.context.sync_limits).map_err(|item| *item) {
             Ok(question) => push_pull::answer(channel, shared, peer, question).await?,
             Err(StreamItem::User(payload)) => {
-                reliable::serve_without_head(channel, peer, payload, &self.inbox).await?
+                reliable::serve_without_head(channel, shared, peer, payload, &self.inbox).await?
             }
             Err(StreamItem::Request { topic, body }) => match topic {
                 // After a shutdown, a call gets no answer. A rejection would be final, but without

@@ -1,9 +1,12 @@
 //! The receiver of reliable messages.
 
+use std::pin::pin;
+
 use bytes::Bytes;
 use memberlist_protocol::wire::Dialect;
 use memberlist_protocol::wire::stream::{StreamError, StreamItem};
 use memberlist_protocol::{DropReason, Peer};
+use tokio::time::timeout;
 
 use super::delivered::Source;
 use super::inbox::{Delivery, Inbox};
@@ -82,6 +85,7 @@ pub(crate) async fn serve(
 /// Delivers a message without a head, as Go nodes and nodes of release 0.1.0 send it.
 pub(crate) async fn serve_without_head(
     channel: &mut Channel,
+    shared: &Shared,
     peer: &Peer,
     payload: Bytes,
     inbox: &Inbox,
@@ -89,7 +93,19 @@ pub(crate) async fn serve_without_head(
     let origin = peer.name.clone();
     let message = UserMessage { payload, from: peer.addr, origin, reliable: true };
     let message = Delivery { message, _share: channel.take_share() };
-    let Some(Ok(())) = channel.keep_peer_waiting(inbox.send(message.into()), false).await? else {
+    let mut enqueue = pin!(inbox.send(message.into()));
+
+    let queued = if channel.dialect() == Dialect::Native {
+        channel.keep_peer_waiting(enqueue, false).await?
+    } else if let Ok(queued) = timeout(shared.context.timeout / 3, &mut enqueue).await {
+        Some(queued)
+    } else {
+        // Go's format has no `WAIT`, so the stream ends before the sender's timeout does. The message keeps its slot until
+        // it is in the queue, or the application drops the queue.
+        let (finished, _queued) = tokio::join!(channel.finish(), enqueue);
+        return finished;
+    };
+    let Some(Ok(())) = queued else {
         return channel.send_error("this node's application no longer accepts messages").await;
     };
 

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
 use memberlist::memory::LinkConfig;
-use memberlist::{Builder, Bytes, Config, Messages};
+use memberlist::{Builder, Bytes, Config, Messages, WireFormat};
 use memberlist_tests::cluster::addr;
 use memberlist_tests::transport::Traffic;
 use memberlist_tests::{Cluster, TestNode};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::distance::{Distant, Kind, Over};
 use crate::scenarios::requests::noise;
@@ -165,6 +165,36 @@ async fn a_message_waits_for_its_reader_over_several_streams() {
         read_slowly(messages);
     };
     tokio::join!(reading, join_all((0..5).map(|_| distant.call(Kind::Message, "late"))));
+}
+
+/// Go's format has no signal with which a receiver could keep the sender waiting.
+#[tokio::test(start_paused = true)]
+async fn messages_in_gos_format_outlast_a_full_queue() {
+    const MESSAGES: u8 = 20;
+    let config = |name: &str| {
+        let mut config = with_low_limits(name);
+        config.protocol.wire_format = WireFormat::Hashicorp;
+        config
+    };
+    let mut distant = Distant::start(Over::Memory, 2, config).await;
+    let mut messages = distant.messages.take().unwrap();
+
+    let sending = async {
+        for number in 0..MESSAGES {
+            distant.call(Kind::Message, vec![number]).await;
+        }
+        Instant::now()
+    };
+    let reads_at = Instant::now() + 300 * SECOND;
+    let reading = async {
+        sleep_until(reads_at).await;
+        for number in 0..MESSAGES {
+            assert_eq!(messages.next().await.unwrap().payload, vec![number]);
+        }
+    };
+    let both = async { tokio::join!(sending, reading) };
+    let (sent_at, ()) = timeout(400 * SECOND, both).await.unwrap();
+    assert!(sent_at >= reads_at, "the sender has not waited for the reader");
 }
 
 #[tokio::test(start_paused = true)]
