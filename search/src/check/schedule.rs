@@ -13,8 +13,6 @@ use crate::world::Process;
 
 /// The longest backoff of a blocked step.
 const SLOW_RETRY: Duration = Duration::from_secs(600);
-/// A member leaves its step to a member with a lower name that has any step within this time.
-const DUE_MARGIN: Duration = MINUTE;
 /// How long a step may continue after it is no longer due: a pause, and a few rounds.
 const STEP_END_TIME: Duration = Duration::from_secs(10);
 
@@ -156,19 +154,7 @@ fn check_due_step(sample: &Sample<'_>, view: &View) {
     if next_step_in(view) == Some(Duration::ZERO) || view.keys.iter().any(has_expired) {
         let overdue = || view.node.keys()?.status().overdue;
         let detail = || format!("a step is due at {process}; overdue: {:?}", overdue());
-        let margin = if may_leave_removal(sample, view) { DUE_MARGIN } else { Duration::ZERO };
-        let limit = |since| steps.limit(sample, since) + margin;
+        let limit = |since| steps.limit(sample, since);
         sample.report_after(Promise::DueStepIsTaken, (process, process), limit, detail);
     }
-}
-
-/// Returns whether a removal may wait for the next rotation of a member that has started without the old key.
-fn may_leave_removal(sample: &Sample<'_>, view: &View) -> bool {
-    let interval = sample.world.scenario.settings.rotate_every;
-    // The grace period takes the first half of the interval.
-    let is_rotation_near = interval.is_some_and(|it| it / 2 <= DUE_MARGIN);
-
-    let lacks_a_key = |other: &View| view.keys.iter().any(|key| !other.keys.contains(key));
-    let mut lower = sample.views.iter().filter(|other| other.process.name < view.process.name);
-    is_rotation_near && lower.any(lacks_a_key)
 }

@@ -13,6 +13,8 @@ use crate::config::Encryption;
 pub(crate) const MESSAGES_PER_KEY: u64 = NONCE_WARNING / 2;
 /// The longest time after an activation at which a schedule finishes the rotation of another member.
 const ABANDONED_AFTER: Duration = Duration::from_secs(120);
+/// How early a member without a schedule reports its step as due.
+const UNSCHEDULED_MARGIN: Duration = Duration::from_secs(60);
 
 /// The settings of automatic rotations.
 #[derive(Clone, Copy)]
@@ -31,6 +33,12 @@ impl Schedule {
     /// delay lets a rotation finish, and a new cluster form.
     fn soon(self) -> Duration {
         (self.interval / 4).min(ABANDONED_AFTER)
+    }
+
+    /// Returns the time after which a member that is behind takes a step. The delay lets a running
+    /// activation reach the member, and a merge end.
+    fn catch_up_delay(self) -> Duration {
+        self.soon() / 2
     }
 }
 
@@ -53,6 +61,15 @@ impl KeyState {
         graces.chain(scheduled).min().unwrap_or(Duration::MAX)
     }
 
+    /// Returns whether other members can leave their due step to this node.
+    ///
+    /// The members' times for one step differ by up to the catch-up delay. With a longer margin, a
+    /// removal could wait for the next rotation of a member that lacks the old key.
+    pub(super) fn is_nearly_due(&mut self) -> bool {
+        let margin = self.schedule.map_or(UNSCHEDULED_MARGIN, Schedule::catch_up_delay);
+        self.due_in() <= margin
+    }
+
     /// Returns the time until the schedule makes a new key, finishes an abandoned rotation, or gives merged
     /// groups one primary key.
     pub(crate) fn scheduled_in(&mut self) -> Option<Duration> {
@@ -70,9 +87,8 @@ impl KeyState {
             return Some(by_age);
         }
 
-        // The delay lets a running activation reach this node, and a merge end.
         let behind_for = self.behind_since.get_or_insert_with(Instant::now).elapsed();
-        Some(by_age.min((schedule.soon() / 2).saturating_sub(behind_for)))
+        Some(by_age.min(schedule.catch_up_delay().saturating_sub(behind_for)))
     }
 
     /// Returns whether other members have replaced the primary key. Keys that were installed by hand do not count.

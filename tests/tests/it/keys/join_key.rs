@@ -80,6 +80,24 @@ async fn all_hosts_join_again_after_a_restart_with_empty_disks() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_grace_period_ends_on_time_although_the_first_member_lacks_the_old_key() {
+    let mut cluster = start(3).await;
+    let old = until_replaced(&cluster, fingerprint(1), 30).await;
+    let new = until_replaced(&cluster, old, 90).await;
+    let grace_ends_at = Instant::now() + INTERVAL / 2;
+
+    sleep(SECOND * 10).await;
+    cluster.stop(0).await;
+    cluster.start_member(0).await;
+    cluster.until("the member has the key", 10, || cluster.primary(0) == new).await;
+    assert!(!cluster.held(0).contains(&old));
+    assert!(cluster.held(1).contains(&old));
+
+    sleep_until(grace_ends_at).await;
+    cluster.until("the old key is removed", 20, || cluster.all_hold(&[new, fingerprint(1)])).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn no_command_removes_or_sends_a_join_key() {
     let mut cluster = start(3).await;
     until_replaced(&cluster, fingerprint(1), 30).await;
