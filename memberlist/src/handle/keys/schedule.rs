@@ -309,7 +309,9 @@ impl KeyManager<'_> {
         }
 
         let members = ended?.answers.len();
-        info!(primary = %name, keys = self.local.keyring.list().len(), members, "took a scheduled step of the key rotation");
+        let keys = self.local.keyring.list().len();
+        let removed = removable.len();
+        info!(primary = %name, keys, removed, members, "took a scheduled step of the key rotation");
         Ok(())
     }
 
