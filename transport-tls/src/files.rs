@@ -39,8 +39,14 @@ impl TlsFiles {
     /// The revocation lists in `ca.crl` apply while that file exists, unless [`with_crl`](Self::with_crl) names another.
     pub fn in_dir(dir: impl AsRef<Path>) -> Self {
         let file = |name| dir.as_ref().join(name);
-        let files = Self::new(file("tls.crt"), file("tls.key"), file("ca.crt"));
-        Self { is_crl_optional: true, ..files.with_crl(file("ca.crl")) }
+        Self::new(file("tls.crt"), file("tls.key"), file("ca.crt")).with_crl_of_dir(dir)
+    }
+
+    /// Uses the revocation lists of a directory, as [`in_dir`](Self::in_dir) does.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_crl_of_dir(self, dir: impl AsRef<Path>) -> Self {
+        Self { is_crl_optional: true, ..self.with_crl(dir.as_ref().join("ca.crl")) }
     }
 
     /// Names a file with revocation lists of the CAs: one in DER, or any number in PEM.

@@ -1,6 +1,7 @@
 //! Prints the resulting settings as a settings file.
 
 use std::io::Write;
+use std::path::Path;
 use std::process::ExitCode;
 
 use memberlist::any_transport::TransportTuning;
@@ -39,7 +40,8 @@ impl Args {
             config.meta = Default::default();
         }
 
-        let text = as_toml(&config, &transport.tuning, self.agent_table(&transport))
+        let crl_dir = transport.tls.as_ref().and_then(|paths| self.dir_kept_for_crl(paths));
+        let text = as_toml(&config, &transport.tuning, crl_dir, self.agent_table(&transport))
             .map_err(Refusal::bad)?;
         let mut output = std::io::stdout().lock();
         write!(output, "{text}")
@@ -91,12 +93,18 @@ fn transport_entries(config: &TransportConfig) -> Vec<(&'static str, toml::Value
 fn as_toml(
     config: &Config,
     tuning: &TransportTuning,
+    crl_dir: Option<&Path>,
     flags: toml::Table,
 ) -> Result<String, String> {
     let mut settings = serde_json::to_value(config).map_err(|error| error.to_string())?;
     if *tuning != TransportTuning::default() {
         settings["transport"] = serde_json::to_value(tuning).map_err(|error| error.to_string())?;
     }
+    // The entry `tls_crl` would make the directory's list mandatory.
+    if let Some(dir) = crl_dir {
+        settings["transport"]["tls"]["dir"] = dir.display().to_string().into();
+    }
+
     let Some(toml::Value::Table(mut table)) = toml_value("", settings)? else {
         return Err("the settings are no table".to_owned());
     };

@@ -3,8 +3,11 @@
 //! The file gives the library's tables, and the flags change them. The agent validates the result, and only then reads keys
 //! and certificates. So a flag can replace a missing file, and invalid settings create no keyring file.
 
+use std::path::Path;
+
 use clap::ValueEnum;
 use clap::builder::PossibleValue;
+use memberlist::any_transport::TlsPaths;
 use memberlist::protocol::ConfigFault;
 use memberlist::security::KeyringFileError;
 use memberlist::{
@@ -64,7 +67,11 @@ impl Args {
 
         let mut tls = None;
         if let Some(paths) = tables.transport.tls.take() {
-            let files = TlsFiles { files: paths.files(), name: tables.config.name.clone() };
+            let mut files = paths.files();
+            if let Some(dir) = self.dir_kept_for_crl(&paths) {
+                files = files.with_crl_of_dir(dir);
+            }
+            let files = TlsFiles { files, name: tables.config.name.clone() };
             tls = Some((files.load().map_err(Refusal::bad)?, files));
         }
 
@@ -81,6 +88,18 @@ impl Args {
     /// Works like [`settings`](Self::settings), but reads no certificates, and does not add the seeds of `--join`.
     pub(super) fn settings_to_print(&self) -> Result<(Config, TransportConfig), Refusal> {
         self.load_keys(self.valid_tables().map_err(|error| self.refusal(error))?)
+    }
+
+    /// Returns the settings file's directory of certificates, if flags have replaced all its files except `ca.crl`.
+    pub(super) fn dir_kept_for_crl(&self, resulting: &TlsPaths) -> Option<&Path> {
+        if resulting.dir.is_some() || resulting.crl.is_some() {
+            return None;
+        }
+        if let Some(dir) = &self.tls_in_file.tls_dir {
+            return Some(dir);
+        }
+        let transport = self.file.as_ref()?.transport.as_ref()?;
+        transport.tls.as_ref()?.dir.as_deref()
     }
 
     fn valid_tables(&self) -> Result<Tables, String> {

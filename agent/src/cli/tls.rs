@@ -13,7 +13,7 @@ pub(crate) struct TlsFlags {
     /// A directory with tls.crt, tls.key, ca.crt and optionally ca.crl, instead of the next three flags. The agent reads
     /// all these files again when they change
     #[arg(long, value_name = "DIR")]
-    tls_dir: Option<PathBuf>,
+    pub(super) tls_dir: Option<PathBuf>,
 
     /// The certificate of this node, and its chain, as PEM or DER
     #[arg(long, value_name = "FILE")]

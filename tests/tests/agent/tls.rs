@@ -333,6 +333,76 @@ fn a_revocation_reaches_agents_with_a_directory() {
     }
 }
 
+/// Returns the flags that replace the certificates in the directory of a settings file.
+fn flags_over_directory(dir: &TempDir, entry: &str) -> Vec<String> {
+    let own = dir.file("certs/a");
+    let settings = dir.file("a.toml");
+    fs::write(&settings, format!("{entry} = {own:?}")).unwrap();
+    vec![
+        format!("--config={settings}"),
+        format!("--tls-cert={own}/tls.crt"),
+        format!("--tls-key={own}/tls.key"),
+        format!("--tls-ca={own}/ca.crt"),
+        "--transport=tcp".to_owned(),
+    ]
+}
+
+/// Creates directories for `a` and `b`. Revocations do not change the copy `old-b`.
+fn certs_with_copy(dir: &TempDir) {
+    certs(&dir.file("certs"), &["a", "b"], &["--dirs"]);
+    fs::create_dir(dir.file("old-b")).unwrap();
+    for name in ["tls.crt", "tls.key", "ca.crt"] {
+        fs::copy(dir.file(&format!("certs/b/{name}")), dir.file(&format!("old-b/{name}"))).unwrap();
+    }
+}
+
+/// Returns whether a new agent with the files in `old-b` can join.
+fn admits(seed: &Agent, dir: &TempDir, name: &'static str) -> bool {
+    let flags = ["--transport=tcp", "--tls-dir", &dir.file("old-b"), "--join", &seed.addr];
+    let is_result = |line: &Value| line["event"] == "joined" || line["event"] == "error";
+    Agent::start(name, &flags).wait("the result of the join", is_result)["event"] == "joined"
+}
+
+#[test]
+fn the_list_of_a_replaced_directory_is_optional_and_watched() {
+    for entry in ["transport.tls.dir", "agent.tls_dir"] {
+        let dir = TempDir::new(entry);
+        certs_with_copy(&dir);
+        let mut seed = start("a", &flags_over_directory(&dir, entry));
+        assert!(admits(&seed, &dir, "absent"));
+
+        revoke(&dir.file("certs"), &["b"]).unwrap();
+        reloaded(&mut seed);
+        assert!(!admits(&seed, &dir, "created"));
+
+        fs::remove_file(dir.file("certs/a/ca.crl")).unwrap();
+        reloaded(&mut seed);
+        assert!(admits(&seed, &dir, "deleted"));
+    }
+}
+
+#[test]
+fn the_list_of_a_replaced_directory_applies_unless_a_flag_names_another() {
+    let dir = TempDir::new("replaced-list");
+    let out = dir.file("certs");
+    certs_with_copy(&dir);
+    certs(&out, &["c"], &["--dirs"]);
+    revoke(&out, &["c"]).unwrap();
+    fs::copy(dir.file("certs/ca.crl"), dir.file("older.crl")).unwrap();
+    revoke(&out, &["b"]).unwrap();
+
+    let mut flags = flags_over_directory(&dir, "transport.tls.dir");
+    assert!(!admits(&start("a", &flags), &dir, "b"));
+
+    let printed =
+        Command::new(program()).args(&flags).args(["--name=a", "--print-config"]).output();
+    fs::write(dir.file("printed.toml"), printed.unwrap().stdout).unwrap();
+    assert!(!admits(&Agent::start("a", &["--config", &dir.file("printed.toml")]), &dir, "b"));
+
+    flags.push(format!("--tls-crl={}", dir.file("older.crl")));
+    assert!(admits(&start("a", &flags), &dir, "b"));
+}
+
 #[test]
 fn revocations_accumulate_and_include_replaced_certificates() {
     use memberlist::quic::TlsFiles;
