@@ -278,3 +278,23 @@ fn a_duplicate_or_deprecated_ipv6_address_is_not_advertised() {
         lists(&mut agent, "a", "[2001:db8::2]:7946");
     }
 }
+
+#[test]
+#[ignore = "needs root, to make network namespaces"]
+fn a_tentative_ipv6_address_is_advertised_unless_an_equal_one_is_ready() {
+    for (other, expected) in [
+        (&["fe80::2/64"][..], "[fd00::2]:7946"),
+        (&["198.51.100.2/32"], "[fd00::2]:7946"),
+        (&["fd00::3/64", "nodad"], "[fd00::3]:7946"),
+    ] {
+        let hosts = two_hosts();
+        // The check for duplicates outlasts the test.
+        let setting = "net.ipv6.conf.v0.dad_transmits=200";
+        assert!(hosts.command(1, "sysctl").args(["-qw", setting]).status().unwrap().success());
+        hosts.ip(1, &[&["addr", "add", "dev", "v0"], other].concat());
+        hosts.ip(1, &["addr", "add", "dev", "v0", "fd00::2/64"]);
+
+        let mut agent = hosts.start(1, "a", &["--bind", "[::]:7946"]);
+        lists(&mut agent, "a", expected);
+    }
+}

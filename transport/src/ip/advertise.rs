@@ -20,9 +20,10 @@ use super::interfaces::{Interface, interfaces};
 ///    virtual machines, and of interfaces without a carrier, come next, then loopback. Link-local ones are never
 ///    used.
 /// 3. On Linux, a stable IPv6 address is preferred to a temporary one. A deprecated address follows all other private
-///    and public ones. Duplicate and tentative addresses are never used.
+///    and public ones. Duplicate addresses are never used.
 /// 4. The address that the default route uses is preferred.
-/// 5. The first address in the system's order is used.
+/// 5. An address that Linux still checks for a duplicate follows an equal one that is ready.
+/// 6. The first address in the system's order is used.
 ///
 /// [`AdvertisedAddr`](super::AdvertisedAddr) chooses again when the machine's addresses change.
 ///
@@ -57,6 +58,7 @@ pub(super) struct Choice {
     pub(super) is_default_route: bool,
     is_temporary: bool,
     is_deprecated: bool,
+    is_tentative: bool,
 }
 
 /// Writes the reason, for the log.
@@ -106,6 +108,7 @@ fn choose(bound: Local, interfaces: &[Interface], routes: &[Option<IpAddr>], pas
             is_default_route,
             is_temporary: interface.is_temporary,
             is_deprecated: interface.is_deprecated,
+            is_tentative: interface.is_tentative,
         })
     };
 
@@ -123,6 +126,7 @@ fn choose(bound: Local, interfaces: &[Interface], routes: &[Option<IpAddr>], pas
             is_default_route: false,
             is_temporary: false,
             is_deprecated: false,
+            is_tentative: false,
         })
 }
 
@@ -132,8 +136,9 @@ fn choose(bound: Local, interfaces: &[Interface], routes: &[Option<IpAddr>], pas
 fn is_renumbered(address: &Interface, all: &[Interface], past: Past) -> bool {
     let is_successor = |other: &Interface| {
         let is_sibling = other.name == address.name && other.ip.is_ipv6();
-        let is_usable = !other.is_deprecated
-            && reach(other, false).is_some_and(|reach| reach != Reach::Loopback);
+        let is_ready = !other.is_deprecated && !other.is_tentative;
+        let is_usable =
+            is_ready && reach(other, false).is_some_and(|reach| reach != Reach::Loopback);
         is_sibling && is_usable && past.former != Some(other.ip)
     };
     let is_current = past.current == Some(address.ip);
@@ -169,6 +174,7 @@ struct Rank {
     is_change: bool,
     is_ipv6: bool,
     lacks_default_route: bool,
+    is_tentative: bool,
 }
 
 /// The evidence from members for an address, best first.
@@ -204,6 +210,7 @@ impl Rank {
             is_change: !is_current,
             is_ipv6: choice.ip.is_ipv6(),
             lacks_default_route: !choice.is_default_route,
+            is_tentative: choice.is_tentative,
         }
     }
 }
@@ -282,12 +289,16 @@ mod tests {
     fn interface(written: &str) -> Interface {
         let (kind, ip) = written.split_once('|').unwrap_or(("eth0", written));
         Interface {
-            name: kind.replace("temporary", "eth0").replace("deprecated", "eth0"),
+            name: match kind {
+                "temporary" | "deprecated" | "tentative" => "eth0".to_owned(),
+                name => name.to_owned(),
+            },
             ip: ip.parse().unwrap(),
             is_running: kind != "down",
             is_virtual: kind == "docker0",
             is_temporary: kind == "temporary",
             is_deprecated: kind == "deprecated",
+            is_tentative: kind == "tentative",
         }
     }
 
@@ -391,6 +402,13 @@ mod tests {
         assert_eq!(chosen_after(v4, &all, &["10.0.0.5"], current), "192.168.0.5");
         assert_eq!(chosen_after(v4, &all[..2], &[], current), "10.0.0.5");
         assert_eq!(chosen_after(v4, &all, &[], past("127.0.0.1", "", None)), "10.0.0.5");
+    }
+
+    #[test]
+    fn a_running_node_keeps_a_deprecated_address_until_its_successor_is_ready() {
+        let all = ["deprecated|fd00::1", "tentative|fd00::2"];
+        assert_eq!(chosen_after(dual(), &all, &[], past("fd00::1", "", Some(true))), "fd00::1");
+        assert_eq!(chosen(dual(), &all, &[]), "fd00::2");
     }
 
     fn past(current: &str, former: &str, is_reached: Option<bool>) -> Past {

@@ -48,11 +48,13 @@ pub(super) struct Interface {
     pub(super) is_temporary: bool,
     /// Whether the preferred lifetime of this IPv6 address has ended.
     pub(super) is_deprecated: bool,
+    /// Whether the system still checks this IPv6 address for a duplicate. That usually takes 1 to 2 s.
+    pub(super) is_tentative: bool,
 }
 
 /// Lists the addresses of all interfaces, in the order of the system.
 ///
-/// The list omits duplicate and tentative IPv6 addresses, which receive no packets.
+/// The list omits duplicate IPv6 addresses, which never receive packets.
 ///
 /// # Errors
 /// Fails if the system does not list its interfaces.
@@ -65,7 +67,7 @@ pub(super) fn interfaces() -> io::Result<Vec<Interface>> {
     for interface in get_if_addrs()? {
         let ip = interface.ip();
         let flags = all_flags.get(&(ip, interface.name.as_str())).copied().unwrap_or_default();
-        if flags & (IFA_F_DADFAILED | IFA_F_TENTATIVE) != 0 {
+        if flags & IFA_F_DADFAILED != 0 {
             continue;
         }
         interfaces.push(Interface {
@@ -74,6 +76,7 @@ pub(super) fn interfaces() -> io::Result<Vec<Interface>> {
             is_virtual: is_virtual_name(&interface.name) || is_virtual_bridge(&interface.name),
             is_temporary: flags & IFA_F_TEMPORARY != 0,
             is_deprecated: flags & IFA_F_DEPRECATED != 0,
+            is_tentative: flags & IFA_F_TENTATIVE != 0,
             name: interface.name,
         });
     }
