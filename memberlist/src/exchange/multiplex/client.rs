@@ -48,6 +48,8 @@ pub(super) struct ClientStream {
     own_addr: SocketAddr,
     /// If the member was too busy for this stream: the time before which no stream of this kind is dialled.
     pub(super) retry_at: OnceLock<Instant>,
+    /// The duration from which a call suggests that the link is full.
+    slow_call_time: Duration,
     state: Mutex<State>,
     /// Wakes the stream's task when its last call has ended.
     is_unused: Notify,
@@ -64,6 +66,8 @@ struct State {
     answered_at: Option<Instant>,
     /// The end of the last call.
     used_at: Instant,
+    /// The time until which the slow calls that have ended still explain the silence of other streams.
+    congested_until: Instant,
     next_id: u32,
     calls: BTreeMap<u32, OpenCall>,
     outbox: Outbox,
@@ -168,6 +172,7 @@ impl ClientStream {
             silent_at: now + context.timeout / OPENINGS_PER_TIMEOUT,
             answered_at: None,
             used_at: now,
+            congested_until: now,
             next_id: 0,
             calls: BTreeMap::new(),
             outbox: Outbox::default(),
@@ -180,6 +185,7 @@ impl ClientStream {
             created_at: now,
             own_addr,
             retry_at: OnceLock::new(),
+            slow_call_time: keepalive_interval(context.timeout),
             state: Mutex::new(state),
             is_unused: Notify::new(),
             has_ended: Notify::new(),
@@ -279,6 +285,11 @@ impl ClientStream {
         state.load -= call.load;
         state.answer_bytes -= call.answer.as_ref().map_or(0, |(_, pieces)| pieces.size());
         state.outbox.withdraw(id);
+        if self.is_extra() && self.is_slow(&call) {
+            // The backoff of a starved TCP stream can last as long as its starvation.
+            state.congested_until =
+                state.congested_until.max(Instant::now() + call.began.elapsed());
+        }
         if state.calls.is_empty() {
             state.used_at = Instant::now();
             self.is_unused.notify_one();
@@ -430,6 +441,19 @@ impl ClientStream {
     pub(super) fn is_answering(&self) -> bool {
         let state = lock(&self.state);
         state.answered_at.is_some() && Instant::now() < state.silent_at
+    }
+
+    /// Returns whether the stream works, but its calls are as slow as on a full link.
+    pub(super) fn is_congested(&self) -> bool {
+        if !self.is_answering() {
+            return false;
+        }
+        let state = lock(&self.state);
+        Instant::now() < state.congested_until || state.calls.values().any(|it| self.is_slow(it))
+    }
+
+    fn is_slow(&self, call: &OpenCall) -> bool {
+        call.began.elapsed() >= self.slow_call_time
     }
 
     async fn read_batches(

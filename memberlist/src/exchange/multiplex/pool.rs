@@ -265,7 +265,7 @@ impl Owner {
             self.replace(stream);
             pending::<Infallible>().await
         };
-        let may_be_starved = || self.has_working_extra_stream(&stream.to);
+        let may_be_starved = || self.has_congested_extra_stream(&stream.to);
         tokio::select! {
             biased;
             result = stream.exchange(channel, context, spare, may_be_starved) => result,
@@ -278,9 +278,9 @@ impl Owner {
         lock(&pool).streams_to(member).iter().filter(|it| it.is_extra()).count()
     }
 
-    fn has_working_extra_stream(&self, member: &Node) -> bool {
+    fn has_congested_extra_stream(&self, member: &Node) -> bool {
         let Some(pool) = self.pool.upgrade() else { return false };
-        lock(&pool).streams_to(member).iter().any(|it| it.is_extra() && it.is_answering())
+        lock(&pool).streams_to(member).iter().any(|it| it.is_extra() && it.is_congested())
     }
 
     /// Starts the replacement of a stream. A stream that cannot be replaced just takes no further calls.

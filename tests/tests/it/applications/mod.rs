@@ -2,6 +2,7 @@
 
 mod basics;
 mod distance;
+mod forgotten_streams;
 mod member_state;
 mod member_state_load;
 mod placement;
