@@ -4,16 +4,26 @@
 //! stands still during such a call anyway, so there the runtime waits for the call, and nothing races.
 
 use std::cell::RefCell;
+use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
+use memberlist_transport::lock;
 use tokio::runtime::{Handle, RuntimeFlavor};
+use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
+use tokio::time::timeout;
 
 /// The real time after which a runtime with a paused clock stops waiting for a call of the application.
 const MAX_WAIT: Duration = Duration::from_secs(2);
+/// How long a call waits for one of tokio's threads before it gets its own.
+const MAX_QUEUE_TIME: Duration = Duration::from_millis(50);
+
+/// The place in tokio's queue for which a call has last waited in vain. While it exists, further calls avoid the queue, so
+/// that abandoned places do not add up.
+static ABANDONED_PLACE: Mutex<Weak<()>> = Mutex::new(Weak::new());
 
 /// Returns whether the runtime's clock stands still while the real one advances. tokio has no function for this question.
 fn is_clock_paused() -> bool {
@@ -28,6 +38,62 @@ fn is_clock_paused() -> bool {
     tokio::time::Instant::now() == before
 }
 
+/// Starts a thread in the context of the current runtime.
+fn spawn_thread(job: impl FnOnce() + Send + 'static) -> io::Result<()> {
+    let runtime = Handle::current();
+    let in_context = move || {
+        let _entered = runtime.enter();
+        job();
+    };
+    std::thread::Builder::new().name("memberlist-call".to_owned()).spawn(in_context).map(drop)
+}
+
+/// Runs a call on one of tokio's threads, or on its own if the application keeps those busy.
+///
+/// Returns `None` if the call panics or the runtime shuts down.
+async fn run_promptly<R: Send + 'static>(call: impl FnOnce() -> R + Send + 'static) -> Option<R> {
+    let (sender, mut result) = oneshot::channel();
+    let unstarted = Arc::new(Mutex::new(Some((call, sender))));
+    // Only the first clone of the job that starts makes the call.
+    let job = move || {
+        let Some((call, sender)) = lock(&unstarted).take() else { return };
+        // An error means that the caller has stopped waiting.
+        let _ = sender.send(call());
+    };
+
+    let is_queue_stuck = lock(&ABANDONED_PLACE).strong_count() > 0;
+    if !is_queue_stuck {
+        let place = enqueue(job.clone());
+        if let Ok(ended) = timeout(MAX_QUEUE_TIME, &mut result).await {
+            return ended.ok();
+        }
+        let has_started = place.strong_count() == 0;
+        if has_started {
+            // A runtime that shuts down discards its queue. The wait then ends with the last clone of the job.
+            drop(job);
+            return result.await.ok();
+        }
+        *lock(&ABANDONED_PLACE) = place;
+    }
+
+    // At the system's limit of threads, the call must wait after all.
+    if spawn_thread(job.clone()).is_err() {
+        spawn_blocking(job);
+    }
+    result.await.ok()
+}
+
+/// Queues a job for tokio's threads. The returned place exists until the job starts.
+fn enqueue(job: impl FnOnce() + Send + 'static) -> Weak<()> {
+    let place = Arc::new(());
+    let observed = Arc::downgrade(&place);
+    spawn_blocking(move || {
+        drop(place);
+        job();
+    });
+    observed
+}
+
 /// Runs a call that reads or writes files.
 ///
 /// # Errors
@@ -35,8 +101,11 @@ fn is_clock_paused() -> bool {
 #[cfg(feature = "encryption")]
 pub(crate) async fn file_call<R: Send + 'static>(
     call: impl FnOnce() -> R + Send + 'static,
-) -> Result<R, tokio::task::JoinError> {
-    if is_clock_paused() { Ok(call()) } else { spawn_blocking(call).await }
+) -> io::Result<R> {
+    if is_clock_paused() {
+        return Ok(call());
+    }
+    run_promptly(call).await.ok_or_else(|| io::Error::other("the access to a key file was aborted"))
 }
 
 /// Runs calls of the application.
@@ -63,9 +132,13 @@ impl ApplicationCalls {
         &self,
         call: impl FnOnce() -> R + Send + 'static,
     ) -> Option<R> {
-        if self.has_blocked.load(Ordering::Relaxed) || !is_clock_paused() {
+        if !is_clock_paused() {
+            return run_promptly(call).await;
+        }
+        if self.has_blocked.load(Ordering::Relaxed) {
             return spawn_blocking(call).await.ok();
         }
+
         let runtime = Handle::current();
         let (sender, result) = mpsc::channel();
         // A thread of tokio would wake the runtime at its end, and so shift the order of later tasks.
@@ -87,7 +160,6 @@ impl ApplicationCalls {
 
 #[cfg(test)]
 mod tests {
-    use tokio::sync::oneshot;
     use tokio::time::Instant;
 
     use super::*;

@@ -52,7 +52,8 @@ impl UserMessage {
 /// - A panic is logged. It counts as a rejection, or as an empty result.
 ///
 /// **State** is [`local_state`](Self::local_state). It runs on tokio's threads for blocking work, so it may block.
-/// Only its exchange waits, for at most `stream_timeout`. Several calls may run at the same time.
+/// Only its exchange waits, for at most `stream_timeout`. Several calls may run at the same time. If the application
+/// keeps these threads busy, the call gets a thread of its own, and so do notifications.
 ///
 /// **Notifications** are the `notify_…` methods and [`merge_remote_state`](Self::merge_remote_state).
 ///

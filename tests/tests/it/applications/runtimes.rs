@@ -1,7 +1,8 @@
-//! Synchronous programs call a node from small runtimes of their own.
+//! Nodes beside the runtimes and the blocking threads of an application.
 
-use memberlist::{Builder, Config, RequestError};
-use memberlist_tests::wait::{MAX_WAIT, agree};
+use memberlist::{Builder, Config, Encryption, RequestError};
+use memberlist_tests::keys::{key, keys};
+use memberlist_tests::wait::{MAX_WAIT, agree, within};
 use memberlist_tests::{Cluster, Setup, quick};
 use tokio::runtime::{self, Runtime};
 
@@ -63,4 +64,39 @@ async fn a_blocked_local_state_delays_only_its_exchange() {
     };
     let (joined, ()) = tokio::join!(joiner.join(seed.addr()), releasing);
     joined.unwrap();
+}
+
+/// A delegate that panics outside of a runtime's context, and within a task.
+struct AsyncState;
+
+impl memberlist::Delegate for AsyncState {
+    fn local_state(&self, _: bool) -> memberlist::Bytes {
+        runtime::Handle::current().block_on(async { "state".into() })
+    }
+}
+
+/// The joiner also writes the seed's newer key to its keyring file.
+#[test]
+fn a_join_succeeds_while_the_application_occupies_all_blocking_threads() {
+    let dir = tempfile::tempdir().unwrap();
+    let builder = |name: &str| {
+        let mut config = Config::wan(name);
+        config.encryption =
+            Some(Encryption::from_file(dir.path().join(name), vec![key(1)]).unwrap());
+        Builder::new(config).delegate(AsyncState)
+    };
+
+    let runtime =
+        runtime::Builder::new_current_thread().max_blocking_threads(1).enable_all().build();
+    runtime.unwrap().block_on(async {
+        let cluster = Cluster::in_memory(1);
+        let seed = cluster.start(builder("seed")).await;
+        let joiner = cluster.start(builder("joiner")).await;
+        keys(&seed).with_grace(MAX_WAIT * 10).rotate_to(key(2)).await.unwrap();
+
+        let (_release, released) = std::sync::mpsc::channel::<()>();
+        tokio::task::spawn_blocking(move || released.recv());
+        joiner.join(seed.addr()).await.unwrap();
+        within("the seed's state", joiner.wait_for_remote_states()).await.unwrap();
+    });
 }
