@@ -37,7 +37,7 @@ impl Access {
 
 /// Replaces or creates a file, and syncs it and its directory. A symbolic link at `path` is replaced too: see [`target`].
 ///
-/// A replaced file keeps its owner and its group, as far as this process may set them.
+/// A file that root replaces keeps its owner. A file also keeps a group with rights of its own, if this process may set it.
 ///
 /// If only the directory cannot be synced, for example because it is not readable, this function logs a warning.
 ///
@@ -68,13 +68,21 @@ fn replace_with(
 }
 
 /// Gives a new file the owner of the file at `path`. So a service can still read a key that root has renewed.
+///
+/// A service's filter of system calls may kill the process at `fchown`, so this function avoids each needless call.
 #[cfg(unix)]
 fn keep_owner(file: &File, path: &Path) -> io::Result<()> {
     use std::os::unix::fs::{MetadataExt, fchown};
 
     let Ok(old) = fs::metadata(path) else { return Ok(()) };
     let new = file.metadata()?;
-    if (old.uid(), old.gid()) == (new.uid(), new.gid()) {
+    let is_root = new.uid() == 0;
+    let needs_owner = is_root && old.uid() != new.uid();
+
+    let group_rights = (new.mode() >> 3) & 0o7;
+    let public_rights = new.mode() & 0o7;
+    let needs_group = old.gid() != new.gid() && group_rights & !public_rights != 0;
+    if !needs_owner && !needs_group {
         return Ok(());
     }
 

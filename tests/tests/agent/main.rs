@@ -21,12 +21,12 @@ mod only_tcp;
 mod output;
 mod overrides;
 mod readiness;
+#[cfg(target_os = "linux")]
+mod sandbox;
 mod serf;
 mod serf_config;
 mod serf_handlers;
 mod settings;
-#[cfg(target_os = "linux")]
-mod socket_options;
 mod state;
 mod terminal;
 mod tls;
