@@ -9,6 +9,7 @@
 //! after a change copies this list (two shared pointers per member), and the node's task waits in the meantime. Further
 //! readers share the copy.
 
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
 use memberlist_protocol::{Event as MembershipEvent, Finding, Member, MemberState, NodeId};
@@ -17,6 +18,7 @@ use tokio::sync::Notify;
 
 use super::Notice;
 use super::join_failure::JoinFailure;
+use super::left_seeds::LeftSeeds;
 use super::marks::Followers;
 use super::queue::{Pushed, Queue};
 use super::view::View;
@@ -41,6 +43,7 @@ pub(super) struct HubState {
     pub(super) followers: Followers,
     health_score: u32,
     join_failure: JoinFailure,
+    left_seeds: LeftSeeds,
     pub(super) closed: bool,
 }
 
@@ -90,6 +93,16 @@ impl Hub {
         }
     }
 
+    pub(crate) fn with_left_seeds<R>(&self, access: impl FnOnce(&mut LeftSeeds) -> R) -> R {
+        access(&mut lock(&self.state).left_seeds)
+    }
+
+    /// Stores the addresses of a configured seed, or of one group of a service's targets.
+    pub(crate) fn note_seed_lookup(&self, seed: &str, group: usize, addrs: &[SocketAddr]) {
+        let HubState { view, left_seeds, .. } = &mut *lock(&self.state);
+        left_seeds.note_lookup(seed, group, addrs, view.unsorted());
+    }
+
     /// Applies the events of one turn of the state machine under one lock, and queues those for subscribers. So no reader
     /// sees a part of a change, such as a live member whose state is already gone.
     pub(crate) fn apply(&self, own: &NodeId, events: &[MembershipEvent]) {
@@ -106,9 +119,11 @@ impl Hub {
                 }
                 MembershipEvent::Refuted { incarnation, .. } => state.view.renew(own, *incarnation),
                 MembershipEvent::HealthChanged(score) => state.health_score = *score,
-                // Another member has arrived, or this node has left.
-                MembershipEvent::Joined(_) | MembershipEvent::Gone(_) => {
-                    state.join_failure = JoinFailure::default()
+                MembershipEvent::Joined(_) => state.join_failure = JoinFailure::default(),
+                MembershipEvent::Gone(member) => {
+                    // The member may be this node, which then no longer tries to join.
+                    state.join_failure = JoinFailure::default();
+                    state.left_seeds.note_departure(member);
                 }
                 _ => {}
             }

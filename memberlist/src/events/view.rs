@@ -28,6 +28,10 @@ impl View {
         Some(&self.members[self.by_name[at] as usize])
     }
 
+    pub(super) fn unsorted(&self) -> &[Member] {
+        &self.members
+    }
+
     /// Returns the number of alive and suspect members.
     pub(crate) fn live(&self) -> usize {
         self.live

@@ -72,7 +72,7 @@ async fn check_periodically(node: Weak<Inner>, seeds: Vec<String>, mut schedule:
             continue;
         }
 
-        let (resolved, _) = resolve_all(&resolver, &seeds, port).await;
+        let (resolved, _) = resolve_all(&resolver, &shared.hub, &seeds, port).await;
         let peers: Vec<_> =
             resolved.into_iter().flat_map(|seed| in_one_version(seed, own_addr)).collect();
         #[cfg(feature = "encryption")]
@@ -99,11 +99,12 @@ fn in_one_version(mut seed: Vec<Peer>, own_addr: SocketAddr) -> Vec<Peer> {
 /// Returns the addresses of each seed, and the seeds that could not be resolved.
 async fn resolve_all(
     resolver: &Resolver,
+    hub: &Hub,
     seeds: &[String],
     port: u16,
 ) -> (Vec<Vec<Peer>>, Vec<String>) {
     let results =
-        futures_util::future::join_all(seeds.iter().map(|seed| resolve(resolver, seed, port)))
+        futures_util::future::join_all(seeds.iter().map(|seed| resolve(resolver, hub, seed, port)))
             .await;
     let mut peers = Vec::new();
     let mut unresolved = Vec::new();
@@ -122,15 +123,17 @@ async fn resolve_all(
 /// Returns the addresses of a seed. Of a service, only the preferred targets that resolve count.
 async fn resolve(
     resolver: &Resolver,
+    hub: &Hub,
     seed: &str,
     default_port: u16,
 ) -> Result<Vec<Peer>, SeedError> {
     let Seed { name, host, groups } = read_seed(resolver, seed, default_port).await?;
     let failed = |message| SeedError::Resolve { host, message };
     let mut addrs = Ok(Vec::new());
-    for group in groups {
+    for (position, group) in groups.into_iter().enumerate() {
         addrs = resolver.addresses(&group).await;
-        if addrs.is_ok() {
+        if let Ok(addrs) = &addrs {
+            hub.note_seed_lookup(seed, position, addrs);
             break;
         }
     }
@@ -251,13 +254,15 @@ impl Attempts {
     }
 
     fn report_failure(&mut self, node: &Inner, seeds: &[String], results: &[SeedResult]) {
+        let hub = &node.shared.hub;
         let is_lasting = Instant::now() >= self.quiet_until;
         let mut finding = failure::invalid_seeds(seeds, node.config.default_port);
         if finding.is_none() && is_lasting {
-            finding = failure::unreachable_seeds(results, node.transport.advertise_addr());
+            let own_addr = node.transport.advertise_addr();
+            finding =
+                hub.with_left_seeds(|left| failure::unreachable_seeds(results, own_addr, left));
         }
 
-        let hub = &node.shared.hub;
         hub.note_join_failure(|failure| failure.of_seeds = finding);
         // The first retries follow each other closely, so they do not repeat the warning.
         if is_lasting || !self.has_warned {
@@ -279,7 +284,7 @@ impl Inner {
     pub(crate) async fn resolve_seeds(&self) -> (Vec<Peer>, Vec<String>) {
         let seeds = lock(&self.seed_tasks).current.clone();
         let (resolved, unresolved) =
-            resolve_all(&self.resolver, &seeds, self.config.default_port).await;
+            resolve_all(&self.resolver, &self.shared.hub, &seeds, self.config.default_port).await;
         (resolved.concat(), unresolved)
     }
 
@@ -294,6 +299,7 @@ impl Inner {
         *results = if seeds.is_empty() { Some(Vec::new()) } else { None };
         attempts.clear();
         self.shared.hub.note_join_failure(|failure| *failure = JoinFailure::default());
+        self.shared.hub.with_left_seeds(|left| left.keep_only(&seeds));
         self.seed_results_changed.notify_waiters();
         if seeds.is_empty() {
             return;

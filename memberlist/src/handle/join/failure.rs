@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use memberlist_protocol::Finding;
 
 use crate::error::{Attempt, SeedResult};
+use crate::events::left_seeds::LeftSeeds;
 use crate::seeds::address::JoinAddress;
 use crate::seeds::mistakes::mistake_in;
 
@@ -28,18 +29,30 @@ pub(super) fn invalid_seeds(seeds: &[String], default_port: u16) -> Option<Findi
     list(mistakes).map(Finding::InvalidSeeds)
 }
 
-/// Returns the failed lookups and addresses, except for the addresses of this node.
-pub(super) fn unreachable_seeds(results: &[SeedResult], own_addr: SocketAddr) -> Option<Finding> {
+/// Returns the failed lookups and addresses, except for those of this node and of members that have left.
+pub(super) fn unreachable_seeds(
+    results: &[SeedResult],
+    own_addr: SocketAddr,
+    left_seeds: &LeftSeeds,
+) -> Option<Finding> {
     let mut failures = Vec::new();
     for seed in results {
-        failures.extend(seed.error.as_ref().map(ToString::to_string));
-
-        // A name such as `localhost` also has this host's address in the other IP version.
-        let is_own = |addr: SocketAddr| {
+        let known = left_seeds.of(&seed.seed);
+        let has_leave = known.iter().any(|(_, has_left)| *has_left);
+        let is_excused = |addr: SocketAddr| {
+            // A name such as `localhost` also has its host's address in the other IP version.
             let has_other_version = addr.is_ipv4() != own_addr.is_ipv4();
-            addr == own_addr || (seed.is_own() && has_other_version)
+            let is_alias = has_other_version && (seed.is_own() || has_leave);
+            let has_left = known.contains(&(addr, true));
+            addr == own_addr || has_left || is_alias
         };
-        for attempt in seed.attempts.iter().filter(|attempt| !is_own(attempt.addr)) {
+
+        // The name of a container stops resolving when the container exits.
+        let have_all_left = has_leave && known.iter().all(|(addr, _)| is_excused(*addr));
+        if !have_all_left {
+            failures.extend(seed.error.as_ref().map(ToString::to_string));
+        }
+        for attempt in seed.attempts.iter().filter(|attempt| !is_excused(attempt.addr)) {
             failures.extend(attempt.result.as_ref().err().map(ToString::to_string));
         }
     }

@@ -124,9 +124,14 @@ impl Inner {
         };
 
         let mut error = None;
-        for group in groups {
+        for (position, group) in groups.into_iter().enumerate() {
             match self.resolver.addresses(&group).await {
-                Ok(addrs) => attempts.extend(self.join_any(addrs, name.as_ref(), automatic).await?),
+                Ok(addrs) => {
+                    if automatic {
+                        self.shared.hub.note_seed_lookup(&seed, position, &addrs);
+                    }
+                    attempts.extend(self.join_any(addrs, name.as_ref(), automatic).await?);
+                }
                 Err(message) => {
                     // For a service, the name of its one target shows best which lookup has failed.
                     let host = match &*group {
@@ -220,6 +225,10 @@ impl Inner {
             .await?;
 
         let by = answer.as_ref().ok().and_then(|answered| answered.by.as_ref());
+        if let Some(member) = by {
+            self.shared.hub.with_left_seeds(|left| left.note_answer(addr, member));
+        }
+
         let is_own = by == Some(&self.shared.context.own);
         let was_known =
             by.is_some_and(|by| known.iter().any(|m| m.state.is_live() && m.id() == by));

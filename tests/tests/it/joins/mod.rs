@@ -2,6 +2,7 @@
 
 mod burst;
 mod leaves;
+mod left_seeds;
 mod other_transports;
 mod seeds;
 mod splits;

@@ -11,6 +11,7 @@ use hickory_proto::rr::{Name, RData, Record, RecordType};
 use memberlist::net::{NetConfig, NetTransport};
 use memberlist::{Builder, Config, JoinError, NodeState, SeedResult};
 use memberlist_tests::cluster::{host, own_loopback, start_net};
+use memberlist_tests::wait::until_async;
 use memberlist_tests::{Cluster, Setup, TestNode, agree, quick, until, within};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, UdpSocket};
@@ -530,4 +531,25 @@ async fn a_complete_cluster_does_not_join_its_members_by_their_other_ip_version(
         until("a check has ended", || server.queries().0 > queries + 2).await;
         assert_eq!(nodes[2].stats().await.unwrap().push_pulls, before);
     }
+}
+
+/// A container's name stops resolving when the container exits.
+#[tokio::test]
+async fn a_failed_lookup_of_a_seed_that_has_left_is_not_reported() {
+    let server = NameServer::start().await;
+    let seed = node_using("seed", &server, |_| {}).await;
+    server.set_ips("left.test", [seed.addr().ip()]);
+    let node = node_using("node", &server, |config| {
+        config.seeds = vec![format!("left.test:{}", seed.addr().port()), "unknown.test".into()];
+        config.seed_retry_interval = Duration::from_secs(1);
+    })
+    .await;
+    agree(&[&seed, &node]).await;
+
+    server.set_ips("left.test", []);
+    seed.leave(memberlist_tests::MAX_WAIT).await.unwrap();
+    let health = async || node.health().await.unwrap().to_string();
+    until_async("a finding", || async { health().await.contains("unknown.test") }).await;
+    let health = health().await;
+    assert!(!health.contains("left.test"), "{health}");
 }

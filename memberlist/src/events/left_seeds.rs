@@ -1,0 +1,68 @@
+//! The seeds that have left the cluster. Their silence is no failure.
+//!
+//! The member table reaps a member soon after its leave, and a seed's host name may stop resolving. So this module keeps
+//! the last addresses of the configured seeds. A leave counts until a later member at the address fails.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use memberlist_protocol::{Member, NodeId, NodeState};
+
+#[derive(Debug)]
+struct SeedAddr {
+    addr: SocketAddr,
+    /// The member that has last answered here. It may advertise another address.
+    member: Option<NodeId>,
+    has_left: bool,
+}
+
+/// The last addresses of each seed. A service has one entry for each group of its targets.
+#[derive(Debug, Default)]
+pub(crate) struct LeftSeeds(BTreeMap<(String, usize), Vec<SeedAddr>>);
+
+impl LeftSeeds {
+    /// Removes the seeds that are no longer configured.
+    pub(crate) fn keep_only(&mut self, seeds: &[String]) {
+        self.0.retain(|(seed, _), _| seeds.contains(seed));
+    }
+
+    /// Stores the result of a lookup. `members` shows whether the member at a new address has already left.
+    pub(super) fn note_lookup(
+        &mut self,
+        seed: &str,
+        group: usize,
+        addrs: &[SocketAddr],
+        members: &[Member],
+    ) {
+        let known = self.0.entry((seed.to_owned(), group)).or_default();
+        known.retain(|it| addrs.contains(&it.addr));
+        for &addr in addrs {
+            if known.iter().all(|it| it.addr != addr) {
+                let has_left =
+                    members.iter().any(|it| it.state == NodeState::Left && it.addr() == addr);
+                known.push(SeedAddr { addr, member: None, has_left });
+            }
+        }
+    }
+
+    pub(crate) fn note_answer(&mut self, addr: SocketAddr, member: &NodeId) {
+        for seed in self.0.values_mut().flatten().filter(|it| it.addr == addr) {
+            seed.member = Some(member.clone());
+        }
+    }
+
+    /// Records that a member has left or failed.
+    pub(super) fn note_departure(&mut self, member: &Member) {
+        for seed in self.0.values_mut().flatten() {
+            if seed.addr == member.addr() || seed.member.as_ref() == Some(member.id()) {
+                seed.has_left = member.state == NodeState::Left;
+            }
+        }
+    }
+
+    /// Returns the last addresses of a seed, each with whether its member has left.
+    pub(crate) fn of(&self, seed: &str) -> Vec<(SocketAddr, bool)> {
+        let groups = self.0.iter().filter(|((name, _), _)| name == seed);
+        groups.flat_map(|(_, addrs)| addrs).map(|it| (it.addr, it.has_left)).collect()
+    }
+}

@@ -1,0 +1,58 @@
+//! The health of a node whose seeds have left, in virtual time.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use memberlist_tests::cluster::{addr, builder};
+use memberlist_tests::{Cluster, MAX_WAIT, TestNode, agree};
+use tokio::time::sleep;
+
+/// A time in which a node reaps a member, and reports silent seeds.
+const LONG: Duration = Duration::from_secs(900);
+
+async fn start_with_seeds(cluster: &Cluster, seeds: &[SocketAddr]) -> TestNode {
+    let mut builder = builder(0);
+    builder.config().seeds = seeds.iter().map(SocketAddr::to_string).collect();
+    cluster.start_at(addr(0), builder).await
+}
+
+async fn stop_and_wait(node: TestNode) {
+    node.leave(MAX_WAIT).await.unwrap();
+    node.shutdown().await;
+    sleep(LONG).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn seeds_that_have_left_are_no_failure() {
+    let cluster = Cluster::in_memory(1);
+    let node = start_with_seeds(&cluster, &[0, 1, 2].map(addr)).await;
+    let first = cluster.start_and_join(1, builder(1)).await;
+    let second = cluster.start_and_join(2, builder(2)).await;
+    agree(&[&node, &first, &second]).await;
+
+    stop_and_wait(first).await;
+    stop_and_wait(second).await;
+    let health = node.health().await.unwrap();
+    assert!(health.is_healthy(), "{health}");
+
+    // The node still retries its seeds.
+    let returned = cluster.start_at(addr(1), builder(1)).await;
+    agree(&[&node, &returned]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn silent_and_failed_seeds_are_reported_beside_one_that_has_left() {
+    let cluster = Cluster::in_memory(1);
+    let node = start_with_seeds(&cluster, &[1, 2, 3].map(addr)).await;
+    for number in [1, 2] {
+        stop_and_wait(cluster.start_and_join(number, builder(number)).await).await;
+    }
+    let returned = cluster.start_and_join(2, builder(2)).await;
+    agree(&[&node, &returned]).await;
+    returned.shutdown().await;
+    sleep(LONG).await;
+
+    let health = node.health().await.unwrap().to_string();
+    let is_named = [1, 2, 3].map(|number| health.contains(&addr(number).to_string()));
+    assert_eq!(is_named, [false, true, true], "{health}");
+}
