@@ -1,21 +1,26 @@
-//! The allocations for each packet of an idle cluster, whose nodes reuse their memory.
+//! The allocations for each packet of an idle cluster, and for each reliable message.
 //!
-//! This test has its own process, because it counts all allocations of the process.
+//! These tests have their own process, because they count all allocations of the process.
 
 #![allow(clippy::print_stderr)]
 
 use std::alloc::System;
+use std::sync::Mutex;
 use std::time::Duration;
 
 use memberlist::net::NetTransport;
 use memberlist::protocol::{PacketKind, Stats};
 use memberlist::security::{Keyring, SecretKey};
+use memberlist::transport::lock;
 use memberlist::{Config, Encryption, Memberlist};
-use memberlist_tests::{agree, within};
+use memberlist_tests::cluster::builder;
+use memberlist_tests::{Cluster, agree, within};
 use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};
 
 #[global_allocator]
 static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
+/// Lets one test count at a time.
+static COUNTING: Mutex<()> = Mutex::new(());
 
 /// The limit for each packet that a node sends or receives.
 const MOST_ALLOCATIONS: f64 = 0.5;
@@ -101,6 +106,7 @@ async fn allocations_per_packet(encrypted: bool) -> f64 {
 
 #[test]
 fn packets_need_few_allocations() {
+    let _counting = lock(&COUNTING);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     for encrypted in [false, true] {
         let allocations = runtime.block_on(allocations_per_packet(encrypted));
@@ -108,4 +114,36 @@ fn packets_need_few_allocations() {
         eprintln!("{shown}");
         assert!(allocations <= MOST_ALLOCATIONS, "{shown}");
     }
+}
+
+/// Returns the allocations for each message that concurrent callers send to a fast reader.
+#[tokio::main(flavor = "current_thread", start_paused = true)]
+async fn allocations_per_message(callers: usize) -> f64 {
+    const MESSAGES: usize = 20_000;
+    let cluster = Cluster::in_memory(1);
+    let (receiver, mut messages) = builder(0).messages();
+    let _receiver = cluster.start_and_join(0, receiver).await;
+    tokio::spawn(async move { while messages.next().await.is_some() {} });
+    let sender = cluster.start_and_join(1, builder(1)).await;
+
+    let region = Region::new(ALLOCATOR);
+    let mut tasks = tokio::task::JoinSet::new();
+    for sender in vec![sender; callers] {
+        tasks.spawn(async move {
+            for _ in 0..MESSAGES / callers {
+                sender.send_reliable("n0", vec![7; 100]).await.unwrap();
+            }
+        });
+    }
+    tasks.join_all().await;
+    region.change().allocations as f64 / MESSAGES as f64
+}
+
+/// A message that waits for its sender's turn needs a task, and so several further allocations.
+#[test]
+fn messages_stop_waiting_for_turns_when_the_inbox_has_room_again() {
+    let _counting = lock(&COUNTING);
+    let never_full = allocations_per_message(100);
+    let once_full = allocations_per_message(2000);
+    assert!(once_full < never_full + 2.0, "{once_full} allocations instead of {never_full}");
 }

@@ -362,8 +362,16 @@ impl ServedCalls {
         reliable::deliver(&self.shared, &self.peer, message_id, enqueue).await
     }
 
-    /// Puts a message into the application's queue, in its sender's turn.
+    /// Puts a message into the application's queue. While places are scarce, the senders take turns.
     async fn enqueue(&self, message: Box<Delivery>) -> Result<(), SendError<()>> {
+        // The turn passes from task to task. If each new message waited for it, a busy sender's backlog would never end.
+        if self.inbox.capacity() > self.inbox.max_capacity() / 2 {
+            if let Ok(place) = self.inbox.try_reserve() {
+                place.send(message);
+                return Ok(());
+            }
+        }
+
         // Unlike a wait, these attempts do not use up the task's budget, after which each message needs a task.
         let _turn = match self.turns.inbox.try_lock() {
             Ok(turn) => turn,
