@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use memberlist_transport::conformance::pace_paused_clock;
 use memberlist_transport::{Destination, Transport};
 use memberlist_transport_quic::{ClusterCa, QuicTransport, TlsConfig, TlsError};
 use rustls::pki_types::pem::PemObject;
@@ -11,6 +12,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::Instant;
 
 use crate::common::relay::Relay;
 use crate::common::{
@@ -52,8 +54,9 @@ fn own_rustls(issuer: &ClusterCa, trusted: &ClusterCa) -> TlsConfig {
 
 /// Two nodes change from one CA to another, step by step. All packets between them arrive, and an open stream
 /// continues.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_cluster_changes_its_ca_without_losses() {
+    pace_paused_clock();
     let (old, new) = (ca(), ca());
     let nodes = [(); 2].map(|()| Arc::new(bind(tls(&old, &[&old]))));
     let [a, b] = &nodes;
@@ -143,8 +146,9 @@ async fn connections_of_a_removed_ca_are_closed() {
 }
 
 /// The peer's certificate stays valid. The peer is reachable on its existing connection only.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_valid_connection_outlives_a_reload() {
+    pace_paused_clock();
     let ca = ca();
     let (a, b) = (bind_hidden(tls(&ca, &[&ca])), bind(tls(&ca, &[&ca])));
     let relay = Relay::to(b.advertise_addr()).await;
@@ -223,8 +227,9 @@ async fn overlapping_streams_do_not_keep_a_revoked_connection_open() {
 
 /// Peers reject the new certificate. They are dialled from time to time, and not for every packet. Meanwhile the old
 /// connections are used.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn connections_survive_a_new_certificate_that_peers_reject() {
+    pace_paused_clock();
     let (ours, foreign) = (ca(), ca());
     let (a, b) = (bind(tls(&ours, &[&ours])), bind(tls(&ours, &[&ours])));
     exchange(&a, &b, b"before").await;
@@ -321,8 +326,9 @@ async fn reloads_on_both_sides_interrupt_no_stream() {
 }
 
 /// A certificate changes right after a connection was made. Both ends use the connection that is dialled afterwards.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn both_ends_use_the_connection_dialled_after_a_reload() {
+    pace_paused_clock();
     let ca = ca();
     for _ in 0..4 {
         let (a, b) = (bind(tls(&ca, &[&ca])), bind(tls(&ca, &[&ca])));
@@ -346,8 +352,9 @@ async fn both_ends_use_the_connection_dialled_after_a_reload() {
 }
 
 /// The CA of the peer is removed while the handshake is in progress.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_handshake_that_ends_after_a_reload_is_judged_by_the_new_certificates() {
+    pace_paused_clock();
     let (old, new) = (ca(), ca());
     let (a, b) = (bind(tls(&new, &[&old, &new])), bind(tls(&old, &[&old, &new])));
     let relay = Relay::to(a.advertise_addr()).await;
@@ -360,8 +367,9 @@ async fn a_handshake_that_ends_after_a_reload_is_judged_by_the_new_certificates(
 }
 
 /// The last bytes of a dropped stream arrive over a slow path, although another connection has replaced theirs.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_reload_does_not_truncate_a_dropped_stream() {
+    pace_paused_clock();
     const BYTES: usize = 1 << 19;
     let tls = ca().tls("node").unwrap();
     let (a, b) = (bind_hidden(tls.clone()), bind(tls.clone()));
@@ -384,9 +392,35 @@ async fn a_reload_does_not_truncate_a_dropped_stream() {
     until("the first is closed", || a.connections().len() == 1).await;
 }
 
+/// The process stalls while the node checks whether the peer of a replaced connection still answers.
+#[tokio::test(start_paused = true)]
+async fn a_stall_after_a_replacement_interrupts_no_stream() {
+    pace_paused_clock();
+    let tls = ca().tls("node").unwrap();
+    let (a, b) = (bind_hidden(tls.clone()), bind(tls.clone()));
+    let relay = Relay::to(b.advertise_addr()).await;
+    relay.path.delay_ms.store(20, Ordering::Relaxed);
+    let mut near = a.open_stream(&relay.addr.into(), TIMEOUT).await.unwrap();
+    near.write_u8(1).await.unwrap();
+    let (mut far, _) = within("the stream", b.accept_stream()).await.unwrap();
+    // Longer than the time within which two dials count as simultaneous.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+
+    a.reload(tls).unwrap();
+    a.send_packet(&relay.addr.into(), b"x").await.unwrap();
+    until("the connection is replaced", || b.stats().connections_replaced == 1).await;
+    tokio::time::advance(Duration::from_secs(3)).await;
+    // Longer than the check takes.
+    tokio::time::sleep(Duration::from_secs(3)).await;
+
+    near.write_u8(2).await.unwrap();
+    assert_eq!(within("the bytes", far.read_u16()).await.unwrap(), 0x0102);
+}
+
 /// For example a thread that watches the certificate files.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_thread_outside_the_runtime_can_reload() {
+    pace_paused_clock();
     let tls = ca().tls("node").unwrap();
     let (a, b) = (bind(tls.clone()), bind(tls.clone()));
     exchange(&a, &b, b"before").await;
