@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use memberlist_transport::Transport;
-use memberlist_transport::conformance::until;
+use memberlist_transport::conformance::{pace_paused_clock, until};
 use quinn::Endpoint;
 use tokio::time::timeout;
 
@@ -53,8 +53,9 @@ async fn assert_rejected(connection: &Connection) {
     assert_eq!((received.stream, received.datagram), (0, 0));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_forwarded_offer_takes_over_no_address() {
+    pace_paused_clock();
     let (a, b, relay) = (member(config()), member(config()), outsider());
     a.send_packet(&relay.local_addr().unwrap().into(), b"secret").await.unwrap();
     let from_a = relay.accept().await.unwrap().await.unwrap();
@@ -66,8 +67,9 @@ async fn a_forwarded_offer_takes_over_no_address() {
     assert!(b.connections().is_empty());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_peer_that_returns_the_offer_receives_no_packet() {
+    pace_paused_clock();
     let (a, mirror) = (member(config()), outsider());
     a.send_packet(&mirror.local_addr().unwrap().into(), b"secret").await.unwrap();
     let from_a = mirror.accept().await.unwrap().await.unwrap();
@@ -95,8 +97,9 @@ async fn an_unproved_peer_can_fill_no_buffer() {
     assert_eq!(stream.write(&[0; 100_000]).await.unwrap(), MAX_PROOF_BYTES as usize);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn silent_peers_displace_no_member_and_block_no_new_one() {
+    pace_paused_clock();
     let mut limits = config();
     limits.max_connections = 2;
     limits.max_handshakes = 4;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use memberlist_transport::conformance::pace_paused_clock;
 use memberlist_transport::{OpenError, Transport};
 use memberlist_transport_quic::{QuicConfig, QuicTransport};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -19,8 +20,9 @@ fn in_use(transport: &QuicTransport) -> usize {
 }
 
 /// Two simultaneous dials make two connections, and both sides keep the same one.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn both_sides_keep_the_same_of_two_simultaneous_connections() {
+    pace_paused_clock();
     let ca = ca();
     let tls = ca.tls("node").unwrap();
     let mut settled = 0;
@@ -49,8 +51,9 @@ async fn both_sides_keep_the_same_of_two_simultaneous_connections() {
     assert!(settled > 0, "the two nodes never dialled at the same moment");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_can_connect_to_itself() {
+    pace_paused_clock();
     let ca = ca();
     let node = bind(ca.tls("node").unwrap());
     exchange(&node, &node, b"it is me").await;
@@ -91,8 +94,9 @@ async fn the_longest_idle_connection_is_evicted() {
     exchange(&hub, &peers[1], b"hello").await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn connections_of_one_source_are_limited() {
+    pace_paused_clock();
     let ca = ca();
     let tls = ca.tls("node").unwrap();
     let hub = bind_with(tls.clone(), |config| config.max_connections_per_source = 2);
@@ -111,8 +115,9 @@ async fn connections_of_one_source_are_limited() {
 }
 
 /// A short queue drops its oldest packets, and a failed dial drops all of them.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn packets_wait_for_a_connection_in_a_bounded_queue() {
+    pace_paused_clock();
     let ca = ca();
     let node = bind_with(ca.tls("node").unwrap(), |config| {
         config.max_packets_waiting = 4;
@@ -156,8 +161,9 @@ fn futures_ready<R>(future: impl Future<Output = R>) -> R {
 }
 
 /// Two threads send while a dial ends. Each packet is sent or counted as dropped, and no second dial starts.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn packets_sent_while_a_dial_ends_are_not_lost_uncounted() {
+    pace_paused_clock();
     let ca = ca();
     let tls = ca.tls("node").unwrap();
     let node = Arc::new(bind_with(tls.clone(), |config| config.max_packets_waiting = 1_000_000));
@@ -168,7 +174,10 @@ async fn packets_sent_while_a_dial_ends_are_not_lost_uncounted() {
             let (node, to) = (Arc::clone(&node), to(&peer));
             tokio::task::spawn_blocking(move || {
                 let (mut sent, mut after) = (0, 0);
+                // The paused clock does not advance while a blocking task runs.
+                let began = std::time::Instant::now();
                 while after < 20 {
+                    assert!(began.elapsed() < TIMEOUT, "the dial does not end");
                     futures_ready(node.send_packet(&to, b"x")).unwrap();
                     sent += 1;
                     after += u64::from(node.stats().connections_dialled > made);
@@ -189,8 +198,9 @@ async fn packets_sent_while_a_dial_ends_are_not_lost_uncounted() {
 }
 
 /// A peer behind NAT that gets another address keeps its connection. Answers go to the new address.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_connection_follows_its_peer_to_a_new_address() {
+    pace_paused_clock();
     let ca = ca();
     let (client, server) = (bind_hidden(ca.tls("a").unwrap()), bind(ca.tls("b").unwrap()));
     let relay = Relay::to(server.advertise_addr()).await;
@@ -212,8 +222,9 @@ async fn a_connection_follows_its_peer_to_a_new_address() {
 
 /// The limit rises when larger datagrams pass. A packet that is too large after the path has changed is sent on a
 /// stream.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn the_packet_limit_follows_the_path() {
+    pace_paused_clock();
     let ca = ca();
     let (client, server) = (bind(ca.tls("a").unwrap()), bind(ca.tls("b").unwrap()));
     let relay = Relay::to(server.advertise_addr()).await;
@@ -269,8 +280,9 @@ async fn a_packet_on_a_stream_displaces_no_datagram() {
     assert_eq!(after.packets_dropped_busy, before.packets_dropped_busy);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_packet_right_before_the_close_arrives() {
+    pace_paused_clock();
     let ca = ca();
     let (a, b) = (bind(ca.tls("a").unwrap()), bind(ca.tls("b").unwrap()));
     // There is no connection yet.
@@ -280,8 +292,9 @@ async fn a_packet_right_before_the_close_arrives() {
 }
 
 /// The node has sent nothing, so it expects no answer.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_peer_without_requests_does_not_count_as_unanswered() {
+    pace_paused_clock();
     let ca = ca();
     let (a, b) = (bind(ca.tls("a").unwrap()), bind(ca.tls("b").unwrap()));
     exchange(&a, &b, b"x").await;
@@ -295,8 +308,9 @@ async fn a_peer_without_requests_does_not_count_as_unanswered() {
 }
 
 /// The source may have one connection. A reload replaces it without an interruption.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_connection_is_replaced_at_the_limit_of_its_source() {
+    pace_paused_clock();
     let ca = ca();
     let hub = bind_with(ca.tls("hub").unwrap(), |config| config.max_connections_per_source = 1);
     let a = bind(ca.tls("a").unwrap());
@@ -340,8 +354,9 @@ async fn a_path_with_a_long_round_trip_connects() {
 }
 
 /// The transport is dropped without `close` while a stream is open.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_dropped_transport_frees_its_port() {
+    pace_paused_clock();
     let ca = ca();
     let (a, b) = (bind(ca.tls("a").unwrap()), bind(ca.tls("b").unwrap()));
     exchange(&a, &b, b"x").await;
@@ -413,8 +428,9 @@ async fn settings_without_bounds_work_or_are_refused() {
 }
 
 /// The caller wrote a packet of the reported size, and the connection has just ended.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_reported_packet_limit_outlives_the_connection() {
+    pace_paused_clock();
     let ca = ca();
     let (a, b) = (bind(ca.tls("a").unwrap()), bind(ca.tls("b").unwrap()));
     exchange(&a, &b, b"x").await;
@@ -449,8 +465,9 @@ async fn a_paused_process_does_not_redial_its_peers() {
     assert_eq!(node.stats().connections_dialled, 5);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_release_closes_only_unused_connections_to_other_peers() {
+    pace_paused_clock();
     let tls = ca().tls("node").unwrap();
     let [node, partner, streaming, unused] = [(); 4].map(|()| bind(tls.clone()));
     for peer in [&partner, &streaming, &unused] {
@@ -490,8 +507,12 @@ async fn small_writes_of_a_single_stream_leave_without_another_task() {
 }
 
 /// A dial that gets no answer starts a second attempt, and abandons the slower one.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+///
+/// With several threads, the relay reorders datagrams. A hello that overtakes the end of the handshake is lost, and on
+/// this path its retransmission arrives after `handshake_timeout`.
+#[tokio::test(start_paused = true)]
 async fn an_abandoned_attempt_is_no_failed_handshake() {
+    pace_paused_clock();
     let ca = ca();
     let client = bind(ca.tls("a").unwrap());
     let server = bind(ca.tls("b").unwrap());

@@ -10,19 +10,12 @@ use memberlist_transport_quic::{ClusterCa, QuicTransport};
 
 use crate::common::relay::Relay;
 use crate::common::{
-    TIMEOUT, bind, bind_hidden, bind_with, ca, exchange, exchange_at, recv, to, until, within,
+    TIMEOUT, bind, bind_hidden, bind_with, ca, exchange, exchange_at, paced_runtime, recv, to,
+    until, within,
 };
 
 fn runtime() -> tokio::runtime::Runtime {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap()
-}
-
-/// Returns a runtime whose clock omits stalls of the thread. A stall would make waiting packets too old for a dial.
-fn paced_runtime() -> tokio::runtime::Runtime {
-    let mut builder = tokio::runtime::Builder::new_current_thread();
-    let runtime = builder.enable_all().start_paused(true).build().unwrap();
-    runtime.block_on(async { pace_paused_clock() });
-    runtime
 }
 
 /// Returns an address without a node.
@@ -70,8 +63,9 @@ async fn silent_peers_delay_other_handshakes_for_a_short_time() {
 }
 
 /// Outdated packets do not delay others.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn dials_with_only_outdated_packets_are_abandoned() {
+    pace_paused_clock();
     let ca = ca();
     let (node, peer) = (bind(ca.tls("node").unwrap()), bind(ca.tls("peer").unwrap()));
     // One after the other, these dials would take a minute or more.
@@ -81,8 +75,9 @@ async fn dials_with_only_outdated_packets_are_abandoned() {
 }
 
 /// A node may send to members that are gone for a long time.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn repeated_dials_to_silent_peers_do_not_delay_first_contacts() {
+    pace_paused_clock();
     let ca = ca();
     let node = Arc::new(bind_with(ca.tls("node").unwrap(), |config| {
         config.handshake_timeout = Duration::from_millis(300);
@@ -120,8 +115,9 @@ async fn connected(
     all
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn first_contacts_do_not_wait_for_replaced_connections() {
+    pace_paused_clock();
     let ca = ca();
     let node = bind(ca.tls("node").unwrap());
     let others = connected(&node, &ca, 60).await;
@@ -142,8 +138,11 @@ async fn first_contacts_do_not_wait_for_replaced_connections() {
 
 /// The test has two special peers. One answers again while its dial waits. The other one starts after its first dial
 /// has failed.
-#[tokio::test]
+///
+/// The dial to the last peer must be at the end of the queue. In real time, late timers change the order of the dials.
+#[tokio::test(start_paused = true)]
 async fn silent_connections_delay_only_each_other() {
+    pace_paused_clock();
     let ca = ca();
     let node = bind_with(ca.tls("node").unwrap(), |config| {
         config.handshake_timeout = Duration::from_millis(500);
@@ -153,7 +152,6 @@ async fn silent_connections_delay_only_each_other() {
     let late = reserved.local_addr().unwrap();
     node.send_packet(&late.into(), b"too early").await.unwrap();
     until("that has failed", || node.stats().dials_failed == 1).await;
-    drop(reserved);
 
     for (_, relay) in others.iter() {
         relay.path.loss.store(100, Ordering::Relaxed);
@@ -172,6 +170,7 @@ async fn silent_connections_delay_only_each_other() {
     relay.path.loss.store(0, Ordering::Relaxed);
     exchange_at(&node, &peer, relay.addr, b"the path is restored").await;
 
+    drop(reserved);
     let up = bind_with(ca.tls("up").unwrap(), |config| config.bind_addr = late);
     let failed = node.stats().dials_failed;
     exchange(&node, &up, b"now it is there").await;
@@ -227,8 +226,9 @@ fn peers_that_dial_a_closing_node_are_refused_at_once() {
 }
 
 /// The peer dialled while this node's dial waited. A reload has made that connection outdated.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_stream_does_not_use_an_outdated_connection_of_the_peer() {
+    pace_paused_clock();
     let ca = ca();
     let (node, peer) = (bind(ca.tls("node").unwrap()), bind(ca.tls("peer").unwrap()));
     send_to_silent(&node, 0..300).await;
@@ -241,7 +241,7 @@ async fn a_stream_does_not_use_an_outdated_connection_of_the_peer() {
 
 #[tokio::test(start_paused = true)]
 async fn close_sends_packets_whose_dial_is_queued() {
-    memberlist_transport::conformance::pace_paused_clock();
+    pace_paused_clock();
     let ca = ca();
     let (node, peer) = (bind(ca.tls("node").unwrap()), bind(ca.tls("peer").unwrap()));
     send_to_silent(&node, 0..100).await;
@@ -250,8 +250,9 @@ async fn close_sends_packets_whose_dial_is_queued() {
     assert_eq!(within("it", recv(&peer)).await.unwrap().0, b"the last word");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn dials_are_limited_for_packets_and_not_for_streams() {
+    pace_paused_clock();
     let ca = ca();
     let (node, peer) = (bind(ca.tls("node").unwrap()), bind(ca.tls("peer").unwrap()));
     // The dials do not run yet, since this task does not yield.
@@ -268,8 +269,9 @@ async fn dials_are_limited_for_packets_and_not_for_streams() {
 }
 
 /// A connection moves to an address for which packets are queued.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn queued_packets_use_a_connection_that_moves_to_their_address() {
+    pace_paused_clock();
     let ca = ca();
     let (node, peer) = (bind(ca.tls("node").unwrap()), bind_hidden(ca.tls("peer").unwrap()));
     let relay = Relay::to(node.advertise_addr()).await;
@@ -299,7 +301,7 @@ async fn queued_packets_use_a_connection_that_moves_to_their_address() {
 #[test]
 fn a_dial_outlives_the_runtime_of_its_caller() {
     let ca = ca();
-    let own = runtime();
+    let own = paced_runtime();
     let (node, peer) =
         own.block_on(async { (bind(ca.tls("node").unwrap()), bind(ca.tls("peer").unwrap())) });
     runtime().block_on(node.send_packet(&to(&peer), b"from elsewhere")).unwrap();

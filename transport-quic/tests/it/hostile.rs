@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use memberlist_transport::Transport;
+use memberlist_transport::conformance::pace_paused_clock;
 use memberlist_transport_quic::{ClusterCa, QuicTransport};
 use quinn::crypto::rustls::QuicClientConfig;
 use rand::rngs::StdRng;
@@ -50,8 +51,9 @@ async fn insider_with(
 }
 
 /// Datagrams that are not QUIC, or belong to no connection, are counted and get no answer.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn foreign_datagrams_are_counted_and_get_no_answer() {
+    pace_paused_clock();
     let tls = ca().tls("node").unwrap();
     let (node, peer) = (bind(tls.clone()), bind(tls));
     exchange(&peer, &node, b"before").await;
@@ -88,8 +90,9 @@ async fn foreign_datagrams_are_counted_and_get_no_answer() {
 }
 
 /// The attacker starts handshakes and does not continue them.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn stalled_handshakes_are_limited_and_time_out() {
+    pace_paused_clock();
     let ca = ca();
     let node = bind_with(ca.tls("node").unwrap(), |config| {
         config.handshake_timeout = Duration::from_millis(700);
@@ -110,8 +113,9 @@ async fn stalled_handshakes_are_limited_and_time_out() {
 }
 
 /// Peers without a certificate hold all places for handshakes. A new peer can still connect.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_oldest_handshake_gives_way_to_a_new_one() {
+    pace_paused_clock();
     let ca = ca();
     let node = bind_with(ca.tls("node").unwrap(), |config| {
         config.handshake_timeout = TIMEOUT * 2;
@@ -130,8 +134,9 @@ async fn the_oldest_handshake_gives_way_to_a_new_one() {
 }
 
 /// Above a number of handshakes, a peer must confirm its address.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_flood_of_handshakes_gets_retries() {
+    pace_paused_clock();
     let ca = ca();
     let node = bind_with(ca.tls("node").unwrap(), |config| config.retry_above_handshakes = 4);
     let flood = first_packets(&ca, 40).await;
@@ -162,8 +167,9 @@ async fn first_packets(ca: &ClusterCa, count: usize) -> Vec<Vec<u8>> {
 }
 
 /// A flood from one peer with a certificate fills its share of the queue only.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_flood_of_packets_leaves_room_for_others() {
+    pace_paused_clock();
     let ca = ca();
     let node = bind_with(ca.tls("node").unwrap(), |config| config.max_packets_received = 64);
     let (_endpoint, flooding) = insider(&ca, &node).await;
@@ -183,8 +189,9 @@ async fn a_flood_of_packets_leaves_room_for_others() {
 
 /// A peer with a certificate opens streams and sends no data. Streams above the limits are refused. Others are
 /// accepted once the silent ones have timed out.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn stalled_streams_are_limited_and_time_out() {
+    pace_paused_clock();
     let ca = ca();
     let node = bind_with(ca.tls("node").unwrap(), |config| {
         config.max_inbound_streams = 4;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use memberlist_transport::Transport;
+use memberlist_transport::conformance::pace_paused_clock;
 use memberlist_transport_quic::{QuicConfig, QuicTransport, TlsConfig};
 use tokio::io::AsyncWriteExt;
 
@@ -99,8 +100,9 @@ async fn a_silent_advertised_address_is_replaced_by_the_peers_connection() {
     node.open_stream(&to(&mapped), TIMEOUT).await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_claim_takes_an_address_only_when_its_owner_is_silent() {
+    pace_paused_clock();
     let ca = ca();
     let [node, owner] = [(); 2].map(|()| bind(ca.tls("node").unwrap()));
     let mapping = Relay::to(owner.advertise_addr()).await;

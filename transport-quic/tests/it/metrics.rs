@@ -1,12 +1,15 @@
 //! The values that a transport writes to the `metrics` facade.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 
 use memberlist_transport::Transport;
+use memberlist_transport::conformance::pace_paused_clock;
 use memberlist_transport_quic::QuicTransport;
 use metrics_util::debugging::{DebugValue, DebuggingRecorder, Snapshotter};
 
-use crate::common::{bind, ca, exchange};
+use crate::common::relay::Relay;
+use crate::common::{bind, ca, exchange, exchange_at};
 
 fn value(snapshotter: &Snapshotter, name: &str) -> Option<DebugValue> {
     let all = snapshotter.snapshot().into_vec().into_iter();
@@ -14,11 +17,15 @@ fn value(snapshotter: &Snapshotter, name: &str) -> Option<DebugValue> {
     named.next().map(|(.., value)| value)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn counts_and_connections_are_recorded() {
+    pace_paused_clock();
     let ca = ca();
     let (a, b) = (bind(ca.tls("a").unwrap()), bind(ca.tls("b").unwrap()));
-    exchange(&a, &b, b"hello").await;
+    // Without a delay, a round trip takes no time on the paused clock.
+    let relay = Relay::to(b.advertise_addr()).await;
+    relay.path.delay_ms.store(5, Ordering::Relaxed);
+    exchange_at(&a, &b, relay.addr, b"hello").await;
     let recorder = DebuggingRecorder::new();
     let snapshotter = recorder.snapshotter();
     metrics::with_local_recorder(&recorder, || {

@@ -1,21 +1,21 @@
 //! Peers that stop and start again at the same address.
 
 use std::net::SocketAddr;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use memberlist_transport::conformance::pace_paused_clock;
 use memberlist_transport::{Destination, Transport};
 use memberlist_transport_quic::{QuicTransport, TlsConfig};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::runtime::Runtime;
+use tokio::time::Instant;
 
-use crate::common::{bind, bind_keyed, bind_with, ca, exchange, recv, to, until, within};
+use crate::common::{
+    TIMEOUT, bind, bind_keyed, bind_with, ca, exchange, paced_runtime, recv, to, until, within,
+};
 
-/// Two probe intervals of the LAN preset, with a margin for busy machines.
+/// Two probe intervals of the LAN preset, with a margin.
 const SOON: Duration = Duration::from_secs(5);
-
-fn runtime() -> Runtime {
-    tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap()
-}
 
 /// Sends every 100 ms until a packet arrives, and returns how long that took.
 async fn until_received(from: &QuicTransport, by: &QuicTransport) -> Duration {
@@ -33,20 +33,24 @@ async fn until_received(from: &QuicTransport, by: &QuicTransport) -> Duration {
     began.elapsed()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_restarted_peer_is_reached_soon_after_a_long_absence() {
+    pace_paused_clock();
     let ca = ca();
     let (a, b) = (bind(ca.tls("a").unwrap()), bind(ca.tls("b").unwrap()));
     exchange(&a, &b, b"before").await;
     let addr = b.advertise_addr();
     b.close().await;
     drop(b);
+    // Otherwise, a node of another test could get the port and receive the dials.
+    let reserved = std::net::UdpSocket::bind(addr).unwrap();
     // Longer than a dial takes.
     let began = Instant::now();
     while began.elapsed() < Duration::from_secs(7) {
         let _ = a.send_packet(&addr.into(), b"are you there?").await;
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
+    drop(reserved);
     let b = bind_with(ca.tls("b").unwrap(), |config| config.bind_addr = addr);
     let took = until_received(&a, &b).await;
     assert!(took < SOON, "{took:?}");
@@ -54,10 +58,24 @@ async fn a_restarted_peer_is_reached_soon_after_a_long_absence() {
 
 /// Connects two nodes and exchanges packets. Each node works in its own runtime.
 fn met(runtime_a: &Runtime, a: &QuicTransport, runtime_b: &Runtime, b: &QuicTransport) {
-    runtime_a.block_on(a.send_packet(&to(b), b"hello")).unwrap();
-    runtime_b.block_on(within("the packet", recv(b))).unwrap();
-    runtime_b.block_on(b.send_packet(&to(a), b"you too")).unwrap();
-    runtime_a.block_on(within("the answer", recv(a))).unwrap();
+    deliver(runtime_a, a, runtime_b, b);
+    deliver(runtime_b, b, runtime_a, a);
+}
+
+/// Sends one packet, and runs both runtimes in turns until it arrives.
+fn deliver(sending: &Runtime, from: &QuicTransport, receiving: &Runtime, by: &QuicTransport) {
+    const TURN: Duration = Duration::from_millis(1);
+
+    sending.block_on(from.send_packet(&to(by), b"hello")).unwrap();
+    for _ in 0..TIMEOUT.as_millis() / TURN.as_millis() {
+        sending.block_on(async { tokio::time::sleep(TURN).await });
+        let received = receiving.block_on(async { tokio::time::timeout(TURN, recv(by)).await });
+        if let Ok(received) = received {
+            received.unwrap();
+            return;
+        }
+    }
+    panic!("still waiting: the packet");
 }
 
 /// Kills a peer without a close and restarts it with other certificates. Checks that packets and streams reach it
@@ -71,7 +89,7 @@ fn killed(before: TlsConfig, after: TlsConfig) -> (QuicTransport, Runtime) {
 
 /// Works like `killed`. `bind` receives an address only for the restart.
 fn killed_with(bind: impl Fn(Option<SocketAddr>) -> QuicTransport) -> (QuicTransport, Runtime) {
-    let (living, dying) = (runtime(), runtime());
+    let (living, dying) = (paced_runtime(), paced_runtime());
     let a = living.block_on(async { bind(None) });
     let b = dying.block_on(async { bind(None) });
     met(&living, &a, &dying, &b);
@@ -123,7 +141,7 @@ fn missing_answers_show_the_restart_of_a_peer() {
 /// A killed peer that dials again is accepted at once, and its old connection is closed.
 #[test]
 fn a_restarted_peer_replaces_its_old_connection() {
-    let (living, dying, tls) = (runtime(), runtime(), ca().tls("node").unwrap());
+    let (living, dying, tls) = (paced_runtime(), paced_runtime(), ca().tls("node").unwrap());
     let a = living.block_on(async { bind(tls.clone()) });
     let b = dying.block_on(async { bind(tls.clone()) });
     met(&dying, &b, &living, &a);
@@ -148,7 +166,7 @@ fn a_restarted_peer_replaces_a_recent_connection() {
     let ca = ca();
     // Each round draws new lots.
     for _ in 0..4 {
-        let (living, dying) = (runtime(), runtime());
+        let (living, dying) = (paced_runtime(), paced_runtime());
         let a = living.block_on(async { bind(ca.tls("a").unwrap()) });
         let b = dying.block_on(async { bind(ca.tls("b").unwrap()) });
         met(&living, &a, &dying, &b);
@@ -176,7 +194,7 @@ fn a_restarted_peer_replaces_a_recent_connection() {
 fn a_new_member_at_a_reused_address_is_reached() {
     let ca = ca();
     let bound = |name: &str| ca.tls(name).unwrap().bind_names(true).unwrap();
-    let (living, dying) = (runtime(), runtime());
+    let (living, dying) = (paced_runtime(), paced_runtime());
     let a = living.block_on(async { bind(bound("a")) });
     let b = dying.block_on(async { bind(bound("b")) });
     met(&living, &a, &dying, &b);

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use memberlist_transport::conformance::pace_paused_clock;
 use memberlist_transport::{Destination, OpenError, SendError, Transport};
 use memberlist_transport_quic::{ClusterCa, QuicTransport, TlsConfig, TlsError};
 use quinn::crypto::rustls::QuicClientConfig;
@@ -280,8 +281,9 @@ async fn bound_names_are_reported_and_checked() {
 }
 
 /// The first packets to an address are queued before the name of its member is known.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn queued_packets_for_one_member_are_not_sent_to_another() {
+    pace_paused_clock();
     let ca = ca();
     let bound = |name: &str| bind(ca.tls(name).unwrap().bind_names(true).unwrap());
     let (a, b) = (bound("a"), bound("b"));

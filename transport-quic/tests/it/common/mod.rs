@@ -6,12 +6,21 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use memberlist_transport::conformance::pace_paused_clock;
 pub(crate) use memberlist_transport::conformance::until;
 use memberlist_transport::{ClusterKeys, Destination, RecvError, Source, Transport, lock};
 use memberlist_transport_quic::{ClusterCa, QuicConfig, QuicTransport, TlsConfig};
 
 /// The limit for each step. It only ends steps that hang, so it is long enough for a busy machine.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Returns a runtime whose clock omits stalls of the thread. A stall would make waiting packets too old for a dial.
+pub(crate) fn paced_runtime() -> tokio::runtime::Runtime {
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    let runtime = builder.enable_all().start_paused(true).build().unwrap();
+    runtime.block_on(async { pace_paused_clock() });
+    runtime
+}
 
 pub(crate) fn ca() -> ClusterCa {
     TlsConfig::cluster_ca().unwrap()
