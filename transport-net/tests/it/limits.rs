@@ -5,6 +5,7 @@ use std::io;
 use std::net::UdpSocket;
 use std::time::Duration;
 
+use memberlist_transport::conformance::pace_paused_clock;
 use memberlist_transport::ip::{self, Local};
 use memberlist_transport::{OpenError, SendError, Transport};
 use memberlist_transport_net::{NetConfig, NetTransport};
@@ -110,8 +111,9 @@ async fn streams_over_the_limit_are_closed_until_one_ends() {
     assert_eq!(peer.stats().streams_opened, 4);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn reading_from_a_silent_peer_times_out() {
+    pace_paused_clock();
     let listening = bind(|config| config.read_timeout = Duration::from_millis(50));
     let peer = bind(|_| {});
     let mut near = peer.open_stream(&listening.advertise_addr().into(), TIMEOUT).await.unwrap();

@@ -4,14 +4,16 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use memberlist_transport::Transport;
+use memberlist_transport::conformance::pace_paused_clock;
 use memberlist_transport_tcp::{TcpTransport, TlsConfig};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 
 use crate::common::{config, receive, to, until, with_tls};
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn silent_and_unreadable_peers_are_closed_and_counted() {
+    pace_paused_clock();
     let mut limited = config();
     limited.handshake_timeout = Duration::from_millis(200);
     let node = TcpTransport::bind(limited).unwrap();
@@ -53,9 +55,10 @@ fn hello(claimed: SocketAddr) -> Vec<u8> {
 }
 
 /// A connection from another host does not replace the one that works.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs several loopback addresses")]
 async fn a_claimed_address_does_not_redirect_packets() {
+    pace_paused_clock();
     let [node, member] = [(); 2].map(|()| TcpTransport::bind(config()).unwrap());
     node.send_packet(&to(&member), b"first").await.unwrap();
     assert_eq!(receive(&member).await.0, b"first");
@@ -69,8 +72,9 @@ async fn a_claimed_address_does_not_redirect_packets() {
     assert_eq!(receive(&member).await.0, b"second");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_claim_without_a_proof_does_not_prevent_a_dial() {
+    pace_paused_clock();
     let [node, member] = [(); 2].map(|()| TcpTransport::bind(config()).unwrap());
     let mut claimant = TcpStream::connect(node.advertise_addr()).await.unwrap();
     claimant.write_all(&hello(member.advertise_addr())).await.unwrap();
@@ -94,8 +98,9 @@ async fn a_peer_with_invalid_frames_is_closed_and_counted() {
 }
 
 /// The slow peer accepts the connection and reads nothing.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_slow_peer_delays_no_other() {
+    pace_paused_clock();
     let slow = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let [node, quick] = [(); 2].map(|()| TcpTransport::bind(config()).unwrap());
     let to_slow = slow.local_addr().unwrap().into();
@@ -111,8 +116,9 @@ async fn a_slow_peer_delays_no_other() {
     assert_eq!(receive(&quick).await.0, b"hello");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn peers_without_tls_are_rejected_by_nodes_with_it() {
+    pace_paused_clock();
     let node = with_tls(TlsConfig::cluster_ca().unwrap().tls("node").unwrap());
     let plain = TcpTransport::bind(config()).unwrap();
     plain.send_packet(&to(&node), b"hello").await.unwrap();

@@ -3,13 +3,15 @@
 use std::collections::BTreeMap;
 
 use memberlist_transport::Transport;
+use memberlist_transport::conformance::pace_paused_clock;
 use memberlist_transport_tcp::TcpTransport;
 use metrics_util::debugging::{DebugValue, DebuggingRecorder};
 
 use crate::common::{config, receive, to};
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn counts_and_connections_have_the_labels_of_the_node() {
+    pace_paused_clock();
     let [a, b] = [config(), config()].map(|config| TcpTransport::bind(config).unwrap());
     a.send_packet(&to(&b), b"hello").await.unwrap();
     receive(&b).await;

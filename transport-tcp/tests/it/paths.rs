@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use memberlist_transport::Transport;
-use memberlist_transport::conformance::Middlebox;
+use memberlist_transport::conformance::{Middlebox, pace_paused_clock};
 use memberlist_transport_tcp::{TcpTransport, TlsConfig};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{sleep, timeout};
@@ -28,8 +28,9 @@ fn hidden(tls: Option<TlsConfig>) -> TcpTransport {
 
 /// Its address cannot be reached. The other node answers over the connection that it has opened, and asks it to open
 /// streams.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_behind_nat_is_reached_over_its_own_connection() {
+    pace_paused_clock();
     let open = TcpTransport::bind(config()).unwrap();
     let mut hidden = config();
     // Nothing listens there.
@@ -52,8 +53,9 @@ async fn a_node_behind_nat_is_reached_over_its_own_connection() {
     assert_eq!(read, b"state");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn packets_and_streams_pass_a_proxy() {
+    pace_paused_clock();
     let tls = TlsConfig::cluster_ca().unwrap().tls("node").unwrap();
     let [server, client] = [(); 2].map(|()| with_tls(tls.clone()));
     let proxy = proxy(&server);
@@ -67,8 +69,9 @@ async fn packets_and_streams_pass_a_proxy() {
     assert_eq!(timeout(MAX_WAIT, far.read_u8()).await.unwrap().unwrap(), b'x');
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_stream_reaches_a_node_behind_a_firewall() {
+    pace_paused_clock();
     let open = TcpTransport::bind(config()).unwrap();
     let hidden = hidden(None);
     hidden.send_packet(&to(&open), b"hello").await.unwrap();
@@ -79,8 +82,9 @@ async fn a_stream_reaches_a_node_behind_a_firewall() {
 }
 
 /// The hidden node sends only to the first peer. The second one can reach it again all the same.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn all_connections_are_replaced_after_a_nat_has_lost_them() {
+    pace_paused_clock();
     let tls = TlsConfig::cluster_ca().unwrap().tls("node").unwrap();
     let hidden = hidden(Some(tls.clone()));
     let peers = [(); 2].map(|()| with_tls(tls.clone()));
@@ -104,8 +108,9 @@ async fn all_connections_are_replaced_after_a_nat_has_lost_them() {
     assert_eq!(receive(&hidden).await.0, b"answer");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_longest_timeouts_work() {
+    pace_paused_clock();
     let [a, b] = [(); 2].map(|()| {
         let mut config = config();
         config.handshake_timeout = Duration::MAX;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use memberlist_transport::conformance::pace_paused_clock;
 use memberlist_transport::{Destination, OpenError, SendError, Transport};
 use memberlist_transport_tcp::{TcpTransport, TlsConfig, TlsError};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
@@ -10,8 +11,9 @@ use tokio::time::timeout;
 
 use crate::common::{MAX_WAIT, receive, to, until, with_tls};
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn names_are_bound_to_certificates() {
+    pace_paused_clock();
     let ca = TlsConfig::cluster_ca().unwrap();
     let [a, b] = ["a", "b"].map(|name| with_tls(ca.tls(name).unwrap().bind_names(true).unwrap()));
     assert_eq!(a.own_name().unwrap(), "a");
@@ -26,8 +28,9 @@ async fn names_are_bound_to_certificates() {
     assert!(matches!(refused, SendError::Io { .. }));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_reload_closes_the_connections_of_rejected_peers() {
+    pace_paused_clock();
     let [old, new] = [(); 2].map(|()| TlsConfig::cluster_ca().unwrap());
     let [a, b] = [(); 2].map(|()| with_tls(old.tls("node").unwrap()));
     a.send_packet(&to(&b), b"hello").await.unwrap();
@@ -46,19 +49,23 @@ async fn a_reload_closes_the_connections_of_rejected_peers() {
 }
 
 /// Both certificates stay valid. But names are bound since the reload, which only a new handshake can check.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn connections_end_after_a_reload_that_binds_names() {
+    pace_paused_clock();
     let ca = TlsConfig::cluster_ca().unwrap();
     let [a, b] = [(); 2].map(|()| with_tls(ca.tls("node").unwrap()));
     a.send_packet(&to(&b), b"hello").await.unwrap();
     receive(&b).await;
+    // A connection that was used at the instant of the reload would be replaced.
+    tokio::time::sleep(Duration::from_millis(1)).await;
     b.reload(ca.tls("node").unwrap().bind_names(true).unwrap()).unwrap();
     until("the connection is closed", || a.connection_count() == 0).await;
     assert_eq!(b.stats().connections_revoked, 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_reload_replaces_a_connection_on_which_only_the_peer_sends() {
+    pace_paused_clock();
     let ca = TlsConfig::cluster_ca().unwrap();
     let [a, b] = [(); 2].map(|()| with_tls(ca.tls("node").unwrap()));
     a.send_packet(&to(&b), b"before").await.unwrap();
@@ -133,8 +140,9 @@ async fn a_reload_during_the_handshake_ends_the_stream_of_a_rejected_peer() {
     assert_eq!(error.kind(), std::io::ErrorKind::PermissionDenied);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_reload_during_the_handshake_ends_the_connection_of_a_rejected_peer() {
+    pace_paused_clock();
     let ca = TlsConfig::cluster_ca().unwrap();
     let [peer, node] = [(); 2].map(|()| with_tls(ca.tls("node").unwrap()));
     let relay = TcpListener::bind("127.0.0.1:0").await.unwrap();
