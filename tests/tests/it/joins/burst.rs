@@ -12,6 +12,7 @@ use memberlist::protocol::wire::Dialect;
 use memberlist::protocol::wire::stream::{FrameNumber, MessageFrames, PushPullStart, preamble};
 use memberlist::protocol::{ExchangeError, NodeId};
 use memberlist::security::{Keyring, SecretKey};
+use memberlist::transport::conformance::pace_paused_clock;
 use memberlist::{Builder, Config, Delegate, Encryption, JoinError, Transport, WireFormat};
 use memberlist_tests::cluster::{localhost, start_net};
 use memberlist_tests::transport::Hooks;
@@ -220,8 +221,9 @@ async fn a_join_that_is_cancelled_between_attempts_is_not_retried() {
 
 /// A stream without a place gets the busy answer before its request is read completely, because requests may be long.
 /// The answer is encrypted with the key of the request.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn rejected_streams_get_a_busy_answer() {
+    pace_paused_clock();
     for encrypted in [false, true] {
         let cluster = Cluster::new(Setup::Net);
         let encryption = || encrypted.then(|| Encryption::new(Keyring::new(key())));

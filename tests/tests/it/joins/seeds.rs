@@ -9,6 +9,7 @@ use hickory_proto::op::{Message, ResponseCode};
 use hickory_proto::rr::rdata::{A, AAAA, SRV};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 use memberlist::net::{NetConfig, NetTransport};
+use memberlist::transport::conformance::pace_paused_clock;
 use memberlist::{Builder, Config, JoinError, NodeState, SeedResult};
 use memberlist_tests::cluster::{host, own_loopback, start_net};
 use memberlist_tests::wait::until_async;
@@ -225,8 +226,9 @@ async fn unknown_names_failing_and_silent_servers_are_reported() {
     assert!(error.contains("seed.example") && is_timeout, "{error}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_first_node_joins_when_the_name_of_the_cluster_gets_an_address() {
+    pace_paused_clock();
     let server = NameServer::start().await;
     let ip = own_loopback();
     let port = NetTransport::bind_addr(SocketAddr::new(ip, 0)).unwrap().local_addrs()[0].port();
@@ -305,8 +307,9 @@ async fn delayed_server(
     delayed_server
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_leaves_during_a_lookup_does_not_join() {
+    pace_paused_clock();
     let server = NameServer::start().await;
     let seed = node_using("seed", &server, |_| {}).await;
     server.set_ips("one.example", [seed.addr().ip()]);
@@ -324,8 +327,9 @@ async fn a_node_that_leaves_during_a_lookup_does_not_join() {
     agree(&[&seed, &node]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_unresolved_target_of_a_service_does_not_block_the_others() {
+    pace_paused_clock();
     let server = NameServer::start().await;
     let seed = node_using("seed", &server, |_| {}).await;
     server.set_ips("one.example", [seed.addr().ip()]);
@@ -534,8 +538,9 @@ async fn a_complete_cluster_does_not_join_its_members_by_their_other_ip_version(
 }
 
 /// A container's name stops resolving when the container exits.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_failed_lookup_of_a_seed_that_has_left_is_not_reported() {
+    pace_paused_clock();
     let server = NameServer::start().await;
     let seed = node_using("seed", &server, |_| {}).await;
     server.set_ips("left.test", [seed.addr().ip()]);

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use memberlist::Builder;
 use memberlist::net::NetConfig;
+use memberlist::transport::conformance::pace_paused_clock;
 use memberlist_tests::cluster::start_net;
 use memberlist_tests::wait::{until_async, until_pinged};
 use memberlist_tests::{TestNode, agree, quick};
@@ -17,8 +18,9 @@ async fn node(name: &str, bind: &[&str], advertise: Option<&str>) -> TestNode {
 }
 
 /// Some nodes advertise an IPv4 address, others an IPv6 address. All nodes have both.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn dual_stack_nodes_form_one_cluster() {
+    pace_paused_clock();
     if !memberlist_tests::skip::has_ipv6() {
         return;
     }

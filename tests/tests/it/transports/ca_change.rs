@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use memberlist::quic::{ClusterCa, TlsConfig};
+use memberlist::transport::conformance::pace_paused_clock;
 use memberlist::{Builder, Config, Messages};
 use memberlist_tests::cluster::join_all as join_cluster;
 use memberlist_tests::transport::Inner;
@@ -40,8 +41,9 @@ async fn reload(nodes: &[TestNode], issuer: &ClusterCa, trusted: &[&ClusterCa]) 
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_change_of_the_ca_under_load_loses_no_message_and_raises_no_suspicion() {
+    pace_paused_clock();
     let cluster = Cluster::new(Setup::Quic);
     let [old, new] = [(); 2].map(|()| TlsConfig::cluster_ca().unwrap());
     let mut nodes = Vec::new();
