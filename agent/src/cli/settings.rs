@@ -69,7 +69,12 @@ impl Args {
         if let Some(paths) = tables.transport.tls.take() {
             let mut files = paths.files();
             if let Some(dir) = self.dir_kept_for_crl(&paths) {
-                files = files.with_crl_of_dir(dir);
+                // The flags may replace a directory that belongs to another user.
+                match dir.join("ca.crl").try_exists() {
+                    Ok(_) => files = files.with_crl_of_dir(dir),
+                    Err(error) => warn!(dir = %dir.display(), %error,
+                        "cannot look for ca.crl, so its revocations do not apply; name a list with --tls-crl"),
+                }
             }
             let files = TlsFiles { files, name: tables.config.name.clone() };
             tls = Some((files.load().map_err(Refusal::bad)?, files));

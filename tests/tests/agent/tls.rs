@@ -404,6 +404,15 @@ fn the_list_of_a_replaced_directory_applies_unless_a_flag_names_another() {
 }
 
 #[test]
+fn flags_can_replace_a_directory_that_cannot_be_opened() {
+    let dir = TempDir::new("unopened");
+    certs_with_copy(&dir);
+    let flags = flags_over_directory(&dir, "transport.tls.dir");
+    fs::write(dir.file("a.toml"), "transport.tls.dir = '/dev/null'").unwrap();
+    assert!(admits(&start("a", &flags), &dir, "b"));
+}
+
+#[test]
 fn revocations_accumulate_and_include_replaced_certificates() {
     use memberlist::quic::TlsFiles;
 
