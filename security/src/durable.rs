@@ -37,7 +37,7 @@ impl Access {
 
 /// Replaces or creates a file, and syncs it and its directory. A symbolic link at `path` is replaced too: see [`target`].
 ///
-/// A file that root replaces keeps its owner. A file also keeps a group with rights of its own, if this process may set it.
+/// A replaced file keeps its owner, and a group with rights of its own, as far as this process may set them.
 ///
 /// If only the directory cannot be synced, for example because it is not readable, this function logs a warning.
 ///
@@ -77,7 +77,7 @@ fn keep_owner(file: &File, path: &Path) -> io::Result<()> {
     let Ok(old) = fs::metadata(path) else { return Ok(()) };
     let new = file.metadata()?;
     let is_root = new.uid() == 0;
-    let needs_owner = is_root && old.uid() != new.uid();
+    let needs_owner = old.uid() != new.uid() && (is_root || has_cap_chown());
 
     let group_rights = (new.mode() >> 3) & 0o7;
     let public_rights = new.mode() & 0o7;
@@ -93,6 +93,18 @@ fn keep_owner(file: &File, path: &Path) -> io::Result<()> {
         tracing::debug!(target: "memberlist", path = %path.display(), %error, "could not keep the owner of the file");
     }
     Ok(())
+}
+
+/// Returns whether Linux lets this process change the owners of files.
+#[cfg(unix)]
+fn has_cap_chown() -> bool {
+    const CAP_CHOWN: u64 = 1;
+    // Other systems have neither this file nor the capability.
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let Some(hex) = status.lines().find_map(|line| line.strip_prefix("CapEff:")) else {
+        return false;
+    };
+    u64::from_str_radix(hex.trim(), 16).is_ok_and(|effective| effective & CAP_CHOWN != 0)
 }
 
 /// Checks that this process can create the temporary file for [`replace`].

@@ -1,7 +1,7 @@
 //! Agents in sandboxes that refuse some system calls.
 
 use std::fs;
-use std::os::unix::fs::{PermissionsExt, chown};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
@@ -69,6 +69,21 @@ fn a_key_change_makes_no_needless_change_of_the_owner() {
         Agent::spawn("a", command).ask(&format!("keys install {key}"), "keys");
         assert!(fs::read_to_string(&keyring).unwrap().contains(&key));
     }
+}
+
+#[test]
+#[ignore = "needs root, to grant a capability"]
+fn a_job_with_the_capability_keeps_the_owner_of_a_renewed_key() {
+    let dir = TempDir::new("cap-chown");
+    let issue = ["certs", "--out", &dir.file(""), "--name", "a", "--force"];
+    assert!(Command::new(program()).args(issue).output().unwrap().status.success());
+    chown(dir.file("a.key"), Some(54321), None).unwrap();
+
+    let mut job = Command::new("setpriv");
+    job.args(["--reuid=54322", "--inh-caps=+chown,+dac_override"]);
+    job.arg("--ambient-caps=+chown,+dac_override").arg(program()).args(issue);
+    assert!(job.output().unwrap().status.success());
+    assert_eq!(fs::metadata(dir.file("a.key")).unwrap().uid(), 54321);
 }
 
 #[test]
