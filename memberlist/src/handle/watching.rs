@@ -156,7 +156,8 @@ impl<T: Transport> Memberlist<T> {
     /// all others in a smaller cluster. This node also loads their [member state](Self::member_state) first. This usually
     /// takes a few round trips. Members that join later change the list again, so
     /// [follow](Self::member_changes) it afterwards. If a node [rejects](crate::Delegate::admit_alive) a member, the lists
-    /// differ for good. They count as equal after a comparison has changed neither, which takes a few seconds.
+    /// differ for good. They count as equal after a comparison has changed neither, which takes a few seconds. While
+    /// members keep updating their meta, only the names must be the same, and the wait also takes a few seconds.
     ///
     /// Running joins must end first, so a silent seed can delay the result by `stream_timeout`. In a cluster of up to four
     /// members, a member that hangs delays it until the member is declared dead.

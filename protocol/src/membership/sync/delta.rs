@@ -58,7 +58,7 @@ pub(crate) struct Running {
     partitioning: Partitioning,
     /// The digests that this node sent for its buckets.
     digests: Vec<u16>,
-    by_packet: bool,
+    pub(super) by_packet: bool,
     /// The stream that carries the current step.
     stream: Option<OperationId>,
     /// Whether the peer has listed its members. A second list is rejected.
