@@ -63,6 +63,15 @@ impl Membership {
         peer: &Peer,
         state: &RemoteState,
     ) -> Result<(), ExchangeError> {
+        if is_own_meta_too_large(state) {
+            self.count_drop(DropReason::MetaTooLarge);
+            let limit = self.config.max_meta_bytes;
+            let message =
+                format!("its meta exceeds the seed's limit of {limit} bytes (`max_meta_bytes`)");
+            let reason = Rejection::Unsuitable;
+            return Err(ExchangeError::Rejected { peer: peer.clone(), reason, message });
+        }
+
         let Some(record) = newcomer(state) else { return Ok(()) };
         self.judge_newcomer(record).map_err(|(reason, message)| {
             self.count_drop(match reason {
@@ -359,6 +368,15 @@ fn newcomer(state: &RemoteState) -> Option<&RemoteRecord> {
         (None, [alone]) => Some(alone),
         (None, _) => None,
     }
+}
+
+/// Returns whether the decoder has dropped the joining node's own record for the size of its meta.
+///
+/// Go's format does not name the sender. There, that is certain only if no record remains.
+fn is_own_meta_too_large(state: &RemoteState) -> bool {
+    let lacks_own_record =
+        if state.from.is_some() { newcomer(state).is_none() } else { state.nodes.is_empty() };
+    lacks_own_record && state.refused.contains(&DropReason::MetaTooLarge)
 }
 
 fn in_use(node: &Node, addr: std::net::SocketAddr) -> Rejected {

@@ -3,6 +3,7 @@
 mod burst;
 mod leaves;
 mod left_seeds;
+mod meta;
 mod other_transports;
 mod seeds;
 mod splits;
