@@ -174,7 +174,11 @@ impl ExpectedMembers {
             needs = interleave_by_key(needs);
         }
         let failed: Vec<_> = needs.iter().map(|member| member.name.clone()).collect();
-        needs.extend(members_where(|it| it == Presence::Expired));
+
+        // Only a record with an address can keep the keys of a seed, so those of left members come last.
+        let mut expired: Vec<_> = members_where(|it| it == Presence::Expired).collect();
+        expired.sort_by_key(|member| member.addr.is_none());
+        needs.extend(expired);
 
         let mut unknown: BTreeSet<_> = failed.iter().cloned().collect();
         for member in known {
@@ -329,6 +333,19 @@ mod tests {
         }
         let restarted = ExpectedMembers::parse(&text_of(&expected), keys_up_to(4));
         assert_eq!(restarted.absent(&[]).needs[0].keys, [key(2), key(3)].into());
+    }
+
+    /// A peer gets only the first records.
+    #[test]
+    fn left_members_follow_an_expired_seed() {
+        let mut expected = parse("");
+        let live = ["a", "seed"].map(|name| known(name, NodeState::Alive));
+        absent_at(&mut expected, &live, 1000);
+
+        let seed = KnownMember { is_recent: false, ..known("seed", NodeState::Dead) };
+        let table = [known("a", NodeState::Left), seed];
+        absent_at(&mut expected, &table, 2000);
+        assert_eq!(expected.absent(&table).needs[0].name.as_str(), "seed");
     }
 
     #[test]

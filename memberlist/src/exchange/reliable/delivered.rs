@@ -3,18 +3,26 @@
 //! Identifiers are random and differ for each receiver, so an attacker cannot block a message by sending its identifier
 //! first.
 
-use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 use memberlist_protocol::{NodeId, Peer};
 use memberlist_transport::lock;
 use tokio::sync::OnceCell;
+use tokio::time::Instant;
 
 use super::id::MessageId;
 
 /// The number of identifiers that are remembered, over all sources.
 pub(super) const MAX_REMEMBERED: usize = 65_536;
+/// The time without a new message after which a source is idle. Its automatic retries have ended by then.
+const IDLE_AFTER: Duration = Duration::from_secs(300);
+/// The interval at which a full table looks for idle sources.
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(30);
+/// The number of identifiers that idle sources keep together. An application may repeat a message after a long outage.
+const KEPT_FOR_IDLE: usize = MAX_REMEMBERED / 16;
 
 /// The sender to which an identifier is attributed. No peer can forge the source of another peer.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
@@ -48,7 +56,7 @@ pub(super) type Delivery = Arc<OnceCell<()>>;
 /// The messages that were delivered last, or are being delivered.
 ///
 /// If there are too many identifiers, the source with the most identifiers loses its oldest one. So no source can
-/// displace the identifiers of sources with fewer.
+/// displace the identifiers of sources with fewer. Idle sources lose identifiers first, or former members would fill the table.
 #[derive(Default)]
 pub(super) struct Delivered(Mutex<Remembered>);
 
@@ -62,10 +70,25 @@ enum Progress {
 #[derive(Default)]
 struct Remembered {
     messages: HashMap<MessageId, Progress>,
+    active: Sources,
+    idle: Sources,
+    idle_checked_at: Option<Instant>,
+}
+
+/// The identifiers of one source.
+struct History {
     /// The oldest identifier first.
-    by_source: HashMap<Source, VecDeque<MessageId>>,
+    ids: VecDeque<MessageId>,
+    last_at: Instant,
+}
+
+/// The identifiers of a group of sources.
+#[derive(Default)]
+struct Sources {
+    histories: BTreeMap<Source, History>,
     /// The number of identifiers of each source.
     counts: BTreeSet<(usize, Source)>,
+    total: usize,
 }
 
 impl Delivered {
@@ -105,27 +128,63 @@ impl Delivered {
 impl Remembered {
     fn add(&mut self, id: MessageId, source: Source, progress: Progress) {
         self.messages.insert(id, progress);
-        let ids = self.by_source.entry(source.clone()).or_default();
-        self.counts.remove(&(ids.len(), source.clone()));
+        let known = self.active.remove(&source).or_else(|| self.idle.remove(&source));
+        let mut ids = known.map(|history| history.ids).unwrap_or_default();
         ids.push_back(id);
-        self.counts.insert((ids.len(), source));
+        let now = Instant::now();
+        self.active.insert(source, History { ids, last_at: now });
 
         if self.messages.len() > MAX_REMEMBERED {
-            self.forget_one();
+            self.find_idle_sources(now);
+            let losing =
+                if self.idle.total > KEPT_FOR_IDLE { &mut self.idle } else { &mut self.active };
+            if let Some(evicted) = losing.evict_one() {
+                self.messages.remove(&evicted);
+            }
         }
     }
 
-    fn forget_one(&mut self) {
-        let Some((count, source)) = self.counts.pop_last() else { return };
-        if let Some(ids) = self.by_source.get_mut(&source) {
-            if let Some(oldest) = ids.pop_front() {
-                self.messages.remove(&oldest);
-            }
+    fn find_idle_sources(&mut self, now: Instant) {
+        if self.idle_checked_at.is_some_and(|at| now < at + IDLE_CHECK_INTERVAL) {
+            return;
         }
-        if count == 1 {
-            self.by_source.remove(&source);
-        } else {
-            self.counts.insert((count - 1, source));
+        self.idle_checked_at = Some(now);
+
+        for (source, history) in std::mem::take(&mut self.active).histories {
+            let is_idle = history.last_at + IDLE_AFTER <= now;
+            let group = if is_idle { &mut self.idle } else { &mut self.active };
+            group.insert(source, history);
         }
+    }
+}
+
+impl Sources {
+    fn insert(&mut self, source: Source, history: History) {
+        self.total += history.ids.len();
+        self.counts.insert((history.ids.len(), source.clone()));
+        self.histories.insert(source, history);
+    }
+
+    fn remove(&mut self, source: &Source) -> Option<History> {
+        let (source, history) = self.histories.remove_entry(source)?;
+        self.total -= history.ids.len();
+        self.counts.remove(&(history.ids.len(), source));
+        Some(history)
+    }
+
+    /// Removes the oldest identifier of the source that has the most.
+    fn evict_one(&mut self) -> Option<MessageId> {
+        let (_, source) = self.counts.last()?.clone();
+        let mut history = self.remove(&source)?;
+        let oldest = history.ids.pop_front();
+
+        // Each former sender would otherwise keep the memory of its longest history.
+        if history.ids.len() < history.ids.capacity() / 4 {
+            history.ids.shrink_to_fit();
+        }
+        if !history.ids.is_empty() {
+            self.insert(source, history);
+        }
+        oldest
     }
 }

@@ -1,5 +1,6 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use memberlist_protocol::wire::Dialect;
 use memberlist_protocol::wire::stream::{MessageFrames, StreamItem};
@@ -236,6 +237,43 @@ fn a_busy_source_displaces_only_its_own_identifiers() {
     assert!(!delivered.contains(numbered(100)));
     assert!(delivered.contains(numbered(99 + 2 * MAX_REMEMBERED)));
     assert_eq!(source("fd00::1"), source("fd00::2"));
+}
+
+/// Records the delivery of this many messages from a host, and returns their identifiers.
+fn deliver_from(delivered: &Delivered, host: u32, count: usize) -> Vec<MessageId> {
+    let mut ids = Vec::new();
+    for number in 0..count {
+        let id = MessageId::from_bytes((u128::from(host) << 64 | number as u128).to_le_bytes());
+        delivered.finish(id, Source::Network(host.to_be_bytes().into()));
+        ids.push(id);
+    }
+    ids
+}
+
+#[tokio::test(start_paused = true)]
+async fn former_senders_displace_no_identifiers_of_a_current_one() {
+    for (senders, each) in [(300, 300), (MAX_REMEMBERED as u32, 1)] {
+        let delivered = Delivered::default();
+        for host in 0..senders {
+            deliver_from(&delivered, host, each);
+        }
+        tokio::time::sleep(Duration::from_secs(3600)).await;
+
+        // The first of these hosts returns, and the second one is new.
+        let ids = [0, senders].map(|host| deliver_from(&delivered, host, 10_000).split_off(each));
+        assert!(ids.concat().into_iter().all(|id| delivered.contains(id)), "{senders} senders");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_quiet_sender_keeps_its_identifiers_through_a_long_outage() {
+    let delivered = Delivered::default();
+    let ids = deliver_from(&delivered, 0, 100);
+    for busy_host in 1..=2 {
+        tokio::time::sleep(Duration::from_secs(3600)).await;
+        deliver_from(&delivered, busy_host, MAX_REMEMBERED);
+    }
+    assert!(ids.into_iter().all(|id| delivered.contains(id)));
 }
 
 // ---- sender

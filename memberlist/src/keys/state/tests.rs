@@ -116,3 +116,16 @@ fn an_installation_counts_once_if_its_record_arrives_first() {
 
     assert_eq!(late.summary().records, first.summary().records);
 }
+
+#[test]
+fn former_seeds_do_not_displace_the_record_of_a_current_one() {
+    let mut state = after(&[], Origin::Network);
+    let seeds: Vec<NodeId> = (0..=MAX_RETIRED_SEEDS)
+        .map(|number| format!("10.0.{number}.1:1").parse().unwrap())
+        .collect();
+    state.set_seed_addrs(vec![seeds[0].parse().unwrap()]);
+    state.retire_seeds(&seeds);
+
+    assert!(state.retired_seeds().contains(&seeds[0]));
+    assert_eq!(state.retired_seeds().len(), MAX_RETIRED_SEEDS);
+}

@@ -76,6 +76,8 @@ impl Sources {
         while self.addrs.len() > limit {
             let Some(oldest) = self.oldest_first.pop_front() else { return };
             self.addrs.remove(&oldest);
+            // A full table keeps its size, so the number of senders does not show this change.
+            self.looked_at = 0;
         }
     }
 
@@ -214,6 +216,15 @@ pub(crate) fn is_update(message: &Message<'_>) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_new_address_in_a_full_table_causes_a_check_of_the_stored_packets() {
+        let mut sources = Sources::default();
+        sources.insert(([10, 0, 0, 1], 1).into(), 1);
+        sources.looked_at = 2;
+        sources.insert(([10, 0, 0, 1], 2).into(), 1);
+        assert_eq!((sources.addrs.len(), sources.looked_at), (1, 0));
+    }
 
     #[test]
     fn the_oldest_address_is_removed_first() {

@@ -94,12 +94,54 @@ impl Tombstones {
             return;
         }
         if self.by_age.len() == self.max {
-            if let Some((_, oldest)) = self.by_age.pop_first() {
-                self.by_name.remove(oldest.node.id.as_str());
-            }
+            self.evict();
         }
         self.by_name.insert(tombstone.node.id.clone(), self.next);
         self.by_age.insert(self.next, tombstone);
         self.next += 1;
+    }
+
+    /// Removes an old tombstone, if possible that of a left member. A dead member may be alive behind a partition.
+    fn evict(&mut self) {
+        // The newer half stays, since it rejects late updates.
+        let mut older = self.by_age.values().take(self.max.div_ceil(2));
+        let left = older.find(|it| it.state == NodeState::Left);
+        let name = left.or(self.iter().next()).map(|it| it.node.id.clone());
+        if let Some(name) = name {
+            self.remove(&name);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn tombstone(number: u16, state: NodeState) -> Tombstone {
+        let now = Instant::now();
+        let id = format!("n{number}").parse().unwrap();
+        let node =
+            Node::new(id, ([10, 0, 0, 1], number).into(), Default::default(), Default::default());
+        Tombstone {
+            node: Arc::new(node),
+            incarnation: 1,
+            state,
+            since: now,
+            death: None,
+            reaped_at: now,
+            asked_at: None,
+            is_abandoned: false,
+        }
+    }
+
+    #[test]
+    fn left_members_do_not_displace_one_behind_a_partition() {
+        let mut all = Tombstones::new(4, 1);
+        all.add(tombstone(0, NodeState::Dead));
+        for number in 1..9 {
+            all.add(tombstone(number, NodeState::Left));
+        }
+        let names: Vec<_> = all.iter().map(|it| it.node.id.as_str()).collect();
+        assert_eq!(names, ["n0", "n6", "n7", "n8"]);
     }
 }
