@@ -47,7 +47,7 @@ named_enum! {
         BadVersions => "bad_versions",
         /// An incarnation of 0, or of 2^31 and above.
         IncarnationOutOfRange => "incarnation_out_of_range",
-        /// An incarnation more than 2^20 above the known one.
+        /// An incarnation more than 2^20 above both the known one and 2^29.
         IncarnationJump => "incarnation_jump",
         /// The name of a dead or left member at another address, without a higher incarnation.
         NameTaken => "name_taken",

@@ -19,7 +19,7 @@
 //! The effect of one hostile or broken packet is limited (see [`MAX_INCARNATION_JUMP`]), and a live member can refute
 //! every report about itself. Three attacks remain:
 //!
-//! - A peer that raises a member's incarnation by 2^20 every ten minutes can exhaust the range in two weeks. The
+//! - A peer that raises a member's incarnation by 2^20 every ten minutes can exhaust the range in ten days. The
 //!   member can then no longer refute.
 //! - A peer that forges a leave message *and* an announcement at another address takes over the member's name.
 //! - A peer that forges member state with a high version hides the owner's changes until the owner restarts.

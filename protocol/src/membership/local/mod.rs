@@ -117,7 +117,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::membership::MAX_INCARNATION_JUMP;
+    use crate::membership::{FREE_INCARNATIONS, MAX_INCARNATION_JUMP};
 
     fn local_node(now: Instant) -> LocalNode {
         LocalNode::new(NodeId::new("a").unwrap(), RunId::new(1), now)
@@ -133,7 +133,7 @@ mod tests {
     fn the_limit_for_jumps_moves_only_with_time() {
         let now = Instant::now();
         let mut local = local_node(now);
-        let incarnation = local.raise_above(MAX_INCARNATION_JUMP);
+        let incarnation = local.raise_above(FREE_INCARNATIONS + MAX_INCARNATION_JUMP - 1);
         assert!(local.check_jump(incarnation, now).is_err());
         assert!(local.check_jump(incarnation, now + Duration::from_secs(600)).is_ok());
     }

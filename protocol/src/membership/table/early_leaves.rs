@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::time::Instant;
 
-use crate::membership::{MAX_INCARNATION_JUMP, Membership};
+use crate::membership::{Membership, highest_after};
 use crate::message::{Alive, Dead};
 use crate::node::NodeId;
 
@@ -37,7 +37,7 @@ impl Membership {
     /// Stores a leave message if its member is unknown, for as long as gossip may repeat it.
     pub(super) fn note_early_leave(&mut self, leave: &Dead<'_>, now: Instant) {
         // A new process could not refute a higher incarnation.
-        let is_refutable = leave.incarnation < MAX_INCARNATION_JUMP;
+        let is_refutable = leave.incarnation < highest_after(1);
         if !is_refutable || self.members.known(leave.node).is_some() {
             return;
         }

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::MAX_INCARNATION_JUMP;
+use crate::membership::FREE_INCARNATIONS;
 use crate::membership::StreamResponse;
 use crate::wire::stream::{RemoteRecord, RemoteState};
 
@@ -65,7 +66,7 @@ fn a_node_that_has_left_repeats_its_leave_message_at_a_higher_incarnation() {
     one.receive(1, &[suspect("n0", 7, "n1")]);
     assert_eq!(one.queued()[0].messages(), [dead("n0", 7, "n0")]);
     assert!(one.machine.has_left());
-    one.receive(1, &[suspect("n0", 7 + MAX_INCARNATION_JUMP, "n1")]);
+    one.receive(1, &[suspect("n0", FREE_INCARNATIONS + MAX_INCARNATION_JUMP, "n1")]);
     assert_eq!(one.machine.own().incarnation, 7);
     // After a rejoin, the node continues from this incarnation.
     one.machine.rejoin(one.now);

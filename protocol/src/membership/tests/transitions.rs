@@ -6,6 +6,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::error::Refusal;
+use crate::membership::FREE_INCARNATIONS;
 use crate::membership::StreamResponse;
 use crate::{MAX_INCARNATION, MAX_INCARNATION_JUMP};
 
@@ -143,7 +144,7 @@ fn a_node_refutes_every_suspicion_and_death_of_itself() {
     for suspicion in suspicions {
         let mut one = SingleNode::with_members(quiet(), 2);
         let mut expected = 1;
-        for reported in [1, 2, 100, MAX_INCARNATION_JUMP] {
+        for reported in [1, 2, 100, FREE_INCARNATIONS + MAX_INCARNATION_JUMP - 1] {
             expected = reported + 1;
             one.machine.handle_packet(&peer(1), &suspicion(reported), one.now).unwrap();
             assert_eq!(one.machine.own().incarnation, expected);
@@ -250,7 +251,7 @@ fn incarnations_that_could_not_be_refuted_are_refused() {
         one.receive(2, &[Message::Alive(alive("n1", 1, incarnation))]);
     }
     assert_eq!(one.drops(DropReason::IncarnationOutOfRange), 13);
-    let jump = 1 + MAX_INCARNATION_JUMP;
+    let jump = FREE_INCARNATIONS + MAX_INCARNATION_JUMP;
     for victim in ["n0", "n1"] {
         let suspected = suspect(victim, jump + 1, "n2");
         let i = usize::from(victim == "n1");
@@ -464,8 +465,28 @@ fn no_burst_of_suspicions_raises_an_incarnation_beyond_what_others_accept() {
 }
 
 #[test]
+fn a_member_returns_after_millions_of_updates_of_its_meta() {
+    const EARLIER: u32 = 30_000_000;
+    let mut one = SingleNode::with_members(quiet(), 3);
+
+    // A member remembers the earlier run of this node, although the seed did not.
+    one.receive(1, &[dead("n0", EARLIER, "n0")]);
+    assert_eq!(one.machine.own().incarnation, EARLIER + 1);
+
+    // This node has listed the new run of another member before that run's refutation.
+    one.receive(1, &[Message::Alive(alive("n2", 2, EARLIER + 1))]);
+    assert_eq!(one.incarnation(2), EARLIER + 1);
+
+    // This node has only received the leave message of the earlier run.
+    one.receive(1, &[dead("n9", EARLIER, "n9"), Message::Alive(alive("n9", 9, 1))]);
+    assert_eq!(one.state(9), None);
+    one.receive(1, &[Message::Alive(alive("n9", 9, EARLIER + 1))]);
+    assert_eq!(one.state(9), Some(NodeState::Alive));
+}
+
+#[test]
 fn a_restarted_node_continues_from_any_earlier_incarnation() {
-    let earlier = 3 * MAX_INCARNATION_JUMP;
+    let earlier = FREE_INCARNATIONS + 3 * MAX_INCARNATION_JUMP;
     for state in [NodeState::Alive, NodeState::Dead, NodeState::Left] {
         let mut one = SingleNode::new(quiet());
         let join = one.machine.join(peer(1));
@@ -477,7 +498,7 @@ fn a_restarted_node_continues_from_any_earlier_incarnation() {
         assert!(own > earlier && own - earlier < 100, "{state:?}: {own}");
         // This is allowed once. Afterwards the usual limit applies.
         let join = one.machine.join(peer(1));
-        let known = vec![record(0, 10 * MAX_INCARNATION_JUMP, state)];
+        let known = vec![record(0, FREE_INCARNATIONS + 10 * MAX_INCARNATION_JUMP, state)];
         let answer = StreamResponse::PushPull(state_of(true, known));
         one.machine.handle_stream_response(join, answer, one.now);
         assert_eq!(one.machine.own().incarnation, own);
@@ -488,7 +509,7 @@ fn a_restarted_node_continues_from_any_earlier_incarnation() {
 fn a_low_record_does_not_prevent_a_later_jump_to_an_earlier_incarnation() {
     let mut one = SingleNode::new(quiet());
     // Two seed members answer. The first one has missed most of the earlier run.
-    for known in [5, 3 * MAX_INCARNATION_JUMP] {
+    for known in [5, FREE_INCARNATIONS + 3 * MAX_INCARNATION_JUMP] {
         let join = one.machine.join(peer(1));
         let answer =
             StreamResponse::PushPull(state_of(true, vec![record(0, known, NodeState::Alive)]));

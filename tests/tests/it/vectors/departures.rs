@@ -160,8 +160,8 @@ pub(crate) const ALL: &[Departure] = &[
             expect["dropped"] = json!(["incarnation_jump"]);
         },
         examples: &[
-            ("alive", "alive(same addr, new meta inc=1048582)"),
-            ("alive", "suspect(inc=1048582 from=o1)"),
+            ("alive", "alive(same addr, new meta inc=2147483647)"),
+            ("alive", "suspect(inc=2147483647 from=o1)"),
             ("dead", "pushpull(state=alive inc=2147483647)"),
             ("left", "alive(new addr inc=2147483647)"),
             ("self", "suspect(inc=2147483647 from=o1)"),
@@ -182,7 +182,7 @@ fn is_jump(inputs: &Inputs) -> bool {
     // A node refutes with the next incarnation, which other nodes must accept as well.
     let own = matches!(inputs.subject, Subject::Own { .. });
     let highest = inputs.message.incarnation().saturating_add(u32::from(own));
-    highest.saturating_sub(KNOWN) > MAX_INCARNATION_JUMP
+    highest.saturating_sub(KNOWN.max(1 << 29)) > MAX_INCARNATION_JUMP
 }
 
 /// Returns whether a message claims a dead member's name for another address before Go allows it.
