@@ -15,7 +15,7 @@
 use std::fmt;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use arc_swap::ArcSwap;
 
@@ -291,6 +291,8 @@ struct Shared {
     ring: ArcSwap<Ring>,
     /// Changes of the ring hold this lock. Messages never do.
     change_lock: Mutex<()>,
+    /// The label of the first node that has used the keyring.
+    label: OnceLock<Vec<u8>>,
 }
 
 /// The keys of a node. The primary key seals. All keys can open, and the primary is tried first.
@@ -326,7 +328,11 @@ impl Keyring {
     }
 
     fn of(ring: Ring) -> Self {
-        let shared = Shared { ring: ArcSwap::from_pointee(ring), change_lock: Mutex::new(()) };
+        let shared = Shared {
+            ring: ArcSwap::from_pointee(ring),
+            change_lock: Mutex::new(()),
+            label: OnceLock::new(),
+        };
         Self { shared: Arc::new(shared) }
     }
 
@@ -342,8 +348,15 @@ impl Keyring {
         let shared = Shared {
             ring: ArcSwap::new(self.shared.ring.load_full()),
             change_lock: Mutex::new(()),
+            label: OnceLock::new(),
         };
         Self { shared: Arc::new(shared) }
+    }
+
+    /// Assigns the keyring to the cluster with this label. Returns `false` if it belongs to another one.
+    #[doc(hidden)]
+    pub fn claim(&self, label: &[u8]) -> bool {
+        self.shared.label.get_or_init(|| label.to_vec()) == label
     }
 
     /// Publishes a changed copy of the ring. After an error, nothing is published.

@@ -182,6 +182,9 @@ pub enum InboundLabel {
 #[non_exhaustive]
 pub struct Encryption {
     /// The keys. Clones of a keyring share their keys, so a clone can change them while the node runs.
+    ///
+    /// Create one keyring for each cluster. If a node with another label has used this one first, a node with a join key,
+    /// a schedule and no keyring file starts its own, which no clone reaches.
     pub keyring: Keyring,
     /// Whether this node encrypts what it sends. Default: on. Go: `GossipVerifyOutgoing`.
     ///

@@ -159,6 +159,8 @@ impl Builder {
         run: RunDriver,
     ) -> Result<Arc<Inner>, StartError> {
         let Self { config, delegate, observed, messages, handler } = self;
+        #[cfg(feature = "encryption")]
+        let config = with_keyring_of_own_cluster(config);
         let checked = check(&config, &*transport)?;
         let mut rng = rng_for(&*transport)?;
         let machine = new_machine(&config, &checked, &delegate, &*transport, &mut rng)?;
@@ -400,6 +402,32 @@ impl Decisions {
 
 fn panicked() -> Refusal {
     Refusal("the application panicked in its decision".to_owned())
+}
+
+/// Gives the node a new keyring if its keyring belongs to another cluster, and a join key can fetch the current keys.
+///
+/// The schedules of two clusters would replace each other's primary key.
+#[cfg(feature = "encryption")]
+fn with_keyring_of_own_cluster(mut config: Config) -> Config {
+    // A node that cannot start must not claim the keyring.
+    if config.validate().is_err() {
+        return config;
+    }
+    let Some(encryption) = &mut config.encryption else { return config };
+    let is_foreign = !encryption.keyring.claim(config.label.as_ref());
+    let rotates_in_memory = encryption.rotate_every.is_some() && encryption.keyring_file.is_none();
+    let Some(join_key) = encryption.join_keys.first() else { return config };
+
+    if is_foreign && rotates_in_memory {
+        // A copy of the keyring would carry the other cluster's keys into this one.
+        encryption.keyring = memberlist_security::Keyring::new(join_key.clone());
+        crate::log::macros::info!(
+            node = ?config.name,
+            "a node with another label has used this keyring, so this node starts its own; \
+             change its keys through `Memberlist::keys`"
+        );
+    }
+    config
 }
 
 #[cfg(feature = "encryption")]

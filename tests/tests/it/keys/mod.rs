@@ -13,3 +13,4 @@ mod released_files;
 mod replacement;
 mod rotations;
 mod schedule;
+mod shared_keyring;
