@@ -21,7 +21,7 @@ const MAX_WAIT: Duration = Duration::from_secs(2);
 /// How long a call waits for one of tokio's threads before it gets its own.
 const MAX_QUEUE_TIME: Duration = Duration::from_millis(50);
 
-/// The place in tokio's queue for which a call has last waited in vain. While it exists, further calls avoid the queue, so
+/// The place of the last job that timed out in tokio's queue. While that place exists, further calls avoid the queue, so
 /// that abandoned places do not add up.
 static ABANDONED_PLACE: Mutex<Weak<()>> = Mutex::new(Weak::new());
 

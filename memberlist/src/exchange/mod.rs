@@ -19,6 +19,7 @@ mod ping;
 mod push_pull;
 pub(crate) mod reliable;
 pub(crate) mod request;
+pub(crate) mod sent_joins;
 pub(crate) mod shared;
 mod slots;
 mod sync;

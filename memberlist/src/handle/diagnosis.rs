@@ -28,7 +28,8 @@ impl<T: Transport> Memberlist<T> {
             self.commands().call(move |machine, now| health_and_side(machine, others, now)).await?;
         let cause = self.own_certificate().or_else(|| {
             let lockout = self.lockout(None);
-            if is_outside { lockout } else { None }
+            // A node that has left is outside by its own choice, and gets no new keys.
+            if is_outside && !self.inner.shared.has_left() { lockout } else { None }
         });
         replace_causes(&mut health.findings, cause);
 

@@ -3,17 +3,74 @@
 //! A leave message that was sent can still be lost: the shutdown may close its connection, or its receivers may leave
 //! too. The remaining members would then declare this node dead. So the node pings members with its leave message, until
 //! one that stays has answered.
+//!
+//! A seed may list this node before this node lists any member. So the seeds of unfinished joins get such a ping too.
 
+use std::pin::pin;
+use std::time::Duration;
+
+use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use memberlist_protocol::Peer;
+use memberlist_protocol::{NodeId, NodeState, Peer};
 use memberlist_transport::Transport;
+use tokio::time::{Instant, sleep};
 
 use super::Memberlist;
 use crate::command::Command;
 
+/// The interval at which a stopping node checks whether its remaining work has ended.
+pub(super) const LEAVE_CHECK_INTERVAL: Duration = Duration::from_millis(5);
+
+pub(super) async fn wait_while(deadline: Instant, is_busy: impl Fn() -> bool) {
+    while is_busy() && Instant::now() < deadline {
+        sleep(LEAVE_CHECK_INTERVAL).await;
+    }
+}
+
 impl<T: Transport> Memberlist<T> {
+    /// Waits until the message of the leave that `began` at this time has arrived.
+    pub(super) async fn confirm_leave(&self, began: Instant, was_alone: bool) {
+        if was_alone {
+            // A seed ignores the leave message until it has admitted this node.
+            let shared = &self.inner.shared;
+            let deadline = Instant::now() + shared.probe_timeout * 2;
+            wait_while(deadline, || shared.sent_joins.is_any_running()).await;
+            tokio::join!(self.confirm_at_seeds(began), self.confirm_at_member());
+            return;
+        }
+
+        // A seed that hangs must not delay a node with members, so only their answer is awaited.
+        let mut at_member = pin!(self.confirm_at_member());
+        tokio::select! {
+            biased;
+            () = self.confirm_at_seeds(began) => at_member.await,
+            () = &mut at_member => {}
+        }
+    }
+
+    /// Returns the number of undelivered answers for members that have left.
+    pub(super) fn answers_for_left_members(&self) -> usize {
+        let has_left =
+            |name: &NodeId| self.member(name).is_some_and(|it| it.state == NodeState::Left);
+        self.inner.shared.handler.senders_of_pending_answers().into_iter().filter(has_left).count()
+    }
+
+    async fn confirm_at_seeds(&self, began: Instant) {
+        let seeds = self.inner.shared.sent_joins.take_unanswered_at(began);
+        // With replay protection, the first ack only brings the seed's session. The seed drops the rest of that ping.
+        let confirm = |seed: Peer| async move {
+            let first = self.answers(seed.clone()).await;
+            let second = self.answers(seed.clone()).await;
+            let is_one_lost = first != second;
+            if is_one_lost {
+                self.answers(seed).await;
+            }
+        };
+        join_all(seeds.into_iter().map(confirm)).await;
+    }
+
     /// Waits until a member that stays has the leave message, for at most two probe timeouts.
-    pub(super) async fn confirm_leave(&self) {
+    async fn confirm_at_member(&self) {
         for is_retry in [false, true] {
             let chosen =
                 self.commands().call(move |machine, now| machine.leave_witnesses(is_retry, now));
@@ -32,8 +89,12 @@ impl<T: Transport> Memberlist<T> {
 
     async fn answers_and_stays(&self, peer: Peer) -> bool {
         let Some(name) = peer.name.clone() else { return false };
-        let round_trip = self.commands().ask(|reply| Command::Ping(peer, reply)).await;
         // A member that has left adds its own leave message to its ack.
-        matches!(round_trip, Ok(Some(_))) && self.live_peer(&name).is_some()
+        self.answers(peer).await && self.live_peer(&name).is_some()
+    }
+
+    async fn answers(&self, peer: Peer) -> bool {
+        let round_trip = self.commands().ask(|reply| Command::Ping(peer, reply)).await;
+        matches!(round_trip, Ok(Some(_)))
     }
 }

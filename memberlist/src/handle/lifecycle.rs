@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep};
 use super::Memberlist;
 use super::builder::Builder;
 use super::join::parse_seed;
+use super::leave::LEAVE_CHECK_INTERVAL;
 use super::weak::WeakMemberlist;
 use crate::command::Command;
 use crate::config::Config;
@@ -19,9 +20,6 @@ use crate::error::{
 };
 use crate::seeds::Seeds;
 use crate::seeds::address::split_lists;
-
-/// The interval at which a leaving node checks whether its broadcasts and answers have been sent.
-pub(super) const LEAVE_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
 /// # Start on UDP and TCP
 #[cfg(feature = "net")]
@@ -109,10 +107,11 @@ impl<T: Transport> Memberlist<T> {
     /// node still answers other members, but no node can join the cluster through it. The node itself may join again.
     ///
     /// A member that stays confirms the leave message, which takes a round trip. If no member answers, the method
-    /// continues after two probe timeouts.
+    /// continues after two probe timeouts. A node without members waits for the seed of a running join instead. If that
+    /// seed accepts the connection, but does not answer, the wait lasts up to four probe timeouts.
     ///
     /// It also waits until each answer that was passed to [`respond`](crate::IncomingRequest::respond) has reached its
-    /// sender. It does not wait for requests that the application has not answered yet. An answer whose request expires
+    /// sender. [`shutdown`](Self::shutdown) waits for the requests that have no answer yet. An answer whose request expires
     /// or whose stream breaks is lost, and only its sender gets an error.
     ///
     /// After a recent change of its [member state](crate::guide::applications#member-state), the node first waits until
@@ -120,13 +119,16 @@ impl<T: Transport> Memberlist<T> {
     ///
     /// # Errors
     /// [`LeaveError`] names the part that was not sent within the timeout. The node has left in spite of that.
+    /// An undelivered answer is no error if its sender has left too.
     pub async fn leave(&self, timeout: Duration) -> Result<(), LeaveError> {
         let began = Instant::now();
         // `None` means that the sum is too large for an `Instant`. There is no deadline then.
         let deadline = began.checked_add(timeout);
+        *lock(&self.inner.last_leave_timeout) = timeout;
         let waited = self.deliver_last_change(timeout / 2).await;
         let rest = timeout.saturating_sub(waited);
 
+        let was_alone = self.member_count() == 1 && !self.inner.shared.has_left();
         let leaving = self.commands().ask(Command::Leave);
         match tokio::time::timeout(rest, leaving).await {
             Ok(done) => done?,
@@ -135,18 +137,21 @@ impl<T: Transport> Memberlist<T> {
 
         // The node has left even if no member answers.
         let rest = timeout.saturating_sub(began.elapsed());
-        let _ = tokio::time::timeout(rest, self.confirm_leave()).await;
+        let _ = tokio::time::timeout(rest, self.confirm_leave(began, was_alone)).await;
 
         // A shutdown would still lose queued broadcasts and answers.
         loop {
             let broadcasts = self.commands().call(|machine, _| machine.unsent_broadcasts()).await?;
-            let error = match (broadcasts, self.inner.shared.handler.pending_answers()) {
+            let answers = self.inner.shared.handler.pending_answers();
+            let error = match (broadcasts, answers) {
                 (0, 0) => return Ok(()),
                 (0, unsent) => LeaveError::AnswersUnsent { unsent, timeout },
                 (unsent, _) => LeaveError::BroadcastsUnsent { unsent, timeout },
             };
             if deadline.is_some_and(|deadline| deadline <= Instant::now()) {
-                return Err(error);
+                // A sender that has left may have exited, and the close of its stream can get lost.
+                let is_harmless = broadcasts == 0 && answers <= self.answers_for_left_members();
+                return if is_harmless { Ok(()) } else { Err(error) };
             }
             sleep(LEAVE_CHECK_INTERVAL).await;
         }
@@ -155,7 +160,14 @@ impl<T: Transport> Memberlist<T> {
     /// Stops the node and closes its transport, without a leave message.
     ///
     /// This method waits until the port is free. Further calls do nothing.
+    ///
+    /// After a [`leave`](Self::leave), it first waits until the application has answered the requests that it has taken:
+    /// for half of the leave's timeout, and at most 5 s. When none is open, or half of that time is over, the queued
+    /// requests fail with [`RequestError::NoHandler`](crate::RequestError::NoHandler), which is safe to repeat. The last
+    /// results get 1 s to arrive. If the future is dropped during this wait, the node stops at once.
     pub async fn shutdown(&self) {
+        self.inner.drain_requests().await;
+
         // An error means that the node is shut down already.
         let _ = self.commands().ask(Command::Shutdown).await;
         self.inner.call_streams.clear();

@@ -10,7 +10,7 @@ use memberlist_transport::Transport;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Memberlist;
-use super::lifecycle::LEAVE_CHECK_INTERVAL;
+use super::leave::LEAVE_CHECK_INTERVAL;
 use crate::command::Command;
 use crate::events::placement::{Placement, weight};
 use crate::events::placement_watch::PlacementWatch;

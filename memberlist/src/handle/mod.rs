@@ -20,12 +20,14 @@ pub(crate) mod keys;
 pub(crate) mod builder;
 mod deprecated;
 mod diagnosis;
+mod drain;
 mod join;
 pub(crate) mod weak;
 
 use std::fmt;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use memberlist_protocol::Peer;
 use memberlist_transport::Transport;
@@ -103,6 +105,8 @@ pub(crate) struct Inner {
     /// The caller whose broadcast is next holds this lock. So a broadcast cannot overtake an earlier one that waits for
     /// room.
     pub(crate) broadcast_turn: Mutex<()>,
+    /// Limits the time for which a shutdown waits for handlers.
+    pub(crate) last_leave_timeout: std::sync::Mutex<Duration>,
     pub(crate) resolver: Arc<Resolver>,
     /// Wakes the callers of `seed_results`.
     pub(crate) seed_results_changed: Notify,

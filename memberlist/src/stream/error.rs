@@ -64,6 +64,13 @@ impl ChannelError {
         }
     }
 
+    /// Corrects the error of a stream on which the peer has answered before. Labels and keys cannot be its cause.
+    pub(crate) fn after_first_answer(self) -> Self {
+        let Self::Eof = self else { return self };
+        let text = "the peer closed the stream; it may have shut down or crashed";
+        io::Error::new(io::ErrorKind::UnexpectedEof, text).into()
+    }
+
     pub(crate) fn into_exchange_error(self, peer: Peer) -> ExchangeError {
         match self {
             Self::Io(ref error) if HandshakeRejection::is_cause_of(error) => {

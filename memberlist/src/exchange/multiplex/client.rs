@@ -372,7 +372,9 @@ impl ClientStream {
         let writing = write_batches(writer, context.timeout, |waker| self.next_batch(waker));
         tokio::select! {
             biased;
-            result = read_and_write(reading, writing) => result,
+            result = read_and_write(reading, writing) => {
+                result.map_err(ChannelError::after_first_answer)
+            }
             () = self.wait_until_unused(context, spare) => Ok(()),
         }
     }

@@ -47,7 +47,7 @@ pub(super) async fn open(
             // The stream has no writer yet that a new entry could wake.
             let batch =
                 MessageFrames::user(Dialect::Native, stream.next_batch(Waker::noop()).into());
-            let answer = channel.call(batch).await;
+            let answer = channel.call(batch).await.map_err(ChannelError::after_first_answer);
             answer.map_err(|error| Failure::after_sending(error, topics::MULTIPLEX, peer))?
         }
         None => channel.receive().await.map_err(failed)?,

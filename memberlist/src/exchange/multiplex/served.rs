@@ -46,6 +46,8 @@ pub(super) struct ServedCalls {
     /// A message that waits for memory must not delay a request, so each kind has its own limit.
     requests_ahead: Semaphore,
     messages_ahead: Semaphore,
+    /// Has no permits, and closes when the server can no longer read the stream.
+    readable: Semaphore,
     state: Mutex<State>,
     /// Wakes the stream's task when its last call has ended.
     pub(super) is_unused: Notify,
@@ -118,6 +120,7 @@ impl ServedCalls {
             turns,
             requests_ahead: Semaphore::new(MAX_RESERVED_AHEAD_BYTES),
             messages_ahead: Semaphore::new(MAX_RESERVED_AHEAD_BYTES),
+            readable: Semaphore::new(0),
             state: Mutex::default(),
             is_unused: Notify::new(),
             has_ended: Notify::new(),
@@ -135,6 +138,12 @@ impl ServedCalls {
     /// Accepts no further calls on this stream.
     pub(super) fn end(&self) {
         self.end_at_next_id(&mut lock(&self.state));
+    }
+
+    /// Lets the accepted calls finish, although no further entry of the client can be read.
+    pub(super) fn stop_reading(&self) {
+        self.end();
+        self.readable.close();
     }
 
     /// Ends the stream if it has no calls. Returns whether it has none.
@@ -325,9 +334,9 @@ impl ServedCalls {
         let (payload, share) =
             self.complete(id, payload, &quotas.requests, &turns.requests, ahead).await;
         let limit = self.shared.context.limits.max_user_bytes;
-        let result = self.shared.handler.ask(self.origin.clone(), payload, share, limit).await;
+        let mut outcome = self.shared.handler.ask(self.origin.clone(), payload, share, limit).await;
 
-        let response = response_to(&result);
+        let response = response_to(&outcome);
         self.send_if_open(id, |State { outbox, .. }| {
             let start = Start::new(id, Head::Value(response.status.into()), &response.body);
             if start.payload.is_none() {
@@ -335,6 +344,10 @@ impl ServedCalls {
             }
             outbox.start(start);
         });
+
+        // The client's confirmation may become unreadable. Then only a shutdown waits, until the client closes the stream.
+        let _closed = self.readable.acquire().await;
+        outcome.release_leave();
         pending().await
     }
 

@@ -188,7 +188,15 @@ impl Admitted<'_> {
     async fn read_batches(&self, mut reader: BatchReader) -> Result<(), ChannelError> {
         let mut tasks = JoinSet::new();
         loop {
-            let batch = receive_batch(&mut reader, MAX_SILENCE, || self.has_busy_sibling()).await?;
+            let received =
+                receive_batch(&mut reader, MAX_SILENCE, || self.has_busy_sibling()).await;
+            // A node that has left misses rotations. The client can still read its answers under the former key.
+            if matches!(received, Err(ChannelError::Layer(_))) && self.server.shared.has_left() {
+                self.calls.stop_reading();
+                return reader.skip_rest(MAX_SILENCE).await;
+            }
+
+            let batch = received?;
             while tasks.try_join_next().is_some() {}
             // The stream then accepts no call of this batch. A member repeats its calls under its
             // new key, or for the next process at this address.

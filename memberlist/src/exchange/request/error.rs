@@ -24,8 +24,10 @@ pub enum RequestError {
     /// The member was unreachable, or busy for the whole timeout. Its handler has not received the request.
     #[error("the request was not delivered: {0}")]
     NotDelivered(ExchangeError),
-    /// The member's application reads no requests, or its release does not support them.
-    #[error("the member has no handler for requests; start it with `Builder::requests`")]
+    /// The member is shutting down, its application reads no requests, or its release does not support them.
+    #[error(
+        "the member has no handler for requests; it is shutting down, or was started without `Builder::requests`"
+    )]
     NoHandler,
     /// The handler has dropped the request without an answer.
     #[error("the member's handler dropped the request without an answer")]

@@ -1,5 +1,6 @@
 //! Requests on their way to the application.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -29,9 +30,29 @@ pub struct IncomingRequest {
 }
 
 /// An answer of the application. It counts as pending until it is dropped, and a leaving node waits for that.
-pub(crate) struct Answer {
-    pub(super) bytes: Bytes,
-    _pending: Option<Arc<()>>,
+struct Answer {
+    bytes: Bytes,
+    pending: Option<Arc<()>>,
+}
+
+/// The result of a request. Keep it until the result has reached the sender, since a stopping node waits for that.
+pub(crate) struct Outcome {
+    pub(super) result: Result<Bytes, RequestError>,
+    pending_answer: Option<Arc<()>>,
+    _registration: Option<Registration>,
+}
+
+impl Outcome {
+    /// Ends the wait of `leave` for this answer.
+    pub(crate) fn release_leave(&mut self) {
+        self.pending_answer.take();
+    }
+}
+
+impl From<RequestError> for Outcome {
+    fn from(error: RequestError) -> Self {
+        Self { result: Err(error), pending_answer: None, _registration: None }
+    }
 }
 
 impl IncomingRequest {
@@ -49,7 +70,7 @@ impl IncomingRequest {
     ///
     /// An answer above 20 MiB is logged, and the sender gets [`RequestError::Dropped`].
     pub fn respond(self, answer: impl Into<Bytes>) {
-        let answer = Answer { bytes: answer.into(), _pending: self.pending_answers.upgrade() };
+        let answer = Answer { bytes: answer.into(), pending: self.pending_answers.upgrade() };
         // An error means that the sender has given up.
         let _ = self.reply.send(answer);
     }
@@ -65,8 +86,13 @@ impl fmt::Debug for IncomingRequest {
 }
 
 /// A queue of requests, and a [`Stream`] of them: see [`Builder::requests`](crate::Builder::requests).
-#[derive(Debug)]
-pub struct IncomingRequests(mpsc::Receiver<Arc<Queued>>);
+///
+/// If the queue is dropped, the senders of its requests get [`RequestError::NoHandler`].
+pub struct IncomingRequests {
+    /// The numbers of the queued requests.
+    queue: mpsc::Receiver<u64>,
+    open: Arc<Mutex<OpenRequests>>,
+}
 
 impl IncomingRequests {
     /// Returns the next request, or `None` after shutdown. Requests whose time is over are skipped.
@@ -81,8 +107,8 @@ impl Stream for IncomingRequests {
     type Item = IncomingRequest;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<IncomingRequest>> {
-        while let Some(queued) = ready!(self.0.poll_recv(cx)) {
-            if let Some((request, _share)) = lock(&queued).take() {
+        while let Some(number) = ready!(self.queue.poll_recv(cx)) {
+            if let Some(request) = lock(&self.open).take(number) {
                 return Poll::Ready(Some(request));
             }
         }
@@ -90,24 +116,102 @@ impl Stream for IncomingRequests {
     }
 }
 
-/// A place in the queue: a request, and its share of the memory limit for streams.
-type Queued = Mutex<Option<(IncomingRequest, Share)>>;
-
-/// Empties a place in the queue when it is dropped. So a busy application holds no memory of expired requests.
-struct Withdrawal(Weak<Queued>);
-
-impl Drop for Withdrawal {
+impl Drop for IncomingRequests {
     fn drop(&mut self) {
-        if let Some(queued) = self.0.upgrade() {
-            lock(&queued).take();
+        lock(&self.open).start_rejecting();
+    }
+}
+
+impl fmt::Debug for IncomingRequests {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("IncomingRequests").finish_non_exhaustive()
+    }
+}
+
+enum Stage {
+    /// The request waits for the application, with its share of the memory limit for streams.
+    Queued(Box<(IncomingRequest, Share)>),
+    Taken {
+        sender: NodeId,
+        is_answered: bool,
+    },
+    Rejected,
+}
+
+/// The requests whose senders wait for a result. One lock decides whether a request is taken or rejected.
+#[derive(Default)]
+struct OpenRequests {
+    stages: BTreeMap<u64, Stage>,
+    next_number: u64,
+    is_rejecting: bool,
+}
+
+impl OpenRequests {
+    fn add(&mut self, request: IncomingRequest, share: Share) -> u64 {
+        let number = self.next_number;
+        self.next_number += 1;
+
+        let stage = if self.is_rejecting {
+            Stage::Rejected
+        } else {
+            Stage::Queued(Box::new((request, share)))
+        };
+        self.stages.insert(number, stage);
+        number
+    }
+
+    /// Returns `None` if the request has expired or was rejected.
+    fn take(&mut self, number: u64) -> Option<IncomingRequest> {
+        let stage = self.stages.get_mut(&number)?;
+        // Each number passes the queue once, so a request that is not queued was rejected.
+        let Stage::Queued(queued) = std::mem::replace(stage, Stage::Rejected) else { return None };
+        let (request, _share) = *queued;
+        *stage = Stage::Taken { sender: request.origin.clone(), is_answered: false };
+        Some(request)
+    }
+
+    fn start_rejecting(&mut self) {
+        self.is_rejecting = true;
+        for stage in self.stages.values_mut() {
+            if let Stage::Queued(_) = stage {
+                // This drops the request, which wakes the task that waits for its answer.
+                *stage = Stage::Rejected;
+            }
         }
+    }
+}
+
+/// Removes a request from the open ones when it is dropped. So a busy application holds no memory of expired requests.
+struct Registration {
+    open: Arc<Mutex<OpenRequests>>,
+    number: u64,
+}
+
+impl Registration {
+    fn note_answer(&self) {
+        if let Some(Stage::Taken { is_answered, .. }) =
+            lock(&self.open).stages.get_mut(&self.number)
+        {
+            *is_answered = true;
+        }
+    }
+
+    fn is_taken(&self) -> bool {
+        matches!(lock(&self.open).stages.get(&self.number), Some(Stage::Taken { .. }))
+    }
+}
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        lock(&self.open).stages.remove(&self.number);
     }
 }
 
 /// The node's end of the queue. The default has no application.
 #[derive(Default)]
 pub(crate) struct Handler {
-    queue: Mutex<Option<mpsc::Sender<Arc<Queued>>>>,
+    queue: Mutex<Option<mpsc::Sender<u64>>>,
+    open: Arc<Mutex<OpenRequests>>,
     /// Limits the log lines about answers that are too long. A peer can repeat such a request.
     long_answers: RateLimit,
     /// Each [`Answer`] holds a clone.
@@ -116,8 +220,10 @@ pub(crate) struct Handler {
 
 impl Handler {
     pub(crate) fn new(capacity: usize) -> (Self, IncomingRequests) {
-        let (sender, receiver) = mpsc::channel(capacity);
-        (Self { queue: Mutex::new(Some(sender)), ..Self::default() }, IncomingRequests(receiver))
+        let (sender, queue) = mpsc::channel(capacity);
+        let handler = Self { queue: Mutex::new(Some(sender)), ..Self::default() };
+        let requests = IncomingRequests { queue, open: Arc::clone(&handler.open) };
+        (handler, requests)
     }
 
     /// Ends the queue after its waiting requests.
@@ -125,9 +231,34 @@ impl Handler {
         lock(&self.queue).take();
     }
 
+    /// Rejects the queued requests and all later ones. The queue stays open, since an application may exit at its end.
+    pub(crate) fn start_rejecting(&self) {
+        lock(&self.open).start_rejecting();
+    }
+
     /// Returns the number of answers that have not reached their senders yet.
     pub(crate) fn pending_answers(&self) -> usize {
         Arc::strong_count(&self.pending_answers) - 1
+    }
+
+    /// Returns whether a sender waits for the result of a request that the application has taken.
+    pub(crate) fn has_taken_requests(&self) -> bool {
+        lock(&self.open).stages.values().any(|stage| matches!(stage, Stage::Taken { .. }))
+    }
+
+    /// Returns the senders that have not confirmed their answers yet.
+    pub(crate) fn senders_of_pending_answers(&self) -> Vec<NodeId> {
+        let sender = |stage: &Stage| match stage {
+            Stage::Taken { sender, is_answered: true } => Some(sender.clone()),
+            _ => None,
+        };
+        lock(&self.open).stages.values().filter_map(sender).collect()
+    }
+
+    /// Returns whether an answer or a rejection is on its way to a sender.
+    pub(crate) fn has_undelivered_results(&self) -> bool {
+        let is_rejected = |stage: &Stage| matches!(stage, Stage::Rejected);
+        self.pending_answers() > 0 || lock(&self.open).stages.values().any(is_rejected)
     }
 
     /// Passes a request to the application, and waits for an answer of at most `limit` bytes.
@@ -137,26 +268,41 @@ impl Handler {
         payload: Bytes,
         share: Share,
         limit: usize,
-    ) -> Result<Answer, RequestError> {
-        let (reply, answer) = oneshot::channel();
+    ) -> Outcome {
+        let Some(queue) = lock(&self.queue).clone() else { return RequestError::NoHandler.into() };
+        let (reply, mut answer) = oneshot::channel();
         let pending_answers = Arc::downgrade(&self.pending_answers);
         let request = IncomingRequest { payload, origin, reply, pending_answers };
-        let request = Arc::new(Mutex::new(Some((request, share))));
+        let number = lock(&self.open).add(request, share);
+        let registration = Registration { open: Arc::clone(&self.open), number };
 
-        let queue = lock(&self.queue).clone().ok_or(RequestError::NoHandler)?;
-        let _withdrawal = Withdrawal(Arc::downgrade(&request));
-        queue.send(request).await.map_err(|_| RequestError::NoHandler)?;
-        // This clone would keep the queue open after a shutdown.
-        drop(queue);
+        // The clone of the sender ends with this future, or it would keep the queue open after a shutdown.
+        let queueing = async move { queue.send(number).await };
+        let answer = tokio::select! {
+            biased;
+            Ok(()) = queueing => answer.await,
+            rejection = &mut answer => rejection,
+        };
 
-        let answer = answer.await.map_err(|_| RequestError::Dropped)?;
-        if answer.bytes.len() > limit {
-            if let Some(more) = self.long_answers.allow() {
-                let len = answer.bytes.len();
-                error!(len, limit, more, "dropped an answer to a request: it exceeds the limit");
+        let (result, pending) = match answer {
+            Ok(Answer { bytes, pending }) => {
+                registration.note_answer();
+                (self.check_length(bytes, limit), pending)
             }
-            return Err(RequestError::Dropped);
+            Err(_) if registration.is_taken() => (Err(RequestError::Dropped), None),
+            Err(_) => (Err(RequestError::NoHandler), None),
+        };
+        Outcome { result, pending_answer: pending, _registration: Some(registration) }
+    }
+
+    fn check_length(&self, answer: Bytes, limit: usize) -> Result<Bytes, RequestError> {
+        let len = answer.len();
+        if len <= limit {
+            return Ok(answer);
         }
-        Ok(answer)
+        if let Some(more) = self.long_answers.allow() {
+            error!(len, limit, more, "dropped an answer to a request: it exceeds the limit");
+        }
+        Err(RequestError::Dropped)
     }
 }

@@ -15,8 +15,8 @@ use bytes::Bytes;
 use memberlist_protocol::{ExchangeError, Peer};
 
 pub use error::RequestError;
-use inbox::Answer;
 pub(crate) use inbox::Handler;
+use inbox::Outcome;
 pub use inbox::{IncomingRequest, IncomingRequests};
 
 use super::call::{ACCEPTED, Deadline, NO_APPLICATION, Response, WRONG_NODE, wrong_node};
@@ -27,9 +27,9 @@ const DROPPED: u8 = 5;
 const EXPIRED: u8 = 6;
 
 /// Returns the response that reports the result of a handler.
-pub(super) fn response_to(result: &Result<Answer, RequestError>) -> Response {
-    let (status, body) = match result {
-        Ok(answer) => (ACCEPTED, answer.bytes.clone()),
+pub(super) fn response_to(outcome: &Outcome) -> Response {
+    let (status, body) = match &outcome.result {
+        Ok(answer) => (ACCEPTED, answer.clone()),
         Err(RequestError::NoHandler) => (NO_APPLICATION, Bytes::new()),
         Err(RequestError::Timeout(_)) => (EXPIRED, Bytes::new()),
         Err(_) => (DROPPED, Bytes::new()),

@@ -41,8 +41,8 @@ impl Caller<'_> {
         // A request to this node itself needs no stream.
         if to.id == context.own {
             let asking = handler.ask(to.id.clone(), payload, Share::default(), max_bytes);
-            let answer = tokio::time::timeout(timeout, asking).await;
-            return Ok(answer.map_err(|_| RequestError::Timeout(timeout))??.bytes);
+            let outcome = tokio::time::timeout(timeout, asking).await;
+            return outcome.map_err(|_| RequestError::Timeout(timeout))?.result;
         }
 
         let result = self.ask_in_time(&Call::new(to, payload), Deadline::after(timeout)).await;

@@ -115,10 +115,10 @@ pub(crate) async fn serve(
         return Ok(None);
     };
 
-    let result = result.unwrap_or(Err(RequestError::Timeout(within)));
-    let response = response_to(&result);
+    let outcome = result.unwrap_or(RequestError::Timeout(within).into());
+    let response = response_to(&outcome);
     channel.respond(response.status, response.body).await?;
-    // The sender closes the stream when it has the answer. Until then, `result` makes a leaving node wait.
+    // The sender closes the stream when it has the answer. Until then, `outcome` makes a leaving node wait.
     channel.finish_refused().await?;
     Ok(None)
 }

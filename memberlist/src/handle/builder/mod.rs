@@ -223,6 +223,7 @@ impl Builder {
             call_streams: Default::default(),
             join_permits: Semaphore::new(config.join_concurrency.min(Semaphore::MAX_PERMITS)),
             broadcast_turn: Default::default(),
+            last_leave_timeout: Default::default(),
             resolver: resolver(&config),
             seed_results_changed: Notify::new(),
             seed_tasks: crate::handle::join::tasks::SeedTasks::new(rng.random()).into(),

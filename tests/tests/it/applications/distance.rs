@@ -22,9 +22,21 @@ const ROUND_TRIP: Duration = Duration::from_millis(150);
 const LONG_TIMEOUT: Duration = Duration::from_secs(600);
 
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub(super) enum Over {
+pub(crate) enum Over {
     Memory,
     Quic,
+}
+
+impl Over {
+    /// Binds this transport on the cluster's in-memory network.
+    pub(crate) fn bind(self, cluster: &Cluster, number: usize) -> Inner {
+        let host = cluster.network().bind(addr(number)).unwrap();
+        if self == Self::Memory {
+            return Inner::Memory(host);
+        }
+        let process = host.memory_process().unwrap();
+        Inner::Quic(QuicTransport::bind(QuicConfig::in_memory(host, process).unwrap()).unwrap())
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -66,7 +78,8 @@ impl Distant {
             tokio::spawn(answer_all(requests));
             distant.messages.get_or_insert(messages);
 
-            let node = distant.cluster.start_over(distant.bind(over, number), builder).await;
+            let node =
+                distant.cluster.start_over(over.bind(&distant.cluster, number), builder).await;
             if number > 0 {
                 node.join(addr(0)).await.unwrap();
             }
@@ -74,15 +87,6 @@ impl Distant {
         }
         sleep(5 * SECOND).await;
         distant
-    }
-
-    fn bind(&self, over: Over, number: usize) -> Inner {
-        let host = self.cluster.network().bind(addr(number)).unwrap();
-        if over == Over::Memory {
-            return Inner::Memory(host);
-        }
-        let process = host.memory_process().unwrap();
-        Inner::Quic(QuicTransport::bind(QuicConfig::in_memory(host, process).unwrap()).unwrap())
     }
 
     pub(super) fn reading(mut self) -> Self {

@@ -1,7 +1,7 @@
 //! The API that applications build on, and the programs of the manual.
 
 mod basics;
-mod distance;
+pub(crate) mod distance;
 mod forgotten_streams;
 mod member_state;
 mod member_state_load;
@@ -12,5 +12,6 @@ mod request_load;
 mod runtimes;
 mod short_programs;
 mod singleton;
+mod stopping;
 mod typed;
 mod values;

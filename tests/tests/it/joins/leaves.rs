@@ -1,13 +1,16 @@
-//! Many members that leave at once, in virtual time.
+//! Leaves beside other leaves, silent members and running joins, in virtual time.
 
 use std::time::Duration;
 
 use futures::future::join_all;
-use memberlist::NodeState;
 use memberlist::memory::LinkConfig;
-use memberlist_tests::cluster::state;
+use memberlist::{Builder, Config, Encryption, NodeState};
+use memberlist_tests::cluster::{addr, builder, state};
+use memberlist_tests::keys::key;
 use memberlist_tests::{Cluster, agree};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::applications::distance::Over;
 
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -44,4 +47,69 @@ async fn silent_members_delay_a_leave_by_two_probe_timeouts() {
     let began = Instant::now();
     nodes[1].leave(LEAVE_TIMEOUT).await.unwrap();
     assert!(began.elapsed() < nodes[1].settings().await.unwrap().probe_timeout * 3);
+}
+
+/// Stops a node at this time after the start of its join. Returns the state in which its seed then lists it.
+async fn state_after_short_life(over: Over, life: Duration, drops_join: bool) -> Option<NodeState> {
+    let cluster = Cluster::in_memory(1);
+    let link = LinkConfig { delay: Duration::from_millis(75), ..LinkConfig::default() };
+    cluster.network().set_default_link(link);
+    let start = async |number| {
+        let mut config = Config::wan(format!("n{number}"));
+        config.encryption = Some(Encryption::from_join_key(key(1)));
+        cluster.start_over(over.bind(&cluster, number), Builder::new(config)).await
+    };
+    let seed = start(0).await;
+    seed.keys().unwrap().rotate_to(key(2)).await.unwrap();
+
+    let joiner = start(1).await;
+    if drops_join {
+        let _cancelled = timeout(life, joiner.join(addr(0))).await;
+    } else {
+        joiner.set_seeds(addr(0)).unwrap();
+        sleep(life).await;
+    }
+    joiner.leave(LEAVE_TIMEOUT).await.unwrap();
+    joiner.shutdown().await;
+
+    sleep(Duration::from_secs(2)).await;
+    state(&seed, "n1")
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_can_leave_at_any_moment_of_its_join() {
+    for over in [Over::Memory, Over::Quic] {
+        for life in (10..1000).step_by(60).map(Duration::from_millis) {
+            for drops_join in [false, true] {
+                let state = state_after_short_life(over, life, drops_join).await;
+                let case = format!("{over:?}, {life:?}, dropped join: {drops_join}");
+                assert!(matches!(state, None | Some(NodeState::Left)), "{case}: {state:?}");
+            }
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_unreachable_seed_delays_no_leave() {
+    let cluster = Cluster::in_memory(1);
+    cluster.network().partition(&[addr(0)], &[addr(1)]);
+    let node = cluster.start_at(addr(1), builder(1)).await;
+    node.set_seeds(addr(0)).unwrap();
+    sleep(Duration::from_millis(100)).await;
+
+    let began = Instant::now();
+    node.leave(LEAVE_TIMEOUT).await.unwrap();
+    assert_eq!(began.elapsed(), Duration::ZERO);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_seed_that_hangs_delays_no_leave_of_a_member() {
+    let cluster = Cluster::in_memory(1);
+    let nodes = cluster.numbered(2).await;
+    let _hanging = cluster.network().bind(addr(2)).unwrap();
+    nodes[1].set_seeds(addr(2)).unwrap();
+    sleep(Duration::from_secs(2)).await;
+
+    let probe_timeout = nodes[1].settings().await.unwrap().probe_timeout;
+    timeout(probe_timeout * 2, nodes[1].leave(LEAVE_TIMEOUT)).await.unwrap().unwrap();
 }

@@ -1,0 +1,67 @@
+//! The recent joins that have reached a seed. That seed may list this node, and so needs its leave message.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use memberlist_protocol::Peer;
+use memberlist_protocol::wire::stream::RemoteState;
+use memberlist_transport::lock;
+use tokio::time::Instant;
+
+struct SentJoin {
+    seed: Peer,
+    /// `None` while the join runs, and after it was cancelled.
+    answered_at: Option<Instant>,
+    expires_at: Instant,
+}
+
+/// The last join to each address.
+#[derive(Default)]
+pub(crate) struct SentJoins {
+    joins: Mutex<BTreeMap<SocketAddr, SentJoin>>,
+    /// Each running join holds a clone.
+    running: Arc<()>,
+}
+
+impl SentJoins {
+    /// Stores a join until `kept_for` has passed. The join counts as running until the result is dropped.
+    pub(super) fn begin(&self, seed: &Peer, kept_for: Duration) -> Arc<()> {
+        let now = Instant::now();
+        let join = SentJoin { seed: seed.clone(), answered_at: None, expires_at: now + kept_for };
+
+        let mut joins = lock(&self.joins);
+        joins.retain(|_, join| now < join.expires_at);
+        joins.insert(seed.addr, join);
+        Arc::clone(&self.running)
+    }
+
+    pub(super) fn note_answer(&self, addr: SocketAddr, state: &RemoteState) {
+        let mut joins = lock(&self.joins);
+        let Some(join) = joins.get_mut(&addr) else { return };
+        join.answered_at = Some(Instant::now());
+        // The seed may receive packets at another address than the dialled one.
+        if let Some(record) = state.nodes.iter().find(|it| Some(&it.node.id) == state.from.as_ref())
+        {
+            join.seed = Peer::of(&record.node);
+        }
+    }
+
+    /// Removes a join that has failed, or that has reached this node itself.
+    pub(super) fn remove(&self, addr: SocketAddr) {
+        lock(&self.joins).remove(&addr);
+    }
+
+    pub(crate) fn is_any_running(&self) -> bool {
+        Arc::strong_count(&self.running) > 1
+    }
+
+    /// Removes all joins, and returns the seeds that had not answered before this time.
+    pub(crate) fn take_unanswered_at(&self, time: Instant) -> Vec<Peer> {
+        let joins = std::mem::take(&mut *lock(&self.joins)).into_values();
+        let recent = joins.filter(|join| time < join.expires_at);
+        let unanswered = recent.filter(|join| join.answered_at.is_none_or(|at| at >= time));
+        unanswered.map(|join| join.seed).collect()
+    }
+}

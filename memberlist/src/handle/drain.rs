@@ -1,0 +1,62 @@
+//! The wait for open requests between a leave and the end of the node.
+//!
+//! `leave` cannot wait for handlers, since a handler may call `leave` before it responds. So `shutdown` waits.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use memberlist_transport::lock;
+use tokio::time::Instant;
+
+use super::Inner;
+use super::leave::wait_while;
+use crate::command::Command;
+use crate::exchange::request::Handler;
+use crate::exchange::shared::Shared;
+
+/// The longest wait for handlers. A handler may hold a long poll.
+const MAX_HANDLER_WAIT: Duration = Duration::from_secs(5);
+/// The longest wait until the last answers and rejections have arrived.
+const MAX_DELIVERY_WAIT: Duration = Duration::from_secs(1);
+
+impl Inner {
+    /// Lets the open requests end, if this node has left. If the future is dropped, the node stops.
+    pub(super) async fn drain_requests(&self) {
+        if !self.shared.has_left() {
+            return;
+        }
+        let limit = MAX_HANDLER_WAIT.min(*lock(&self.last_leave_timeout) / 2);
+
+        let mut guard = StopOnDrop { shared: &self.shared, is_armed: true };
+        // An error means that the node has stopped already.
+        let _ = self.unless_closed(pin!(drain(&self.shared.handler, limit))).await;
+        guard.is_armed = false;
+    }
+}
+
+async fn drain(handler: &Handler, limit: Duration) {
+    let began = Instant::now();
+    // Members that lack the leave message still send requests, so the application may take further ones at first.
+    // The second half of the time lets the application finish these requests.
+    wait_while(began + limit / 2, || handler.has_taken_requests()).await;
+    handler.start_rejecting();
+    wait_while(began + limit, || handler.has_taken_requests()).await;
+
+    wait_while(Instant::now() + MAX_DELIVERY_WAIT, || handler.has_undelivered_results()).await;
+}
+
+/// Stops the node if the caller of `shutdown` gives up.
+struct StopOnDrop<'a> {
+    shared: &'a Shared,
+    is_armed: bool,
+}
+
+impl Drop for StopOnDrop<'_> {
+    fn drop(&mut self) {
+        if self.is_armed {
+            // The queue of commands may be full, so a task sends the command.
+            let commands = self.shared.commands.clone();
+            self.shared.context.runtime.spawn(async move { commands.ask(Command::Shutdown).await });
+        }
+    }
+}
