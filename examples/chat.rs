@@ -143,8 +143,11 @@ impl Person {
             ("", _) => {}
             ("/quit", _) => {
                 // Without the leave message, the other nodes would suspect a failure for some seconds.
-                self.node.leave(Duration::from_secs(5)).await?;
+                let left = self.node.leave(Duration::from_secs(5)).await;
                 self.node.shutdown().await;
+                if let Err(error) = left {
+                    println!("{error}");
+                }
                 return Ok(false);
             }
             ("/who", _) => {

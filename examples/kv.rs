@@ -123,6 +123,7 @@ async fn main() -> Result<(), Failure> {
     expect("a new value, a deletion and a large value have too", &[&a, &b, &c], &map).await?;
 
     b.node.leave(BOUND).await?;
+    b.node.shutdown().await;
     let d = Replica::start("d", Some(&a)).await?;
     expect("the writer has left, and a new node has the whole map", &[&a, &c, &d], &map).await
 }

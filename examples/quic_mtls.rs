@@ -58,6 +58,7 @@ async fn main() -> Result<(), Failure> {
 
     for node in &nodes {
         node.leave(Duration::from_secs(30)).await?;
+        node.shutdown().await;
     }
     Ok(())
 }

@@ -5,7 +5,7 @@
 //!   only its share of the pages moves.
 //! - **Invalidation**: a change of a page is broadcast, and the owner drops its copy.
 //! - **Metrics** for Prometheus are at `/metrics`.
-//! - **SIGTERM and Ctrl-C**: the process leaves the cluster, and completes its requests.
+//! - **SIGTERM and Ctrl-C**: the process gives up its pages, serves the last redirects, and leaves the cluster.
 //!
 //! Without arguments, the program starts three processes of itself, tries all of this, and ends:
 //!
@@ -38,6 +38,10 @@ use metrics_exporter_prometheus::PrometheusBuilder;
 use tokio::net::TcpListener;
 
 type Failure = Box<dyn Error + Send + Sync>;
+
+/// How long the listener stays open after the process has given up its pages. In this time, the change reaches all
+/// processes, and clients follow the last redirects.
+const REDIRECT_GRACE: Duration = Duration::from_secs(2);
 
 /// Serves pages from a shared cache. Without --name, tries the service with three processes.
 #[derive(Parser, Debug)]
@@ -142,14 +146,23 @@ async fn serve(name: String, flags: Flags) -> Result<(), Failure> {
         .route("/pages/{page}", get(read_page).put(write_page))
         .route("/metrics", get(async move || metrics.render()))
         .with_state(Arc::clone(&service));
+
+    let node = service.node.clone();
     let end = async move {
         stopped().await;
         // The other processes take over the pages at once. Meanwhile, this one still answers.
-        if let Err(error) = service.node.leave(Duration::from_secs(5)).await {
-            println!("could not leave: {error}");
+        if let Err(error) = node.delete_state("http").await {
+            println!("could not give up the pages: {error}");
         }
+        tokio::time::sleep(REDIRECT_GRACE).await;
     };
     axum::serve(listener, routes).with_graceful_shutdown(end).await?;
+
+    // The node leaves last, because a node that has left cannot broadcast the change of a page.
+    if let Err(error) = service.node.leave(Duration::from_secs(5)).await {
+        println!("could not leave: {error}");
+    }
+    service.node.shutdown().await;
     println!("stopped");
     Ok(())
 }
