@@ -38,14 +38,26 @@ pub(crate) fn note_warning(world: &World, line: &str) {
     incident(world, Promise::NoWarning, line);
 }
 
-/// A join may fail only if no other seed has run all the time.
+/// A join may fail only if its process leaves, or if no other seed has run all the time.
 pub(crate) fn note_failed_join(world: &World, process: &Process, error: &JoinError) {
     let mut others = world.running().into_iter().filter(|other| other.id < process.id);
-    if others.any(|other| world.is_seed(&other)) {
+    if process.is_running() && others.any(|other| world.is_seed(&other)) {
         incident(world, Promise::JoinAndLeaveSucceed, &format!("{process}: {error}"));
     }
 }
 
 pub(crate) fn note_failed_leave(world: &World, process: &Process, error: &LeaveError) {
     incident(world, Promise::JoinAndLeaveSucceed, &format!("{process}: {error}"));
+}
+
+/// Compares the meta of all running processes, some time after the last update.
+pub(crate) fn check_meta(world: &World) {
+    let running = world.running();
+    for owner in &running {
+        let meta_at =
+            |process: &Process| Some(process.node()?.member(&owner.name)?.node.meta.clone());
+        for reader in running.iter().filter(|reader| meta_at(reader) != meta_at(owner)) {
+            incident(world, Promise::MetaAgrees, &format!("{reader} lacks the meta of {owner}"));
+        }
+    }
 }

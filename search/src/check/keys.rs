@@ -138,7 +138,13 @@ impl Commands {
 fn check_failure(world: &World, command: &Command, error: &KeysError) {
     let running = world.running();
     let is_running = |name: &NodeId| running.iter().any(|it| it.name == name.as_str());
-    let is_blocked = matches!(error, KeysError::WouldLockOut { report, .. } if !report.failed.iter().any(is_running));
+    let is_blocked = match error {
+        // No host fails on an ordinary day.
+        KeysError::WouldLockOut { report, .. } if !world.scenario.settings.is_daily => {
+            !report.failed.iter().any(is_running)
+        }
+        _ => false,
+    };
     let since = command.began.saturating_sub(MINUTE);
     let is_undisturbed = (command.began_in_whole_cluster || world.scenario.settings.is_daily)
         && command.by.is_running()

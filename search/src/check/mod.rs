@@ -18,6 +18,7 @@ mod members;
 mod sample;
 mod schedule;
 pub(crate) mod state;
+mod stops;
 mod turns;
 
 use std::cell::RefCell;
@@ -129,13 +130,19 @@ pub(crate) enum Promise {
     /// No task panics.
     NoPanic,
 
-    // The following promises hold on an ordinary day. Their only premise is that the processes do not leave.
-    /// A call to a listed member succeeds within 10 s.
+    // The following promises hold on an ordinary day. Those about listed members end when a process leaves.
+    /// A call to a listed member succeeds within 10 s, plus the time of its handler.
     ListedCanBeCalled,
     /// A broadcast reaches each member that its sender lists.
     ListedGetsBroadcast,
     /// A change of member state reaches each node that lists its owner within 15 s.
     ListedGetsState,
+    /// At the end of the day, each node has the current meta of each running process.
+    MetaAgrees,
+    /// A request succeeds if a leaving process has taken it, and answers within the time limit of `shutdown`.
+    TakenRequestIsAnswered,
+    /// A request that has reached the queue of a leaving process, and stays there, fails as safe to repeat.
+    QueuedRequestIsRepeatable,
     /// `leave` succeeds, and so does `join` while another seed runs.
     JoinAndLeaveSucceed,
     /// No member is suspected or declared dead, and only a process that leaves is removed.

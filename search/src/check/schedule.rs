@@ -112,7 +112,10 @@ pub(super) fn check(sample: &Sample<'_>) {
 
     let is_running = |name: &str| sample.views.iter().any(|view| view.process.name == name);
     let has_absent_hosts = sample.processes.iter().any(|it| !is_running(&it.name))
-        || settings.seed_addresses().any(|at| sample.views.iter().all(|it| it.process.addr != at));
+        || sample
+            .world
+            .seed_addresses()
+            .any(|at| sample.views.iter().all(|it| it.process.addr != at));
     let may_be_blocked = has_absent_hosts && !settings.has_join_key && !settings.is_daily;
     for view in &sample.views {
         check_primary(sample, view);

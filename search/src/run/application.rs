@@ -112,6 +112,10 @@ async fn read_requests(world: Rc<World>, process: Rc<Process>, mut requests: Inc
         let call = calls::receive(&world, &process, &request.payload);
         process.spawn(calls::answer(Rc::clone(&world), Rc::clone(&process), call, request));
         wait_while_stalled(&world, &process).await;
+        if super::daily::has_stopped_reading(&world, &process) {
+            // The queue stays open until the process exits.
+            std::future::pending::<()>().await;
+        }
     }
 }
 

@@ -4,20 +4,16 @@ use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 
 use memberlist::{Builder, Transport};
 
 use super::plant::RefuseJoiner;
 use super::{application, daily};
 use crate::check::{self, World};
-use crate::scenario::{Ending, TransportKind};
+use crate::scenario::{Ending, LEAVE_TIMEOUT, TransportKind};
 use crate::world::pool::ProcessTransport;
 use crate::world::transport::{Metered, Metering};
 use crate::world::{Plant, Process};
-
-/// The time limit of a leave.
-const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl World {
     /// Starts a process. `earlier` is the stopped process whose disk it gets.
@@ -33,7 +29,12 @@ impl World {
         config.encryption = settings.has_keys.then(|| self.encryption(slot, &name, earlier));
         let id = self.processes().len();
         let calls_join = settings.is_daily && id % 3 == 2;
-        let own_seeds = if calls_join { std::mem::take(&mut config.seeds) } else { Vec::new() };
+        if settings.is_daily && slot < settings.seeds {
+            self.move_seed(slot, addr);
+        }
+        if !calls_join {
+            config.seeds = self.seed_list();
+        }
 
         let transport = self.network.bind(addr).expect("the address is free");
         let memory_process = transport.memory_process().expect("the transport is in memory");
@@ -59,6 +60,7 @@ impl World {
             run_id: node.local_member().and_then(|own| own.node.run_id()),
             started: self.now(),
             stopped: Cell::new(None),
+            shutdown_at: Cell::new(None),
             trouble: RefCell::default(),
             last_heavy_write: Cell::new(None),
             is_established: Cell::new(is_established),
@@ -69,9 +71,20 @@ impl World {
         self.log(format_args!("{process} starts in slot {slot}"));
         self.add(&process);
         if settings.is_daily {
-            daily::start(self, &process, node.clone(), own_seeds);
+            daily::start(self, &process, node.clone(), calls_join);
         }
         application::start(self, &process, node, messages, requests);
+    }
+
+    /// Gives all running processes the new address of a seed.
+    fn move_seed(&self, slot: usize, addr: SocketAddr) {
+        if self.seeds.borrow()[slot] == addr {
+            return;
+        }
+        self.seeds.borrow_mut()[slot] = addr;
+        for node in self.running().iter().filter_map(|process| process.node()) {
+            node.set_seeds(self.seed_list()).expect("the seeds are valid");
+        }
     }
 
     /// Ends a running process, and waits until its address is free.
@@ -87,8 +100,10 @@ impl World {
             }
 
             // The shutdown closes the connections while the network still carries the process's packets.
-            drop(process.tasks.take());
-            node.shutdown().await;
+            process.shutdown_at.set(Some(self.now()));
+            if self.plant != Some(Plant::NoShutdown) {
+                node.shutdown().await;
+            }
         }
         match how {
             _ if self.plant == Some(Plant::Survival) && how == Ending::Crash => return,

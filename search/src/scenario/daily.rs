@@ -30,11 +30,13 @@ enum Operation {
     ScaleIn,
     /// Members are replaced without a break, for longer than the interval of a schedule.
     Turnover,
+    /// Processes leave during their joins, or just after them.
+    ShortLives,
 }
 
 impl Scenario {
     pub(crate) fn draw_daily(seed: u64) -> Self {
-        use Operation::{ColdStart, RollingRestart, ScaleIn, ScaleOut, Turnover};
+        use Operation::{ColdStart, RollingRestart, ScaleIn, ScaleOut, ShortLives, Turnover};
         let mut rng = StdRng::seed_from_u64(seed);
         let settings = Settings::draw_daily(&mut rng);
         let mut day = Day {
@@ -56,6 +58,7 @@ impl Scenario {
                 ScaleOut,
                 ScaleIn,
                 Turnover,
+                ShortLives,
             ];
             match pick(&mut day.rng, operations) {
                 RollingRestart => day.restart_in_turn(),
@@ -63,6 +66,7 @@ impl Scenario {
                 ScaleOut => day.scale_out(),
                 ScaleIn => day.scale_in(),
                 Turnover => day.keep_replacing(),
+                ShortLives => day.start_and_stop(),
             }
         }
         if settings.generates_keys && settings.rotate_every.is_none() {
@@ -149,13 +153,24 @@ impl Day<'_> {
     }
 
     fn restart(&mut self, slot: usize, downtime: Duration, keeps_name: bool) {
-        let mut restart = Restart { keeps_name: true, address: Address::Same };
-        if slot >= self.settings.seeds {
-            restart.keeps_name = keeps_name;
-            restart.address = pick(&mut self.rng, [Address::Same, Address::New, Address::Reused]);
-        }
+        let address = pick(&mut self.rng, [Address::Same, Address::New, Address::Reused]);
+        let restart = Restart { keeps_name, address };
         let slots = Slots::one(slot);
         self.add(downtime, Action::Stop { slots, how: Ending::Leave, restart: Some(restart) });
+    }
+
+    fn start_and_stop(&mut self) {
+        // A join with a handshake and new keys takes about five round trips.
+        let longest_millis = 12 * self.settings.delay.as_millis() as u64 + 1;
+        for _ in 0..MAX_JOINERS {
+            let slots = self.add_members(1);
+            self.running.retain(|slot| !slots.contains(slot));
+            self.wait(1..=longest_millis);
+
+            let slots = slots.collect();
+            self.add(Duration::ZERO, Action::Stop { slots, how: Ending::Leave, restart: None });
+            self.wait(500..=3_000);
+        }
     }
 
     fn scale_out(&mut self) {

@@ -25,6 +25,8 @@ pub(crate) const SMALL_BYTES: usize = 2_000;
 /// A writer with shorter intervals may delay its own changes.
 const HEAVY_WRITE_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The time limit of a leave.
+pub(crate) const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) const SLOW_READ_TIME: Duration = Duration::from_millis(20);
 /// The time of the three edits that replace a join key.
 pub(crate) const REPLACEMENT_TIME: Duration = Duration::from_secs(15);
@@ -206,6 +208,13 @@ impl Scenario {
             _ => Slots::NONE,
         };
         self.during(period).flat_map(|step| victims(step).iter()).collect()
+    }
+
+    /// Returns the time of the first step after `since` that stops the process of a slot.
+    pub(crate) fn next_stop(&self, slot: usize, since: Duration) -> Option<Duration> {
+        let stops =
+            |step: &Step| matches!(step.action, Action::Stop { slots, .. } if slots.contains(slot));
+        self.steps.iter().find(|step| step.at > since && stops(step)).map(|step| step.at)
     }
 
     pub(crate) fn is_paused(&self, slot: usize, period: &Period) -> bool {

@@ -39,6 +39,8 @@ pub(crate) struct World<C> {
     pub(crate) keyrings: TempDir,
     /// The numbers of the join keys with which a process starts.
     pub(crate) join_keys: RefCell<Vec<u8>>,
+    /// The configured seeds. On an ordinary day, they follow the processes of the first slots.
+    pub(crate) seeds: RefCell<Vec<SocketAddr>>,
     began: Instant,
     journal: RefCell<Journal>,
     /// All processes so far, including the stopped ones.
@@ -71,6 +73,7 @@ impl<C> World<C> {
             plant,
             keyrings: tempfile::tempdir().expect("no temporary directory could be created"),
             join_keys: RefCell::new(vec![0]),
+            seeds: RefCell::new((0..scenario.settings.seeds).map(Settings::address).collect()),
             began: Instant::now(),
             journal: RefCell::new(journal),
             processes: RefCell::default(),
@@ -163,8 +166,16 @@ impl<C> World<C> {
         self.processes.borrow().iter().any(|it| is_twin(it) && it.ran_since(since))
     }
 
+    pub(crate) fn seed_addresses(&self) -> std::vec::IntoIter<SocketAddr> {
+        self.seeds.borrow().clone().into_iter()
+    }
+
+    pub(crate) fn seed_list(&self) -> Vec<String> {
+        self.seed_addresses().map(|addr| addr.to_string()).collect()
+    }
+
     pub(crate) fn is_seed(&self, process: &Process) -> bool {
-        self.scenario.settings.seed_addresses().any(|addr| addr == process.addr)
+        self.seeds.borrow().contains(&process.addr)
     }
 
     /// Returns whether the process is a seed, and a process with another name has had its address.
@@ -208,7 +219,7 @@ impl<C> World<C> {
         let is_free = |addr: &SocketAddr| {
             !processes.iter().any(|it| it.addr == *addr && it.node.borrow().is_some())
         };
-        // On an ordinary day, the address of a seed is reserved for it.
+        // On an ordinary day, no other slot gets an address while the list of seeds has it.
         let is_reserved = |it: &Process| self.scenario.settings.is_daily && self.is_seed(it);
         let others = processes.iter().filter(|it| it.addr != old.addr && !is_reserved(it));
         let free = match address {

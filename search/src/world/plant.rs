@@ -37,4 +37,6 @@ pub(crate) enum Plant {
     LeakedJoinKey,
     /// The same as `ForeignKey`, at the seed of an ordinary day.
     BadDay,
+    /// A process of an ordinary day exits after its leave, without a shutdown.
+    NoShutdown,
 }
