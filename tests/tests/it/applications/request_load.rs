@@ -116,14 +116,14 @@ async fn a_handler_sees_whether_the_sender_waits() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_dropped_queue_ends_its_requests() {
+async fn the_requests_in_a_dropped_queue_are_safe_to_repeat() {
     let cluster = Cluster::in_memory(1);
     let (nodes, queues) = nodes_with_queues(&cluster, 2, |_| {}).await;
     let (result, ()) = tokio::join!(nodes[1].request("n0", "work", secs(60)), async {
         sleep(secs(1)).await;
         drop(queues);
     });
-    assert_eq!(result, Err(RequestError::Dropped));
+    assert_eq!(result, Err(RequestError::NoHandler));
 }
 
 /// The members do not probe, so the request has to find out the member's format.

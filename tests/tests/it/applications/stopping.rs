@@ -91,16 +91,6 @@ async fn unread_requests_are_rejected_within_a_round_trip() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_requests_in_a_dropped_queue_are_safe_to_repeat() {
-    let (service, requests) = Service::start(Over::Memory).await;
-    let dropping = async {
-        sleep(SECOND).await;
-        drop(requests);
-    };
-    assert_eq!(tokio::join!(service.ask(), dropping).0, Err(RequestError::NoHandler));
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_long_poll_delays_a_shutdown_only_up_to_the_limit() {
     for (leave_timeout, limit) in [(6 * SECOND, 3 * SECOND), (Duration::MAX, 5 * SECOND)] {
         let (service, requests) = Service::start(Over::Memory).await;
