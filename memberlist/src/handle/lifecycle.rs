@@ -142,6 +142,8 @@ impl<T: Transport> Memberlist<T> {
         // A shutdown would still lose queued broadcasts and answers.
         loop {
             let broadcasts = self.commands().call(|machine, _| machine.unsent_broadcasts()).await?;
+            // A node that was alone sends no broadcasts to the members that an unfinished join has shown since.
+            let broadcasts = if was_alone { 0 } else { broadcasts };
             let answers = self.inner.shared.handler.pending_answers();
             let error = match (broadcasts, answers) {
                 (0, 0) => return Ok(()),

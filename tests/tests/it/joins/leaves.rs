@@ -63,6 +63,7 @@ async fn state_after_short_life(over: Over, life: Duration, drops_join: bool) ->
     seed.keys().unwrap().rotate_to(key(2)).await.unwrap();
 
     let joiner = start(1).await;
+    joiner.broadcast("hello").await.unwrap();
     if drops_join {
         let _cancelled = timeout(life, joiner.join(addr(0))).await;
     } else {
