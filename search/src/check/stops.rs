@@ -9,6 +9,8 @@ use crate::scenario::{CallKind, LEAVE_TIMEOUT};
 
 /// The time in which QUIC repeats the lost first packet of a handshake.
 const RETRANSMISSION_TIME: Duration = Duration::from_secs(1);
+/// The bytes that a new QUIC connection sends in a round trip. After an early loss, this window grows only slowly.
+const INITIAL_WINDOW_BYTES: usize = 12_000;
 
 /// Returns the promise that a failed call breaks, if any. One of its two processes has begun to leave.
 pub(super) fn broken_promise(
@@ -31,8 +33,15 @@ pub(super) fn broken_promise(
         return is_in_time.then_some(Promise::TakenRequestIsAnswered);
     }
 
-    let time_on_wire =
-        transfer(call.bytes, world.scenario.settings.delay * 2) + RETRANSMISSION_TIME;
-    let was_queued = call.began + time_on_wire < shutdown_at;
+    let was_queued = call.began + time_on_wire(world, call) < shutdown_at;
     (was_queued && may_be_delivered).then_some(Promise::QueuedRequestIsRepeatable)
+}
+
+/// Returns the time that a request may need to reach the queue.
+fn time_on_wire(world: &World, call: &Call) -> Duration {
+    let settings = &world.scenario.settings;
+    let round_trip = settings.delay * 2;
+    // A message of the same size travels beside each request.
+    let windows = if settings.uses_quic() { 2 * call.bytes / INITIAL_WINDOW_BYTES } else { 0 };
+    transfer(call.bytes, round_trip) + round_trip * windows as u32 + RETRANSMISSION_TIME
 }
