@@ -150,7 +150,8 @@ async fn connections_of_a_removed_ca_are_closed() {
 async fn a_valid_connection_outlives_a_reload() {
     pace_paused_clock();
     let ca = ca();
-    let (a, b) = (bind_hidden(tls(&ca, &[&ca])), bind(tls(&ca, &[&ca])));
+    let a = bind_hidden(tls(&ca, &[&ca]));
+    let b = bind(tls(&ca, &[&ca]));
     let relay = Relay::to(b.advertise_addr()).await;
     let seen = exchange_at(&a, &b, relay.addr, b"before").await.addr;
     // Handshakes start with 1,200 bytes.
@@ -372,7 +373,8 @@ async fn a_reload_does_not_truncate_a_dropped_stream() {
     pace_paused_clock();
     const BYTES: usize = 1 << 19;
     let tls = ca().tls("node").unwrap();
-    let (a, b) = (bind_hidden(tls.clone()), bind(tls.clone()));
+    let a = bind_hidden(tls.clone());
+    let b = bind(tls.clone());
     let relay = Relay::to(b.advertise_addr()).await;
     relay.path.delay_ms.store(200, Ordering::Relaxed);
     let mut near = a.open_stream(&relay.addr.into(), TIMEOUT).await.unwrap();
@@ -397,7 +399,8 @@ async fn a_reload_does_not_truncate_a_dropped_stream() {
 async fn a_stall_after_a_replacement_interrupts_no_stream() {
     pace_paused_clock();
     let tls = ca().tls("node").unwrap();
-    let (a, b) = (bind_hidden(tls.clone()), bind(tls.clone()));
+    let a = bind_hidden(tls.clone());
+    let b = bind(tls.clone());
     let relay = Relay::to(b.advertise_addr()).await;
     relay.path.delay_ms.store(20, Ordering::Relaxed);
     let mut near = a.open_stream(&relay.addr.into(), TIMEOUT).await.unwrap();

@@ -89,7 +89,8 @@ fn killed(before: TlsConfig, after: TlsConfig) -> (QuicTransport, Runtime) {
 
 /// Works like `killed`. `bind` receives an address only for the restart.
 fn killed_with(bind: impl Fn(Option<SocketAddr>) -> QuicTransport) -> (QuicTransport, Runtime) {
-    let (living, dying) = (paced_runtime(), paced_runtime());
+    let living = paced_runtime();
+    let dying = paced_runtime();
     let a = living.block_on(async { bind(None) });
     let b = dying.block_on(async { bind(None) });
     met(&living, &a, &dying, &b);
@@ -141,7 +142,9 @@ fn missing_answers_show_the_restart_of_a_peer() {
 /// A killed peer that dials again is accepted at once, and its old connection is closed.
 #[test]
 fn a_restarted_peer_replaces_its_old_connection() {
-    let (living, dying, tls) = (paced_runtime(), paced_runtime(), ca().tls("node").unwrap());
+    let living = paced_runtime();
+    let dying = paced_runtime();
+    let tls = ca().tls("node").unwrap();
     let a = living.block_on(async { bind(tls.clone()) });
     let b = dying.block_on(async { bind(tls.clone()) });
     met(&dying, &b, &living, &a);
@@ -166,7 +169,8 @@ fn a_restarted_peer_replaces_a_recent_connection() {
     let ca = ca();
     // Each round draws new lots.
     for _ in 0..4 {
-        let (living, dying) = (paced_runtime(), paced_runtime());
+        let living = paced_runtime();
+        let dying = paced_runtime();
         let a = living.block_on(async { bind(ca.tls("a").unwrap()) });
         let b = dying.block_on(async { bind(ca.tls("b").unwrap()) });
         met(&living, &a, &dying, &b);
@@ -194,7 +198,8 @@ fn a_restarted_peer_replaces_a_recent_connection() {
 fn a_new_member_at_a_reused_address_is_reached() {
     let ca = ca();
     let bound = |name: &str| ca.tls(name).unwrap().bind_names(true).unwrap();
-    let (living, dying) = (paced_runtime(), paced_runtime());
+    let living = paced_runtime();
+    let dying = paced_runtime();
     let a = living.block_on(async { bind(bound("a")) });
     let b = dying.block_on(async { bind(bound("b")) });
     met(&living, &a, &dying, &b);
