@@ -52,9 +52,8 @@ impl Network {
 ///
 /// # Errors
 /// Fails if the program has no network of its own, or the kernel has no tun devices.
-pub fn start_wan(nodes: &Worker, relay: &Path) -> Result<Worker, String> {
-    let mut args =
-        vec![network_of(nodes.process())?, relay.display().to_string(), WAN_DEVICE.into()];
+pub fn start_wan(process: u32, relay: &Path) -> Result<Worker, String> {
+    let mut args = vec![network_of(process)?, relay.display().to_string(), WAN_DEVICE.into()];
     args.extend([ROUND_TRIP_MS, LOSS_PERCENT, MEGABITS_PER_S].map(|value| value.to_string()));
     let relay = Worker::start(&Program { path: "nsenter".into(), args })
         .map_err(|error| format!("cannot start the relay of the WAN: {error}"))?;
@@ -65,7 +64,7 @@ pub fn start_wan(nodes: &Worker, relay: &Path) -> Result<Worker, String> {
          link set {WAN_DEVICE} up txqueuelen 20000\n\
          route add 10.0.2.0/24 dev {WAN_DEVICE} src 10.0.1.1\n"
     );
-    configure(nodes.process(), ["ip", "-batch", "-"], &script)?;
+    configure(process, ["ip", "-batch", "-"], &script)?;
     Ok(relay)
 }
 

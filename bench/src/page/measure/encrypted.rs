@@ -158,7 +158,7 @@ impl<'a> Cluster<'a> {
         let worker = Worker::start(&contender.program).map_err(|error| {
             format!("cannot start a program in a network namespace, which needs root: {error}")
         })?;
-        let relay = plan.relay.as_ref().map(|relay| network::start_wan(&worker, relay));
+        let relay = plan.relay.as_ref().map(|relay| network::start_wan(worker.process(), relay));
         let version = worker.hello.version.clone();
         let outcome = Outcome { column: contender.column, version, values: Vec::new() };
         Ok(Self { plan, worker, relay: relay.transpose()?, outcome })
