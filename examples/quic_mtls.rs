@@ -20,8 +20,9 @@ use tokio::time::sleep;
 type Node = Memberlist<QuicTransport>;
 type Failure = Box<dyn Error + Send + Sync>;
 
-/// The time in which new connections replace those with the former certificates.
-const RENEWAL_TIME: Duration = Duration::from_secs(10);
+/// The time in which new connections replace those with the former certificates, also for the streams of calls.
+/// A program with slow requests adds the time of its longest one.
+const RENEWAL_TIME: Duration = Duration::from_secs(70);
 
 #[tokio::main]
 async fn main() -> Result<(), Failure> {
@@ -41,6 +42,7 @@ async fn main() -> Result<(), Failure> {
     println!("step 1: all nodes trust both CAs");
 
     reload(&nodes, &new, &[&old, &new])?;
+    println!("waiting {RENEWAL_TIME:?} until no connection uses the old certificates");
     sleep(RENEWAL_TIME).await;
     println!("step 2: all nodes use certificates of the new CA");
 
@@ -57,8 +59,9 @@ async fn main() -> Result<(), Failure> {
     }
 
     for node in &nodes {
-        node.leave(Duration::from_secs(30)).await?;
+        let left = node.leave(Duration::from_secs(30)).await;
         node.shutdown().await;
+        left?;
     }
     Ok(())
 }

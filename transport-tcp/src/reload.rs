@@ -4,13 +4,13 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use memberlist_transport_tls::{TlsConfig, TlsError, TlsUser};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use crate::certificates::Certificates;
 use crate::connection::Conn;
 use crate::shared::Shared;
 
-/// The time after a reload until this node replaces the older connections on which only the peer sends.
+/// The time after a reload until this node replaces the older connections that are still open.
 const RELOAD_REDIAL: Duration = Duration::from_secs(6);
 /// The further time until connections are closed if only a handshake can check their peer.
 const RELOAD_GRACE: Duration = Duration::from_secs(4);
@@ -42,18 +42,11 @@ impl TlsUser for Shared {
 ///
 /// A connection with a valid peer stays until another one replaces it, since the peer may reject the new certificate.
 async fn replace_before(weak: Weak<Shared>, generation: u64) {
-    let reloaded = Instant::now();
     sleep(RELOAD_REDIAL).await;
     let Some(shared) = weak.upgrade() else { return };
+    // The peer may use each open connection later, even an idle one, or one that this node has replaced.
     for conn in shared.connections_before(generation) {
-        let mut pool = shared.pool();
-        let is_current = pool
-            .route(conn.peer.addr, conn.peer.name.as_deref())
-            .is_some_and(|current| Arc::ptr_eq(current, &conn));
-        // A replaced connection needs no dial, and an unused one is replaced at its next packet.
-        if is_current && conn.last_used() >= reloaded {
-            shared.dial(&mut pool, conn.peer.addr, conn.peer.name.as_deref());
-        }
+        shared.dial(&mut shared.pool(), conn.peer.addr, conn.peer.name.as_deref());
     }
 
     // A dropped transport must be able to end while this task sleeps.

@@ -106,8 +106,11 @@ impl TcpTransport {
     /// Replaces the certificates.
     ///
     /// Connections of peers that the new certificates reject are closed at once. The others are replaced when they are
-    /// used next. If the peer rejects the new certificate, the old connection stays in use for packets, but new streams
+    /// used next, or after 6 s. If the peer rejects the new certificate, the old connection stays in use for packets, but new streams
     /// fail. A connection is closed after 10 s if only a new handshake can check its peer, as with custom verifiers.
+    ///
+    /// Open streams keep their certificates. So after all nodes have those of a new CA, wait 70 s and the time of the
+    /// longest call before you remove the old CA.
     ///
     /// A certificate that is not valid yet takes effect when it becomes valid.
     ///

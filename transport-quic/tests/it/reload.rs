@@ -448,3 +448,16 @@ async fn a_reload_refuses_an_expired_certificate() {
     exchange(&a, &b, b"x").await;
     exchange(&b, &a, b"y").await;
 }
+
+/// The peer could otherwise open streams with the former certificate at any later time.
+#[tokio::test(start_paused = true)]
+async fn a_reload_replaces_an_idle_connection() {
+    pace_paused_clock();
+    let ca = ca();
+    let [a, b] = [(); 2].map(|()| bind(tls(&ca, &[&ca])));
+    exchange(&a, &b, b"hello").await;
+    tokio::time::sleep(Duration::from_secs(1)).await;
+
+    b.reload(tls(&ca, &[&ca])).unwrap();
+    until("a new connection", || b.stats().connections_dialled == 1).await;
+}

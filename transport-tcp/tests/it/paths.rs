@@ -19,7 +19,7 @@ fn proxy(to: &TcpTransport) -> Middlebox {
 }
 
 /// Binds a transport that nobody can dial. Its connections come from the IP address that it advertises.
-fn hidden(tls: Option<TlsConfig>) -> TcpTransport {
+pub(crate) fn hidden(tls: Option<TlsConfig>) -> TcpTransport {
     let mut config = config();
     config.advertise_addr = Some("127.0.0.1:9".parse().unwrap());
     config.tls = tls;

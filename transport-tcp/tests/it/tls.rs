@@ -10,6 +10,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
 use crate::common::{MAX_WAIT, receive, to, until, with_tls};
+use crate::paths::hidden;
 
 #[tokio::test(start_paused = true)]
 async fn names_are_bound_to_certificates() {
@@ -53,11 +54,11 @@ async fn a_reload_closes_the_connections_of_rejected_peers() {
 async fn connections_end_after_a_reload_that_binds_names() {
     pace_paused_clock();
     let ca = TlsConfig::cluster_ca().unwrap();
-    let [a, b] = [(); 2].map(|()| with_tls(ca.tls("node").unwrap()));
+    // The connection to a reachable peer would be replaced.
+    let a = hidden(Some(ca.tls("node").unwrap()));
+    let b = with_tls(ca.tls("node").unwrap());
     a.send_packet(&to(&b), b"hello").await.unwrap();
     receive(&b).await;
-    // A connection that was used at the instant of the reload would be replaced.
-    tokio::time::sleep(Duration::from_millis(1)).await;
     b.reload(ca.tls("node").unwrap().bind_names(true).unwrap()).unwrap();
     until("the connection is closed", || a.connection_count() == 0).await;
     assert_eq!(b.stats().connections_revoked, 0);
@@ -173,4 +174,18 @@ async fn a_stream_ends_when_the_certificate_of_its_peer_expires() {
     tokio::time::pause();
     let error = accepted.read_u8().await.unwrap_err();
     assert_eq!(error.kind(), std::io::ErrorKind::PermissionDenied);
+}
+
+/// Stream requests could otherwise keep the former certificate in use.
+#[tokio::test(start_paused = true)]
+async fn a_reload_replaces_an_idle_connection() {
+    pace_paused_clock();
+    let ca = TlsConfig::cluster_ca().unwrap();
+    let [a, b] = [(); 2].map(|()| with_tls(ca.tls("node").unwrap()));
+    a.send_packet(&to(&b), b"hello").await.unwrap();
+    receive(&b).await;
+    tokio::time::sleep(Duration::from_secs(1)).await;
+
+    b.reload(ca.tls("node").unwrap()).unwrap();
+    until("a new connection", || b.stats().connections_dialled == 1).await;
 }

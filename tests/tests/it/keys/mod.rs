@@ -11,6 +11,7 @@ mod keyring_file;
 mod messages;
 mod released_files;
 mod replacement;
+mod revocation;
 mod rotations;
 mod schedule;
 mod shared_keyring;

@@ -15,6 +15,7 @@ use tokio::time::sleep;
 use crate::scenarios::certificates::tls;
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
+const HANDLER_TIME: Duration = Duration::from_secs(1);
 
 /// Returns the payloads of all messages, after the node has shut down.
 async fn collect(mut messages: Messages) -> Vec<String> {
@@ -30,11 +31,15 @@ fn handshakes(node: &TestNode) -> u64 {
     quic.stats().connections_dialled + quic.stats().connections_accepted
 }
 
-async fn reload(nodes: &[TestNode], issuer: &ClusterCa, trusted: &[&ClusterCa]) {
-    let before: Vec<_> = nodes.iter().map(handshakes).collect();
+fn install(nodes: &[TestNode], issuer: &ClusterCa, trusted: &[&ClusterCa]) {
     for node in nodes {
         node.transport().inner().reload(tls(node.name(), issuer, trusted)).unwrap();
     }
+}
+
+async fn reload(nodes: &[TestNode], issuer: &ClusterCa, trusted: &[&ClusterCa]) {
+    let before: Vec<_> = nodes.iter().map(handshakes).collect();
+    install(nodes, issuer, trusted);
     for (node, before) in nodes.iter().zip(before) {
         let is_renewed = || handshakes(node) >= before + NAMES.len() as u64 - 1;
         until("the node has new connections", is_renewed).await;
@@ -90,4 +95,53 @@ async fn a_change_of_the_ca_under_load_loses_no_message_and_raises_no_suspicion(
     arrived.sort();
     sent.sort();
     assert_eq!(arrived, sent);
+}
+
+/// Returns the manual's wait before the removal of the old CA.
+fn wait_in_manual() -> Duration {
+    let page = include_str!("../../../../memberlist/src/guide/certificates.md");
+    let (_, step) = page.split_once("3. Wait ").unwrap();
+    let (seconds, _) = step.split_once(" s").unwrap();
+    Duration::from_secs(seconds.parse().unwrap())
+}
+
+async fn change_ca_under_requests(setup: Setup) {
+    let cluster = Cluster::new(setup);
+    let old = TlsConfig::cluster_ca().unwrap();
+    let new = TlsConfig::cluster_ca().unwrap();
+    let mut nodes = Vec::new();
+    for name in ["a", "b"] {
+        let (builder, mut requests) = Builder::new(Config::wan(name)).requests();
+        nodes.push(cluster.start_with_tls(builder, tls(name, &old, &[&old, &new])).await.unwrap());
+        tokio::spawn(async move {
+            while let Some(request) = requests.next().await {
+                sleep(HANDLER_TIME).await;
+                request.respond("done");
+            }
+        });
+    }
+    join_cluster(&nodes).await;
+
+    let is_done = Cell::new(false);
+    let call = async |from: &TestNode, to: &str| {
+        while !is_done.get() {
+            let answer = from.request(to, "work", 30 * HANDLER_TIME).await;
+            assert!(answer.is_ok(), "{setup:?}: {answer:?}");
+        }
+    };
+    let changing = async {
+        // The streams have just opened, so they keep the old certificates for the longest time.
+        sleep(HANDLER_TIME / 2).await;
+        install(&nodes, &new, &[&old, &new]);
+        sleep(wait_in_manual() + HANDLER_TIME).await;
+        install(&nodes, &new, &[&new]);
+        is_done.set(true);
+    };
+    tokio::join!(call(&nodes[0], "b"), call(&nodes[1], "a"), changing);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_removal_of_the_old_ca_after_the_manuals_wait_interrupts_no_request() {
+    pace_paused_clock();
+    join_all([Setup::Quic, Setup::TcpWithTls].map(change_ca_under_requests)).await;
 }
