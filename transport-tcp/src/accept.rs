@@ -17,6 +17,7 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::connection::PeerFacts;
 use crate::dial::prepare;
+use crate::error::is_cut_off;
 use crate::hello::{HELLO_BYTES, Hello, Purpose};
 use crate::shared::Shared;
 use crate::stream::Link;
@@ -49,7 +50,7 @@ pub(crate) async fn accept_connections(shared: Arc<Shared>, listener: TcpListene
     }
 }
 
-/// Completes the handshake and reads the first bytes. Returns `None` if the peer has sent nothing.
+/// Completes the handshake and reads the first bytes. Returns `None` if the peer has abandoned its dial.
 async fn greet(
     shared: &Shared,
     mut link: Link,
@@ -68,7 +69,11 @@ async fn greet(
     let generation = certificates.generation;
     let mut link = match (link, &certificates.tls) {
         (Link::Plain(tcp), Some(tls)) => {
-            let stream = TlsAcceptor::from(Arc::clone(tls.server())).accept(tcp).await?;
+            let stream = match TlsAcceptor::from(Arc::clone(tls.server())).accept(tcp).await {
+                // The peer no longer needs the connection. A peer that rejects the certificate sends an alert.
+                Err(error) if is_cut_off(error.kind()) => return Ok(None),
+                accepted => accepted?,
+            };
             if tls.binds_names() {
                 let chain = stream.get_ref().1.peer_certificates();
                 name = chain.and_then(|chain| chain.first()).and_then(name_of);
@@ -126,7 +131,6 @@ impl Shared {
                 Ok(Ok(Some((link, peer, purpose)))) => {
                     shared.take_connection(link, peer, purpose).await;
                 }
-                // The peer has only checked whether this process exists.
                 Ok(Ok(None)) => {}
                 Ok(Err(error)) => {
                     shared.counters.handshakes_failed.add_one();
@@ -159,7 +163,6 @@ impl Shared {
             }
             Purpose::Requested(token) => {
                 if !self.requests.complete(&token, link) {
-                    // The token is unknown, or its request has ended.
                     self.counters.handshakes_failed.add_one();
                 }
             }

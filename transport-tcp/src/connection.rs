@@ -95,6 +95,8 @@ impl Conn {
         let mut liveness = Liveness::new(now);
         if let Some(rtt) = peer.rtt {
             liveness.note_round_trip(rtt);
+            // The pong to the dial's ping is still unread.
+            liveness.round_trip.note_ping(now - rtt);
         }
 
         // Both ends get the same result: whether the node with the lower address has dialled.
@@ -200,10 +202,31 @@ impl Conn {
     /// Checks whether the peer answers, unless a check is running.
     pub(crate) fn ping(&self) {
         if lock(&self.liveness).begin_ping(Instant::now()) {
-            // The task of the connection gets the same error.
-            let _ = self.send_control(Control::Ping);
+            self.send_ping();
             self.changed.notify_one();
         }
+    }
+
+    fn send_ping(&self) {
+        lock(&self.liveness).round_trip.note_ping(Instant::now());
+        // The task of the connection gets the same error.
+        let _ = self.send_control(Control::Ping);
+    }
+
+    pub(crate) fn note_pong(&self) {
+        lock(&self.liveness).round_trip.note_pong(Instant::now());
+    }
+
+    /// Starts to measure the round trip, unless an earlier ping has done so.
+    pub(crate) fn measure_round_trip(&self) {
+        if !lock(&self.liveness).round_trip.has_pinged() {
+            self.send_ping();
+        }
+    }
+
+    /// Returns the shortest round trip, or zero before its measurement.
+    pub(crate) fn round_trip(&self) -> Duration {
+        lock(&self.liveness).round_trip.shortest.unwrap_or_default()
     }
 
     pub(crate) fn send_control(&self, control: Control) -> io::Result<()> {

@@ -14,7 +14,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsConnector;
 
-use crate::connection::PeerFacts;
+use crate::connection::{Conn, PeerFacts};
 use crate::error::DialError;
 use crate::hello::{Hello, Purpose};
 use crate::pool::Pool;
@@ -32,8 +32,10 @@ const LAST_RETRY: Duration = Duration::from_millis(400);
 /// The longest time for which a handshake counts towards the limit of simultaneous ones. A silent peer then delays no
 /// others.
 const MAX_TURN: Duration = Duration::from_millis(50);
-/// The time after which a second way to the peer is tried, as in RFC 8305.
+/// The shortest time after which a second way to the peer is tried, as in RFC 8305.
 const FALLBACK_DELAY: Duration = Duration::from_millis(250);
+/// The round trips after which a stream tries its second way. With TLS, a requested stream takes three.
+const FALLBACK_ROUND_TRIPS: u32 = 4;
 
 impl Shared {
     /// Works like [`connect`](Self::connect), but tries again if the peer ends the handshake without a reason. A peer does so
@@ -250,7 +252,7 @@ impl Shared {
         };
 
         // While the dial is late, connections without a proof carry the packets. The loop includes
-        // those that the peer opens meanwhile.
+        // those that the peer opens meanwhile. The delay is fixed, since this way costs no handshake.
         let falling_back = async {
             loop {
                 sleep(FALLBACK_DELAY).await;
@@ -276,6 +278,7 @@ impl Shared {
         &self,
         to: SocketAddr,
         name: Option<&str>,
+        within: Duration,
     ) -> Result<Link, DialError> {
         let route = self.pool().route(to, name).filter(|conn| conn.has_name(name)).cloned();
         // A stream often follows a failed probe. The ping then finds a lost connection before the next probe.
@@ -291,10 +294,10 @@ impl Shared {
         // dial does. The other way follows after an error or a delay.
         let mut request = pin!(self.request_stream(&conn));
         if conn.is_proven() && !conn.is_unanswered() {
-            if let Ok(requested) = timeout(FALLBACK_DELAY, &mut request).await {
+            if let Some(requested) = unless_late(&conn, within, &mut request).await {
                 return if requested.is_ok() { requested } else { dial.await };
             }
-        } else if let Ok(dialled) = timeout(FALLBACK_DELAY, &mut dial).await {
+        } else if let Some(dialled) = unless_late(&conn, within, &mut dial).await {
             return if dialled.is_ok() { dialled } else { request.await.or(dialled) };
         }
 
@@ -313,7 +316,7 @@ impl Shared {
         name: Option<&str>,
         within: Duration,
     ) -> Result<TcpStream, OpenError> {
-        let opening = self.connect_for_stream(to, name);
+        let opening = self.connect_for_stream(to, name, within);
         let opened = tokio::select! {
             biased;
             () = self.until_closed() => return Err(OpenError::Closed),
@@ -332,6 +335,23 @@ impl Shared {
         self.counters.streams_open_errors.add_one();
         Err(error)
     }
+}
+
+/// Waits for the first way to a stream. Returns `None` when the second way is due.
+async fn unless_late<T>(
+    conn: &Conn,
+    within: Duration,
+    mut first_way: impl Future<Output = T> + Unpin,
+) -> Option<T> {
+    conn.measure_round_trip();
+    if let Ok(result) = timeout(FALLBACK_DELAY, &mut first_way).await {
+        return Some(result);
+    }
+
+    // The second way needs the same time, which must fit into the caller's limit.
+    let expected = conn.round_trip() * FALLBACK_ROUND_TRIPS;
+    let delay = expected.min(within.saturating_sub(expected));
+    timeout(delay.checked_sub(FALLBACK_DELAY)?, first_way).await.ok()
 }
 
 /// Sends a ping on a new connection, and returns the time until data arrives. The data stays unread.

@@ -81,6 +81,12 @@ pub(crate) enum DialError {
     Closed,
 }
 
+/// Returns whether the peer has ended a connection without a reason. A TLS alert has another kind.
+pub(crate) fn is_cut_off(kind: io::ErrorKind) -> bool {
+    use io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof};
+    matches!(kind, BrokenPipe | ConnectionAborted | ConnectionReset | UnexpectedEof)
+}
+
 impl From<io::Error> for DialError {
     fn from(error: io::Error) -> Self {
         let error = alerts::explain(error);
@@ -97,8 +103,7 @@ impl From<io::Error> for DialError {
 impl DialError {
     /// Returns whether the peer has ended the connection during the handshake, without a reason.
     pub(crate) fn is_cut_off(&self) -> bool {
-        use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
-        matches!(self, Self::Refused { kind: BrokenPipe | ConnectionReset | UnexpectedEof, .. })
+        matches!(self, Self::Refused { kind, .. } if is_cut_off(*kind))
     }
 
     /// Converts this error into a rejection, and adds an explanation to its text.

@@ -39,6 +39,7 @@ mod packets;
 mod pool;
 mod reload;
 mod requested;
+mod round_trip;
 mod shared;
 mod socket;
 mod stats;

@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::round_trip::RoundTrip;
+
 /// If nothing has arrived for this time after a packet, the next packet is sent with a ping.
 const PING_AFTER: Duration = Duration::from_millis(300);
 /// The time for the answer to a ping: this number of round trips, and at least [`MIN_ANSWER_TIME`].
@@ -26,6 +28,7 @@ pub(crate) struct Liveness {
     /// Whether [`Expiry::Unanswered`] was returned for the running ping.
     is_reported: bool,
     answer_time: Duration,
+    pub(crate) round_trip: RoundTrip,
 }
 
 /// A deadline that has passed.
@@ -47,6 +50,7 @@ impl Liveness {
             pinged_at: None,
             is_reported: false,
             answer_time: MIN_ANSWER_TIME,
+            round_trip: RoundTrip::default(),
         }
     }
 
@@ -77,6 +81,8 @@ impl Liveness {
     }
 
     pub(crate) fn note_round_trip(&mut self, rtt: Duration) {
+        // Data that was already on its way ends the wait for a pong early.
+        let rtt = rtt.max(self.round_trip.shortest.unwrap_or_default());
         self.answer_time = (rtt * ANSWER_ROUND_TRIPS).clamp(MIN_ANSWER_TIME, MAX_SILENCE / 3);
     }
 
@@ -129,6 +135,20 @@ mod tests {
         assert_eq!(after(MIN_ANSWER_TIME), Some(Expiry::Unanswered));
         assert_eq!(after(MIN_ANSWER_TIME), None);
         assert_eq!(after(MAX_SILENCE), Some(Expiry::Silent));
+    }
+
+    #[test]
+    fn data_that_crosses_a_ping_does_not_shorten_the_time_for_answers() {
+        let start = Instant::now();
+        let rtt = Duration::from_millis(700);
+        let mut liveness = Liveness::new(start);
+        liveness.round_trip.note_ping(start);
+        liveness.round_trip.note_pong(start + rtt);
+
+        liveness.begin_ping(start + rtt);
+        liveness.note_received(start + rtt);
+        liveness.begin_ping(start + rtt * 2);
+        assert_eq!(liveness.expire(Duration::MAX, start + rtt * 3), None);
     }
 
     #[test]

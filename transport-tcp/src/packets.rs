@@ -212,7 +212,7 @@ impl Shared {
                 Control::RequestStream(token) => self.open_requested(conn, token),
                 // If this fails, the task of the connection notices it, too.
                 Control::Ping => drop(conn.send_control(Control::Pong)),
-                Control::Pong => {}
+                Control::Pong => conn.note_pong(),
             }
         }
     }

@@ -3,19 +3,30 @@
 use std::collections::HashMap;
 use std::io;
 use std::sync::Mutex;
+use std::time::Duration;
 
 use memberlist_transport::lock;
 use rand::TryRng;
 use rand::rngs::SysRng;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use crate::error::DialError;
 use crate::hello::Token;
 use crate::stream::Link;
 
+/// How long the peer may answer a request that has ended. Such a late connection is no failure.
+const ANSWER_TIME: Duration = Duration::from_secs(15);
+
+#[derive(Debug)]
+struct Request {
+    sent_at: Instant,
+    waiting: oneshot::Sender<Link>,
+}
+
 /// The requests of this node, by token.
 #[derive(Debug, Default)]
-pub(crate) struct Requests(Mutex<HashMap<Token, oneshot::Sender<Link>>>);
+pub(crate) struct Requests(Mutex<HashMap<Token, Request>>);
 
 impl Requests {
     pub(crate) fn add(&self) -> Result<(Token, oneshot::Receiver<Link>), DialError> {
@@ -23,17 +34,19 @@ impl Requests {
         let filled = SysRng.try_fill_bytes(&mut token);
         filled.map_err(|_| io::Error::other("the system returned no random numbers"))?;
 
-        let (sender, opened) = oneshot::channel();
+        let (waiting, opened) = oneshot::channel();
         let mut requests = lock(&self.0);
         // Requests that have timed out or were cancelled leave their tokens behind.
-        requests.retain(|_, waiting| !waiting.is_closed());
-        requests.insert(token, sender);
+        requests.retain(|_, it| !it.waiting.is_closed() || it.sent_at.elapsed() < ANSWER_TIME);
+        requests.insert(token, Request { sent_at: Instant::now(), waiting });
         Ok((token, opened))
     }
 
-    /// Passes a connection to the request with this token. Returns `false` if nobody waits for it.
+    /// Passes a connection to the request with this token. Returns `false` if the token is unknown.
     pub(crate) fn complete(&self, token: &Token, link: Link) -> bool {
-        let waiting = lock(&self.0).remove(token);
-        waiting.is_some_and(|waiting| waiting.send(link).is_ok())
+        let Some(request) = lock(&self.0).remove(token) else { return false };
+        // If this node's own dial was faster, the connection closes here.
+        let _ = request.waiting.send(link);
+        true
     }
 }

@@ -125,6 +125,29 @@ async fn peers_without_tls_are_rejected_by_nodes_with_it() {
     until("the plain peer is rejected", || node.stats().handshakes_failed > 0).await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn an_abandoned_dial_is_no_failed_handshake() {
+    pace_paused_clock();
+    let tls = TlsConfig::cluster_ca().unwrap().tls("node").unwrap();
+    let node = with_tls(tls.clone());
+    let addr = node.advertise_addr();
+
+    let name = tls.server_name(None, addr.ip()).try_into().unwrap();
+    let mut session = rustls::ClientConnection::new(tls.client().clone(), name).unwrap();
+    let mut client_hello = Vec::new();
+    session.write_tls(&mut client_hello).unwrap();
+
+    let mut peer = TcpStream::connect(addr).await.unwrap();
+    peer.write_all(&client_hello).await.unwrap();
+    peer.shutdown().await.unwrap();
+    peer.read_to_end(&mut Vec::new()).await.unwrap();
+    assert_eq!(node.stats().handshakes_failed, 0);
+
+    let foreign = with_tls(TlsConfig::cluster_ca().unwrap().tls("node").unwrap());
+    foreign.send_packet(&to(&node), b"hello").await.unwrap();
+    until("the certificate is rejected", || node.stats().handshakes_failed == 1).await;
+}
+
 #[tokio::test]
 async fn bytes_after_close_notify_end_the_connection() {
     let ca = TlsConfig::cluster_ca().unwrap();

@@ -1,6 +1,7 @@
 //! The transport over an application's streams.
 
 mod conformance;
+mod distance;
 mod hand_over;
 mod names;
 mod unusual;
