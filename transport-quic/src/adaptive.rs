@@ -11,6 +11,7 @@ use quinn::congestion::{Controller, Cubic};
 use quinn_proto::RttEstimator;
 
 use crate::flow_control::STREAM_WINDOW_BYTES;
+use crate::route::Route;
 
 /// The delivered bytes that earn one byte of credit. The controller thus ignores up to 1.7 % of loss.
 const DELIVERED_PER_CREDIT: u64 = 60;
@@ -24,12 +25,13 @@ pub(crate) struct Adaptive {
     credit_bytes: u64,
     /// The time until which the last prompt acknowledgement shows that the path has no queue.
     no_queue_until: Instant,
+    route: Route,
 }
 
 impl Adaptive {
     pub(crate) fn new(now: Instant, mtu: u16) -> Self {
         let cubic = Cubic::new(Arc::default(), now, mtu);
-        Self { cubic, credit_bytes: MAX_CREDIT_BYTES, no_queue_until: now }
+        Self { cubic, credit_bytes: MAX_CREDIT_BYTES, no_queue_until: now, route: Route::default() }
     }
 
     fn note_round_trip(
@@ -39,11 +41,12 @@ impl Adaptive {
         min_rtt: Duration,
         app_limited: bool,
     ) {
-        let is_prompt = rtt <= min_rtt * 5 / 4;
+        self.route.note_round_trip(now, rtt, min_rtt, app_limited);
+
         // The peer delays the acknowledgement of a lone packet. On an idle connection, that delay is no sign of a queue.
         let is_idle = app_limited && self.window() <= self.initial_window();
-        if is_prompt || is_idle {
-            self.no_queue_until = now + min_rtt / 2;
+        if self.route.is_prompt(rtt) || is_idle {
+            self.no_queue_until = now + self.route.min_rtt() / 2;
         }
     }
 

@@ -13,7 +13,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::quic_links::{
-    SECOND, bind_with, bind_with_hooks, cluster, connect, lossy_wan, set_round_trip, start_joined,
+    SECOND, bind, bind_with, bind_with_hooks, cluster, connect, lossy_wan, set_round_trip,
+    start_joined,
 };
 use crate::scenarios::requests::noise;
 
@@ -55,6 +56,38 @@ async fn median_time(
 async fn the_default_keeps_its_throughput_despite_random_loss() {
     let time = median_time(CongestionControl::default(), lossy_wan(), 4_000_000, 1).await;
     assert!(time <= 3 * SECOND, "{time:?}");
+}
+
+/// Sends a byte each second, as the probes of an idle node do.
+async fn idle_for(seconds: u32, (near, far): &mut (QuicStream, QuicStream)) {
+    for _ in 0..seconds {
+        near.write_u8(0).await.unwrap();
+        let (read, ()) = tokio::join!(far.read_u8(), sleep(SECOND));
+        read.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_default_keeps_its_throughput_on_a_longer_route() {
+    let cluster = cluster();
+    let sent = vec![7; 4_000_000];
+    let mut received = vec![0; sent.len()];
+    let mut times = Vec::new();
+
+    for (pair, first_round_trip_ms) in [110, 110, 100, 80, 50].into_iter().enumerate() {
+        set_round_trip(&cluster, first_round_trip_ms * MILLISECOND);
+        let [a, b] = [0, 1].map(|side| bind(&cluster, 2 * pair + side));
+        let mut ends = connect(&a, &b).await;
+        cluster.network().set_default_link(lossy_wan());
+        idle_for(20, &mut ends).await;
+
+        let began = Instant::now();
+        tokio::try_join!(ends.0.write_all(&sent), ends.1.read_exact(&mut received)).unwrap();
+        times.push(began.elapsed());
+    }
+
+    times.sort();
+    assert!(times[times.len() / 2] <= 4 * SECOND, "{times:?}");
 }
 
 /// quinn's BBR makes random choices that no seed controls, so the limit is wide.
@@ -158,7 +191,7 @@ impl Hooks for Bottleneck {
 }
 
 /// Returns the bytes that a stream carries in a minute.
-async fn bytes_in_a_minute((mut near, mut far): (QuicStream, QuicStream)) -> usize {
+async fn bytes_in_a_minute((near, far): &mut (QuicStream, QuicStream)) -> usize {
     let mut total = 0;
     let writing = async {
         loop {
@@ -186,7 +219,8 @@ async fn compete(algorithms: &[CongestionControl], excess: Excess) -> (usize, f6
     for (pair, algorithm) in algorithms.iter().enumerate() {
         let sender = bind_with_hooks(&cluster, 2 * pair, *algorithm, bottleneck.clone());
         let receiver = bind_with(&cluster, 2 * pair + 1, *algorithm);
-        flows.push(bytes_in_a_minute(connect(&sender, &receiver).await));
+        let mut ends = connect(&sender, &receiver).await;
+        flows.push(async move { bytes_in_a_minute(&mut ends).await });
         transports.extend([sender, receiver]);
     }
 
@@ -207,4 +241,37 @@ async fn the_default_leaves_a_share_to_cubic() {
     let (queued, _) = compete(&algorithms, Excess::Queued).await;
     let (policed, _) = compete(&algorithms, Excess::Policed).await;
     assert!(queued <= 60 && policed <= 75, "{queued} % at a queue, {policed} % at a policer");
+}
+
+/// To an idle connection, the standing queue of other flows can look like a longer route.
+#[tokio::test(start_paused = true)]
+async fn a_late_starter_takes_little_more_than_an_equal_share() {
+    let cluster = cluster();
+    set_round_trip(&cluster, ROUND_TRIP);
+    let bottleneck = Bottleneck::new(cluster.network(), Excess::Queued);
+
+    let mut transports = Vec::new();
+    let mut flows = Vec::new();
+    for pair in 0..6 {
+        let is_late = pair == 0;
+        let algorithm =
+            if is_late { CongestionControl::default() } else { CongestionControl::Cubic };
+        let sender = bind_with_hooks(&cluster, 2 * pair, algorithm, bottleneck.clone());
+        let receiver = bind_with(&cluster, 2 * pair + 1, algorithm);
+        let mut ends = connect(&sender, &receiver).await;
+        transports.extend([sender, receiver]);
+
+        flows.push(async move {
+            if is_late {
+                idle_for(60, &mut ends).await;
+            } else {
+                bytes_in_a_minute(&mut ends).await;
+            }
+            bytes_in_a_minute(&mut ends).await
+        });
+    }
+
+    let bytes = join_all(flows).await;
+    let equal_share = bytes.iter().sum::<usize>() / bytes.len();
+    assert!(bytes[0] <= equal_share * 13 / 10, "{bytes:?}");
 }

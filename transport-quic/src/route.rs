@@ -1,0 +1,109 @@
+//! The shortest round trip of a connection's current route.
+//!
+//! quinn's minimum never rises, so a longer route would look like a permanent queue. The queue of other flows varies, and
+//! a route does not. So steady, slow round trips on an idle connection become the new minimum.
+
+use std::time::{Duration, Instant};
+
+/// The time and the number of samples for which an idle connection must be slow before its route counts as longer.
+const RENEWAL_TIME: Duration = Duration::from_secs(10);
+const RENEWAL_SAMPLES: u32 = 4;
+/// The longest time for which a peer delays an acknowledgement.
+const MAX_ACK_DELAY: Duration = Duration::from_millis(25);
+
+/// Slow round trips in a row, on an idle connection.
+#[derive(Clone)]
+struct SlowSamples {
+    since: Instant,
+    count: u32,
+    min: Duration,
+    max: Duration,
+}
+
+impl SlowSamples {
+    fn first(now: Instant, rtt: Duration) -> Self {
+        Self { since: now, count: 1, min: rtt, max: rtt }
+    }
+
+    /// Adds a sample. Returns `None` if the samples then differ by more than a route's jitter.
+    fn with(self, rtt: Duration) -> Option<Self> {
+        let min = self.min.min(rtt);
+        let max = self.max.max(rtt);
+        let is_steady = max - min <= MAX_ACK_DELAY + min / 32;
+        is_steady.then_some(Self { since: self.since, count: self.count + 1, min, max })
+    }
+}
+
+#[derive(Clone, Default)]
+pub(crate) struct Route {
+    /// The shortest round trip of the whole connection.
+    min_ever: Duration,
+    /// The shortest round trip since the route has become longer, or zero.
+    renewed_min: Duration,
+    slow: Option<SlowSamples>,
+}
+
+impl Route {
+    pub(crate) fn min_rtt(&self) -> Duration {
+        self.min_ever.max(self.renewed_min)
+    }
+
+    /// Returns whether a round trip shows that the path has no queue.
+    ///
+    /// A renewed minimum may include the standing queue of other flows, so it gets a smaller margin.
+    pub(crate) fn is_prompt(&self, rtt: Duration) -> bool {
+        rtt <= self.min_ever * 5 / 4 || rtt <= self.renewed_min * 33 / 32
+    }
+
+    pub(crate) fn note_round_trip(
+        &mut self,
+        now: Instant,
+        rtt: Duration,
+        min_ever: Duration,
+        is_idle: bool,
+    ) {
+        self.min_ever = min_ever;
+        self.renewed_min = self.renewed_min.min(rtt);
+        let earlier = self.slow.take();
+        if !is_idle || self.is_prompt(rtt) {
+            return;
+        }
+
+        let slow = earlier.and_then(|slow| slow.with(rtt)).unwrap_or(SlowSamples::first(now, rtt));
+        if now >= slow.since + RENEWAL_TIME && slow.count >= RENEWAL_SAMPLES {
+            self.renewed_min = slow.min;
+        } else {
+            self.slow = Some(slow);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the minimum after one sample each second, in milliseconds. The first route has 100 ms.
+    fn minimum_after(samples: &[u64], is_idle: bool) -> u128 {
+        let first = Duration::from_millis(100);
+        let mut route = Route::default();
+        let mut now = Instant::now();
+        for millis in samples {
+            now += Duration::from_secs(1);
+            route.note_round_trip(now, Duration::from_millis(*millis), first, is_idle);
+        }
+        route.min_rtt().as_millis()
+    }
+
+    #[test]
+    fn only_steady_samples_of_an_idle_connection_raise_the_minimum() {
+        assert_eq!(minimum_after(&[150; 12], true), 150);
+        assert_eq!(minimum_after(&[150; 9], true), 100);
+        assert_eq!(minimum_after(&[150; 12], false), 100);
+        assert_eq!(minimum_after(&[150, 190].repeat(12), true), 100);
+    }
+
+    #[test]
+    fn a_shorter_route_counts_at_once() {
+        assert_eq!(minimum_after(&[&[150; 12][..], &[110]].concat(), true), 110);
+    }
+}
