@@ -225,3 +225,29 @@ fn a_new_member_at_a_reused_address_is_reached() {
         a.close().await;
     });
 }
+
+/// The same happens after a leave, if the close of the connection is lost.
+#[test]
+fn the_first_stream_reaches_a_new_member_at_a_reused_address() {
+    let ca = ca();
+    let bound = |name: &str| ca.tls(name).unwrap().bind_names(true).unwrap();
+    let living = paced_runtime();
+    let dying = paced_runtime();
+    let a = living.block_on(async { bind(bound("a")) });
+    let b = dying.block_on(async { bind(bound("b")) });
+    met(&living, &a, &dying, &b);
+    let addr = b.advertise_addr();
+    dying.shutdown_timeout(Duration::from_secs(5));
+    drop(b);
+
+    living.block_on(async {
+        let c = bind_with(bound("c"), |config| config.bind_addr = addr);
+        let to_c = Destination { name: Some("c".into()), ..to(&c) };
+        a.send_packet(&to_c, b"lost without an error").await.unwrap();
+
+        let mut stream = a.open_stream(&to_c, SOON).await.unwrap();
+        stream.write_all(b"hello").await.unwrap();
+        within("the stream", c.accept_stream()).await.unwrap();
+        assert_eq!(a.stats().names_refused, 0);
+    });
+}

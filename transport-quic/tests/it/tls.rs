@@ -266,9 +266,9 @@ async fn bound_names_are_reported_and_checked() {
     assert_eq!(source.authenticated_name.as_deref(), Some("b"));
 
     a.send_packet(&named(&b, "b"), b"for you").await.unwrap();
-    let error = a.send_packet(&named(&b, "c"), b"for another").await.unwrap_err();
-    assert!(error.to_string().contains(r#"is for "b", but the expected name is "c""#), "{error}");
     let error = a.open_stream(&named(&b, "c"), TIMEOUT).await.map(drop).unwrap_err();
+    assert!(error.to_string().contains(r#"is for "b", but the expected name is "c""#), "{error}");
+    let error = a.send_packet(&named(&b, "c"), b"for another").await.unwrap_err();
     assert!(error.to_string().contains(r#"is for "b", but the expected name is "c""#), "{error}");
     assert_eq!(a.stats().names_refused, 2);
 
