@@ -9,6 +9,7 @@ use memberlist_protocol::{Capability, Peer};
 use super::client::{ClientStream, Role};
 use super::entry::Opening;
 use crate::dyn_transport::DynTransport;
+use crate::exchange::Shared;
 use crate::exchange::call::{Failure, WRONG_NODE, wrong_node};
 use crate::stream::channel::Channel;
 use crate::stream::context::StreamContext;
@@ -25,22 +26,15 @@ use crate::stream::open::{DONE, unexpected};
 /// of a thin link cannot carry a batch within it.
 pub(super) async fn open(
     transport: &dyn DynTransport,
-    context: &StreamContext,
+    shared: &Shared,
     stream: &ClientStream,
     shares_link: impl Fn() -> bool,
 ) -> Result<Channel, Failure> {
     let peer = &Peer::of(&stream.to);
     let failed = |error| Failure::of(error, topics::MULTIPLEX, peer);
-    let from = context.own.clone();
-    let opening = Opening { is_extra: stream.role != Role::Main, from, to: stream.to.id.clone() };
+    let (mut channel, first_answer) = ask(transport, shared, stream).await?;
 
-    let mut channel = context.open(transport, peer).await.map_err(Failure::Unreachable)?;
-    channel
-        .ask(MessageFrames::request(topics::MULTIPLEX, opening.encode()))
-        .await
-        .map_err(failed)?;
-
-    let answer = match channel.receive_or_answer_challenge().await.map_err(failed)? {
+    let answer = match first_answer {
         // The server has answered without a challenge.
         Some(answer) => answer,
         None if stream.to.supports(Capability::MultiplexesMessages) && !shares_link() => {
@@ -59,4 +53,44 @@ pub(super) async fn open(
         StreamItem::Error(text) => Err(failed(ChannelError::Refused(text))),
         other => Err(Failure::Refused(unexpected(peer, &other))),
     }
+}
+
+/// Requests the stream. Returns the server's answer, or `None` after its challenge.
+///
+/// Two hosts can meet under a join key just before one of them gets the traffic key. So a node with a join key compares
+/// the keys after a rejection, and asks once more.
+async fn ask(
+    transport: &dyn DynTransport,
+    shared: &Shared,
+    stream: &ClientStream,
+) -> Result<(Channel, Option<StreamItem>), Failure> {
+    let asked = ask_once(transport, &shared.context, stream).await;
+
+    #[cfg(feature = "encryption")]
+    if let (Err(Failure::Refused(error)), Some(offers)) = (&asked, shared.offers(transport)) {
+        let has_join_key = !offers.keys.state().join_keys().is_empty();
+        if has_join_key && crate::stream::refused::is_wrong_key(error) {
+            // The result does not matter, since another member may have sent the key meanwhile.
+            Box::pin(crate::keys::repair::prepare_retry(&offers, &Peer::of(&stream.to))).await;
+            return ask_once(transport, &shared.context, stream).await;
+        }
+    }
+    asked
+}
+
+async fn ask_once(
+    transport: &dyn DynTransport,
+    context: &StreamContext,
+    stream: &ClientStream,
+) -> Result<(Channel, Option<StreamItem>), Failure> {
+    let peer = &Peer::of(&stream.to);
+    let failed = |error| Failure::of(error, topics::MULTIPLEX, peer);
+    let from = context.own.clone();
+    let opening = Opening { is_extra: stream.role != Role::Main, from, to: stream.to.id.clone() };
+
+    let mut channel = context.open(transport, peer).await.map_err(Failure::Unreachable)?;
+    let request = MessageFrames::request(topics::MULTIPLEX, opening.encode());
+    channel.ask(request).await.map_err(failed)?;
+    let answer = channel.receive_or_answer_challenge().await.map_err(failed)?;
+    Ok((channel, answer))
 }

@@ -245,7 +245,7 @@ impl Owner {
         let context = &self.shared.context;
         let shares_link = || stream.is_extra() && self.count_extra_streams(&stream.to) > 1;
         // The box frees the memory of the handshake afterwards.
-        let opened = Box::pin(open(&*self.transport, context, stream, shares_link)).await;
+        let opened = Box::pin(open(&*self.transport, &self.shared, stream, shares_link)).await;
         // The predecessor also ends after a failure, since the cause may be an expired certificate.
         if let Some(predecessor) = predecessor {
             predecessor.hand_over_to(stream);

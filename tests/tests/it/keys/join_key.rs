@@ -350,3 +350,30 @@ async fn six_members_rotate_under_turnover() {
 async fn twenty_members_rotate_a_hundred_times_under_turnover() {
     rotate_under_turnover(20, 100).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_call_reaches_a_member_that_has_met_the_caller_under_the_join_key() {
+    let mut cluster = Cluster::in_memory(1).with_keyring_files(|config| {
+        config.encryption = Some(Encryption::from_join_key(key(1)));
+        config.seeds.clear();
+    });
+    cluster.start_member(0).await;
+    cluster.keys(0).rotate_to(key(2)).await.unwrap();
+
+    cluster.start_member(1).await;
+    let _messages = cluster.start_member(2).await;
+    let caller = &cluster.members[&1];
+    caller.join(addr(2)).await.unwrap();
+    let link = LinkConfig { delay: Duration::from_millis(75), ..LinkConfig::default() };
+    cluster.network().set_link(addr(1), addr(2), link);
+    cluster.network().set_link(addr(0), addr(2), link);
+
+    let mut events = caller.subscribe();
+    let calling = async {
+        while events.next().await.unwrap() != Event::PrimaryKeyChanged(fingerprint(2)) {}
+        assert_eq!(cluster.primary(2), fingerprint(1));
+        caller.send_reliable("n002", "hello").await.unwrap();
+    };
+    let (joined, ()) = tokio::join!(caller.join(addr(0)), calling);
+    joined.unwrap();
+}
