@@ -307,6 +307,11 @@ pub enum KeysError {
          replace the join key in the file, and then run `keys activate NEW --force` (`Keys::forced`)"
     )]
     JoinKey(Fingerprint),
+    /// The exclusion of a host has cancelled the rotation. The members drop the new key, since that host may have it.
+    #[error(
+        "the exclusion of a host has cancelled the rotation, because that host may have the new key; rotate to another key"
+    )]
+    Cancelled,
 }
 
 pub(crate) fn names(members: &[NodeId]) -> String {

@@ -14,6 +14,8 @@ use crate::world::{Plant, Process};
 const FIRST_NEW_KEY: u8 = 100;
 /// The time from the last edit to the command, and from there to the first check.
 const WAIT: Duration = Duration::from_secs(15);
+/// The time in which a rotation lists the keys and installs its own, in delays of the network.
+const ROTATION_DELAYS: u32 = 12;
 
 pub(super) async fn replace(world: &Rc<World>, step: &Step, excluded: Option<usize>) {
     let excluded = excluded.and_then(|slot| world.in_slot(slot));
@@ -44,11 +46,23 @@ fn set_join_keys(process: &Process, numbers: &[u8]) {
     keys.set_join_keys(key(numbers[0]), others).expect("the keyring has room");
 }
 
+/// Begins a rotation before half of the exclusions, so that the exclusion meets one of its first rounds.
+async fn begin_rotation(world: &Rc<World>, step: &Step, excluded: &Process) {
+    // The time of the step is random.
+    let lead_in_delays = step.end().subsec_millis() % (2 * ROTATION_DELAYS);
+    let Some(by) = world.running().into_iter().rfind(|it| it.id != excluded.id) else { return };
+    if lead_in_delays < ROTATION_DELAYS {
+        by.spawn(keys::command(Rc::clone(world), Rc::clone(&by), KeyCommand::Rotate, 1, false));
+        sleep(world.scenario.settings.delay * lead_in_delays).await;
+    }
+}
+
 /// Runs the command. If it reaches all members, the excluded host keeps running until the end of the step.
 async fn exclude(world: &Rc<World>, step: &Step, excluded: &Process, new: u8) {
     let reaches_all = exclusion::reaches_all(world, &(world.now() - WAIT..=world.now() + WAIT));
     if reaches_all {
         exclusion::check_reported(world, excluded).await;
+        begin_rotation(world, step, excluded).await;
     } else {
         world.stop(excluded, Ending::Vanish).await;
     }

@@ -226,6 +226,7 @@ impl<T: Transport> Keys<'_, T> {
     ///   new key, and keep the old ones. A [`forced`](Self::forced) rotation removes them.
     /// - [`KeysError::Unsettled`] if another rotation reverts steps of this one, or installs another key.
     ///   This is returned after at most one more interval.
+    /// - [`KeysError::Cancelled`] if a host is excluded meanwhile. Do not use `key` again.
     /// - [`KeysError::StaleKeyring`] if the cluster has removed this node's primary key, and `key` is another one.
     /// - [`KeysError::JoinKey`] if `key` is a join key.
     /// - [`KeysError::Left`] if this node has left the cluster.

@@ -1,6 +1,7 @@
 //! Rotations: the choice of the new key, and the rounds that carry out the steps of a [`Rotation`].
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::time::Duration;
 
 use memberlist_protocol::Shown;
@@ -49,7 +50,12 @@ impl KeyManager<'_> {
             return Err(KeysError::StaleKeyring { key: primary, file });
         }
 
-        let ended = self.take_steps(key, None, |_| self.grace.is_zero()).await;
+        let steps = pin!(self.take_steps(key, None, |_| self.grace.is_zero()));
+        let Some(ended) = self.until_exclusion(steps).await else {
+            // This node installs the key last, so the exclusion may not have found it in the keyring.
+            self.local.state().note_exposed(name);
+            return Err(KeysError::Cancelled);
+        };
         if ended == Err(KeysError::Unsettled) {
             // If both callers repeat their rotations at once, these must not block each other again. So each caller
             // waits for a random part of the delay.
@@ -70,6 +76,18 @@ impl KeyManager<'_> {
         warn_of_unsaved(&report);
         warn_of_given_up(&report);
         Ok(report)
+    }
+
+    /// Runs the steps of a rotation. Returns `None` if the exclusion of a host reaches this node first.
+    ///
+    /// A check between two rounds would be too late, since a request is retried under the join key.
+    pub(super) async fn until_exclusion<T>(&self, steps: impl Future<Output = T>) -> Option<T> {
+        let mut exclusions = self.local.state().watch_exclusions();
+        tokio::select! {
+            biased;
+            _ = exclusions.changed() => None,
+            ended = steps => Some(ended),
+        }
     }
 
     /// Makes all members encrypt with the key, and removes the other keys that `removes` accepts.

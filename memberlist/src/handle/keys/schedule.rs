@@ -120,7 +120,8 @@ impl KeyManager<'_> {
                     continue;
                 }
 
-                overdue = Box::pin(self.take_due_step(&mut has_met_rival)).await.err();
+                let step = Box::pin(self.take_due_step(&mut has_met_rival));
+                overdue = self.until_exclusion(step).await.and_then(Result::err);
                 // If this node has left during the step, another member continues it.
                 if self.check_present().is_err() {
                     overdue = None;

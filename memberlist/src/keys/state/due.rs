@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use memberlist_security::{Fingerprint, KeyInfo, NONCE_WARNING, RandomnessError, SecretKey};
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::KeyState;
@@ -105,7 +106,10 @@ impl KeyState {
     /// Returns the age at which the schedule replaces the primary key.
     pub(crate) fn max_age(&self) -> Option<Duration> {
         let schedule = self.schedule?;
-        Some(if self.needs_distributed_key() { schedule.soon() } else { schedule.interval })
+        // If each lone host made a key, these keys would fill all keyrings when the hosts join.
+        let awaits_members = self.members == 1 && self.is_join_key(&self.keyring.primary());
+        let is_urgent = self.needs_distributed_key() && !awaits_members;
+        Some(if is_urgent { schedule.soon() } else { schedule.interval })
     }
 
     /// Returns whether the primary key has replaced this key, and no grace period has begun.
@@ -153,6 +157,19 @@ impl KeyState {
             own.primary == primary && !held.iter().any(|it| it.fingerprint == new && it.retired)
         };
         has_steps_left.then(|| own.key.clone())
+    }
+
+    /// Cancels this node's rotations, since an excluded host may have their new keys.
+    pub(super) fn cancel_rotations(&mut self) {
+        if let Some(rotating) = self.rotating.take() {
+            self.note_exposed(rotating.key.fingerprint());
+        }
+        self.exclusions.send_replace(());
+    }
+
+    /// Returns a receiver that each later exclusion changes.
+    pub(crate) fn watch_exclusions(&self) -> watch::Receiver<()> {
+        self.exclusions.subscribe()
     }
 
     pub(crate) fn finish_rotation(&mut self, key: Fingerprint) {

@@ -81,9 +81,16 @@ impl KeyState {
     /// That excludes the hosts that had an earlier join key, and so may have each of these keys. It
     /// must be one step, since the repair would send the next key under any key that remains.
     pub(super) fn restart_from_join_key(&mut self) {
+        self.cancel_rotations();
         for key in self.traffic_keys() {
-            self.history.advance(key, Fate::Removed, Duration::ZERO);
+            self.note_exposed(key);
         }
+    }
+
+    /// Records a key as removed, because an excluded host may have it. The members then drop the key too.
+    pub(crate) fn note_exposed(&mut self, key: Fingerprint) {
+        self.history.advance(key, Fate::Removed, Duration::ZERO);
+        self.has_unsaved_history = true;
     }
 
     /// Returns the keys that are no join keys.

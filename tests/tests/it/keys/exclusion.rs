@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use memberlist::memory::LinkConfig;
 use memberlist::security::KeyringFile;
-use memberlist::{Config, KeyReport, NodeId};
+use memberlist::{Config, KeyReport, KeysError, NodeId};
 use memberlist_tests::Cluster;
 use memberlist_tests::cluster::addr;
 use memberlist_tests::keys::{fingerprint, key};
@@ -15,7 +16,12 @@ const TRAFFIC_KEY: u8 = 3;
 
 /// Starts members with keyring files, and replaces the join key of all but the excluded one.
 async fn prepare() -> Cluster {
-    let configure = |config: &mut Config| {
+    prepare_with(Config::lan).await
+}
+
+async fn prepare_with(preset: fn(&'static str) -> Config) -> Cluster {
+    let configure = move |config: &mut Config| {
+        config.protocol = preset("any").protocol;
         config.encryption.as_mut().unwrap().join_keys = vec![key(1)];
     };
     let cluster = Cluster::in_memory(1).with_keyring_files(configure).with_members(6).await;
@@ -110,4 +116,48 @@ async fn an_excluded_host_makes_no_member_unhealthy_after_many_failures() {
         sleep(10 * SECOND).await;
     }
     assert!(!cluster.members[&EXCLUDED].health().await.unwrap().is_healthy());
+}
+
+/// Excludes the host some time after another member has begun a rotation. Returns whether that rotation was cancelled.
+async fn exclude_during_rotation(delay: Duration, chosen_key: Option<u8>) -> bool {
+    let cluster = prepare_with(Config::wan).await;
+    let link = LinkConfig { delay: Duration::from_millis(75), ..LinkConfig::default() };
+    cluster.network().set_default_link(link);
+
+    let rotating = async {
+        let keys = cluster.keys(2).with_grace(3600 * SECOND);
+        match chosen_key {
+            Some(number) => keys.rotate_to(key(number)).await.err(),
+            None => keys.rotate().await.err(),
+        }
+    };
+    let excluding = async {
+        sleep(delay).await;
+        exclude(&cluster).await
+    };
+    let (error, _) = tokio::join!(rotating, excluding);
+    sleep(60 * SECOND).await;
+
+    // The next rotation must not resume the cancelled one.
+    cluster.keys(2).with_grace(3600 * SECOND).rotate().await.unwrap();
+    let exposed = cluster.held(EXCLUDED);
+    for member in 0..EXCLUDED {
+        let shares_key = cluster.held(member).iter().any(|key| exposed.contains(key));
+        assert!(!shares_key, "member {member}, {delay:?}, key {chosen_key:?}, {error:?}");
+    }
+    error == Some(KeysError::Cancelled)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_running_rotation_does_not_bring_an_excluded_host_back() {
+    for chosen_key in [None, Some(4)] {
+        let mut cancelled = 0;
+        // At 420 ms, the exclusion reaches the members while the new key is on its way.
+        for millis in [200, 350, 420, 500, 1000] {
+            if exclude_during_rotation(Duration::from_millis(millis), chosen_key).await {
+                cancelled += 1;
+            }
+        }
+        assert!(cancelled > 0, "no exclusion has met the rotation");
+    }
 }

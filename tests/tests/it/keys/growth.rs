@@ -201,13 +201,57 @@ async fn a_join_only_appends_to_the_members_file_and_outlasts_a_crash() {
 
 #[tokio::test(start_paused = true)]
 async fn a_node_that_has_joined_only_itself_does_not_rotate() {
-    let mut cluster = distant(monthly_with_join_key);
+    let mut cluster = distant(|config| {
+        with_join_key(config);
+        config.encryption.as_mut().unwrap().rotate_every = Some(200 * SECOND);
+    });
     cluster.start_member(0).await;
     cluster.members[&0].join(addr(0)).await.unwrap();
     sleep(300 * SECOND).await;
 
     assert_eq!(cluster.held(0), [fingerprint(1)]);
     assert!(cluster.keys(0).status().overdue.unwrap().contains("has reached no member"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn hosts_that_have_run_alone_bring_no_keys() {
+    let mut cluster = distant(|config| {
+        monthly_with_join_key(config);
+        config.seeds.clear();
+    });
+    for member in 0..8 {
+        cluster.start_member(member).await;
+    }
+    sleep(300 * SECOND).await;
+    assert!(cluster.all_hold(&[fingerprint(1)]));
+
+    for member in 1..8 {
+        cluster.members[&member].join(addr(0)).await.unwrap();
+    }
+    let has_traffic_key = || cluster.all_hold(&[cluster.primary(0), fingerprint(1)]);
+    cluster.until("all members have one traffic key", 130, has_traffic_key).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lone_host_replaces_the_join_key_after_the_interval() {
+    let mut cluster = distant(|config| {
+        with_join_key(config);
+        config.encryption.as_mut().unwrap().rotate_every = Some(600 * SECOND);
+        config.seeds.clear();
+    });
+    cluster.start_member(0).await;
+    cluster.until("the key is replaced", 610, || cluster.primary(0) != fingerprint(1)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lone_host_soon_replaces_a_key_that_it_cannot_send() {
+    let mut cluster = distant(|config| {
+        monthly(config);
+        config.encryption.as_mut().unwrap().join_keys = vec![key(2)];
+        config.seeds.clear();
+    });
+    cluster.start_member(0).await;
+    cluster.until("the key is replaced", 130, || cluster.primary(0) != fingerprint(1)).await;
 }
 
 #[tokio::test(start_paused = true)]
