@@ -196,7 +196,8 @@ impl<T: Transport> Keys<'_, T> {
     ///
     /// # Errors
     /// The same as for [`rotate_to`](Self::rotate_to). Call this method again to continue with the same key. If
-    /// failed members have blocked the rotation, a call on any member continues it.
+    /// failed members have blocked the rotation, a call on any member continues it. After
+    /// [`KeysError::Cancelled`], the next call makes another key.
     pub async fn rotate(&self) -> Result<(Fingerprint, KeyReport), KeysError> {
         boxed::rotate(&self.manager).await
     }
@@ -226,7 +227,7 @@ impl<T: Transport> Keys<'_, T> {
     ///   new key, and keep the old ones. A [`forced`](Self::forced) rotation removes them.
     /// - [`KeysError::Unsettled`] if another rotation reverts steps of this one, or installs another key.
     ///   This is returned after at most one more interval.
-    /// - [`KeysError::Cancelled`] if a host is excluded meanwhile. Do not use `key` again.
+    /// - [`KeysError::Cancelled`] if a host is excluded meanwhile. That host may have `key`, so a retry fails too.
     /// - [`KeysError::StaleKeyring`] if the cluster has removed this node's primary key, and `key` is another one.
     /// - [`KeysError::JoinKey`] if `key` is a join key.
     /// - [`KeysError::Left`] if this node has left the cluster.

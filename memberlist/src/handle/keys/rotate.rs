@@ -41,6 +41,11 @@ impl KeyManager<'_> {
     pub(super) async fn rotate_to(&self, key: SecretKey) -> Result<KeyReport, KeysError> {
         let name = key.fingerprint();
         self.reject_join_key(name)?;
+        // A retry would bring the excluded host back.
+        if self.local.state().is_cancelled(&name) {
+            return Err(KeysError::Cancelled);
+        }
+
         let primary = self.local.keyring.primary();
         // The new key would travel under the removed one, and reach only other nodes that are
         // locked out. A rotation to the removed key itself is allowed, since it installs that key
@@ -52,8 +57,7 @@ impl KeyManager<'_> {
 
         let steps = pin!(self.take_steps(key, None, |_| self.grace.is_zero()));
         let Some(ended) = self.until_exclusion(steps).await else {
-            // This node installs the key last, so the exclusion may not have found it in the keyring.
-            self.local.state().note_exposed(name);
+            self.local.state().note_cancelled(name);
             return Err(KeysError::Cancelled);
         };
         if ended == Err(KeysError::Unsettled) {

@@ -7,6 +7,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::KeyState;
+use super::summary::Fate;
 use crate::config::Encryption;
 
 /// The number of messages at which a schedule replaces a key: a quarter of the limit, and so well
@@ -162,9 +163,20 @@ impl KeyState {
     /// Cancels this node's rotations, since an excluded host may have their new keys.
     pub(super) fn cancel_rotations(&mut self) {
         if let Some(rotating) = self.rotating.take() {
-            self.note_exposed(rotating.key.fingerprint());
+            self.note_cancelled(rotating.key.fingerprint());
         }
         self.exclusions.send_replace(());
+    }
+
+    /// Records the new key of a cancelled rotation as removed. This node installs it last, so the keyring may lack it.
+    pub(crate) fn note_cancelled(&mut self, key: Fingerprint) {
+        self.history.advance(key, Fate::Removed, Duration::ZERO);
+        self.has_unsaved_history = true;
+        self.cancelled.insert(key);
+    }
+
+    pub(crate) fn is_cancelled(&self, key: &Fingerprint) -> bool {
+        self.cancelled.contains(key)
     }
 
     /// Returns a receiver that each later exclusion changes.

@@ -83,14 +83,8 @@ impl KeyState {
     pub(super) fn restart_from_join_key(&mut self) {
         self.cancel_rotations();
         for key in self.traffic_keys() {
-            self.note_exposed(key);
+            self.history.advance(key, Fate::Removed, Duration::ZERO);
         }
-    }
-
-    /// Records a key as removed, because an excluded host may have it. The members then drop the key too.
-    pub(crate) fn note_exposed(&mut self, key: Fingerprint) {
-        self.history.advance(key, Fate::Removed, Duration::ZERO);
-        self.has_unsaved_history = true;
     }
 
     /// Returns the keys that are no join keys.

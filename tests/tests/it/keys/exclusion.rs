@@ -139,6 +139,9 @@ async fn exclude_during_rotation(delay: Duration, chosen_key: Option<u8>) -> boo
     sleep(60 * SECOND).await;
 
     // The next rotation must not resume the cancelled one.
+    if let (Some(number), Some(_)) = (chosen_key, &error) {
+        assert_eq!(cluster.keys(2).rotate_to(key(number)).await.err(), error);
+    }
     cluster.keys(2).with_grace(3600 * SECOND).rotate().await.unwrap();
     let exposed = cluster.held(EXCLUDED);
     for member in 0..EXCLUDED {
