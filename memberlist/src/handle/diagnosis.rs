@@ -29,7 +29,9 @@ impl<T: Transport> Memberlist<T> {
         let cause = self.own_certificate().or_else(|| {
             let lockout = self.lockout(None);
             // A node that has left is outside by its own choice, and gets no new keys.
-            if is_outside && !self.inner.shared.has_left() { lockout } else { None }
+            let is_expected =
+                self.inner.shared.has_left() && matches!(lockout, Some(Finding::WrongKey(_)));
+            if is_outside && !is_expected { lockout } else { None }
         });
         replace_causes(&mut health.findings, cause);
 

@@ -69,7 +69,10 @@ async fn ask(
     #[cfg(feature = "encryption")]
     if let (Err(Failure::Refused(error)), Some(offers)) = (&asked, shared.offers(transport)) {
         let has_join_key = !offers.keys.state().join_keys().is_empty();
-        if has_join_key && crate::stream::refused::is_wrong_key(error) {
+        // A lasting mismatch, as with an excluded host, fails at once.
+        let may_be_repaired =
+            has_join_key && !offers.keys.mismatches.lasting().contains(&stream.to.addr);
+        if may_be_repaired && crate::stream::refused::is_wrong_key(error) {
             // The result does not matter, since another member may have sent the key meanwhile.
             Box::pin(crate::keys::repair::prepare_retry(&offers, &Peer::of(&stream.to))).await;
             return ask_once(transport, &shared.context, stream).await;
