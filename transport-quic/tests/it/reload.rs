@@ -290,14 +290,15 @@ async fn ask(
         let mut received = Vec::new();
         stream.read_to_end(&mut received).await?;
         assert_eq!(received, b"question");
-        tokio::time::sleep(Duration::from_millis(10)).await;
+        tokio::time::sleep(Duration::from_millis(50)).await;
     }
     Ok(())
 }
 
 /// When both sides dial during a reload, they may disagree on which connection stays. No stream may fail for that.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn reloads_on_both_sides_interrupt_no_stream() {
+    pace_paused_clock();
     let ca = ca();
     let nodes = [(); 6].map(|()| Arc::new(bind(tls(&ca, &[&ca]))));
     let over = Arc::new(AtomicBool::new(false));

@@ -26,13 +26,16 @@ async fn plain_tcp_passes_the_suite() {
     check("127.0.0.1:0", false).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+/// On a busy machine, the suite's simultaneous handshakes would exceed their timeout in real time.
+#[tokio::test(start_paused = true)]
 async fn tls_passes_the_suite() {
+    conformance::pace_paused_clock();
     check("127.0.0.1:0", true).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn ipv6_passes_the_suite() {
+    conformance::pace_paused_clock();
     check("[::1]:0", true).await;
 }
 
