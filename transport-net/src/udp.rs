@@ -8,7 +8,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use memberlist_transport::{
-    RecvError, SendError, canonical_addr, concerns_one_peer, is_send_queue_full, lock,
+    RecvError, SendError, canonical_addr, concerns_one_packet, is_send_queue_full, lock,
 };
 use tokio::io::ReadBuf;
 use tokio::net::UdpSocket;
@@ -161,9 +161,13 @@ impl Shared {
             let mut filled = ReadBuf::new(buf);
             let from = match std::task::ready!(socket.poll_recv_from(cx, &mut filled)) {
                 Ok(from) => canonical_addr(from),
+                Err(error) if is_truncation(&error) => {
+                    self.counters.packets_dropped_unfit.add_one();
+                    continue;
+                }
                 Err(error) => {
                     self.counters.packet_receive_errors.add_one();
-                    if concerns_one_peer(&error) {
+                    if concerns_one_packet(&error) {
                         continue;
                     }
                     return Poll::Ready(Err(error));
@@ -176,7 +180,7 @@ impl Shared {
             } else if len == 0 {
                 self.counters.packets_dropped_empty.add_one();
             } else if len == buf.len() && len < LARGEST_PAYLOAD_BYTES {
-                // The system truncates packets without an error, so a full buffer counts as truncated.
+                // Unix truncates packets without an error, so a full buffer counts as truncated.
                 self.counters.packets_dropped_unfit.add_one();
             } else {
                 self.counters.packets_received.add_one();
@@ -185,6 +189,12 @@ impl Shared {
             }
         }
     }
+}
+
+/// Returns whether a packet has exceeded the buffer. Only Windows reports that as an error.
+fn is_truncation(error: &io::Error) -> bool {
+    const WSAEMSGSIZE: i32 = 10040;
+    cfg!(windows) && error.raw_os_error() == Some(WSAEMSGSIZE)
 }
 
 #[cfg(all(test, unix))]

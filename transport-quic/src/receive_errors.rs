@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
-use memberlist_transport::{Backoff, RateLimit};
+use memberlist_transport::{Backoff, RateLimit, concerns_one_packet};
 use tokio::time::{Sleep, sleep};
 
 #[derive(Default)]
@@ -31,7 +31,7 @@ impl ReceiveErrors {
 
     /// Logs an error and starts a pause, unless the socket still works.
     pub(crate) fn note(&mut self, error: &io::Error, own_addr: SocketAddr) {
-        if is_harmless(error) {
+        if error.kind() == ErrorKind::WouldBlock || concerns_one_packet(error) {
             return;
         }
 
@@ -39,16 +39,5 @@ impl ReceiveErrors {
             tracing::warn!(target: "memberlist", %own_addr, %error, more, "could not receive a packet");
         }
         self.pause = Some(Box::pin(sleep(self.backoff.next_delay())));
-    }
-}
-
-/// Windows reports ICMP messages and oversized datagrams as errors. Any host can cause those, so they must cause no pause.
-fn is_harmless(error: &io::Error) -> bool {
-    const WSAEMSGSIZE: i32 = 10040;
-    const WSAENETRESET: i32 = 10052;
-
-    match error.kind() {
-        ErrorKind::WouldBlock | ErrorKind::Interrupted | ErrorKind::ConnectionReset => true,
-        _ => cfg!(windows) && matches!(error.raw_os_error(), Some(WSAEMSGSIZE | WSAENETRESET)),
     }
 }

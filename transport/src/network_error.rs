@@ -12,8 +12,13 @@ const UNNAMED: &[i32] = &[
     #[cfg(any(target_os = "linux", target_os = "android"))]
     libc::ENONET,
 ];
+/// Windows also reports an oversized datagram, and an earlier packet whose TTL has expired.
 #[cfg(not(unix))]
-const UNNAMED: &[i32] = &[];
+const UNNAMED: &[i32] = {
+    const WSAEMSGSIZE: i32 = 10040;
+    const WSAENETRESET: i32 = 10052;
+    &[WSAEMSGSIZE, WSAENETRESET]
+};
 
 /// Returns whether an error of `accept` or `recv_from` concerns one peer, and not the socket.
 ///
@@ -34,6 +39,17 @@ pub fn concerns_one_peer(error: &io::Error) -> bool {
     named || error.raw_os_error().is_some_and(|code| UNNAMED.contains(&code))
 }
 
+/// Works like [`concerns_one_peer`] for the UDP sockets of the transports.
+///
+/// Each failed `accept` consumes a connection. But a receive can fail for good, and must then not be repeated at once.
+pub fn concerns_one_packet(error: &io::Error) -> bool {
+    #[cfg(unix)]
+    if matches!(error.raw_os_error(), Some(libc::EOPNOTSUPP | libc::ENOPROTOOPT)) {
+        return false;
+    }
+    error.kind() != io::ErrorKind::NetworkDown && concerns_one_peer(error)
+}
+
 /// Returns whether an error of `send_to` means that the queue of the network interface is full.
 ///
 /// macOS and the BSDs report this, while Linux drops the packet silently. The packet is lost, but the peer has no part in
@@ -47,10 +63,29 @@ pub fn is_send_queue_full(error: &io::Error) -> bool {
     error.raw_os_error() == Some(code)
 }
 
-#[cfg(all(test, target_os = "linux"))]
+#[cfg(all(test, any(target_os = "linux", windows)))]
 mod tests {
     use super::*;
 
+    #[cfg(windows)]
+    #[test]
+    fn icmp_messages_and_oversized_datagrams_concern_one_packet() {
+        let concerns = |code| concerns_one_packet(&io::Error::from_raw_os_error(code));
+        // WSAEMSGSIZE, WSAENETRESET and WSAECONNRESET
+        assert_eq!([10040, 10052, 10054].map(concerns), [true; 3]);
+        // WSAENETDOWN and WSAENOBUFS
+        assert_eq!([10050, 10055].map(concerns), [false; 2]);
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn lasting_errors_of_a_receive_concern_the_socket() {
+        let concerns = |code| concerns_one_packet(&io::Error::from_raw_os_error(code));
+        assert_eq!([libc::ENETDOWN, libc::EOPNOTSUPP, libc::ENOPROTOOPT].map(concerns), [false; 3]);
+        assert!(concerns(libc::ECONNREFUSED));
+    }
+
+    #[cfg(target_os = "linux")]
     #[test]
     fn network_errors_of_accept_concern_one_peer() {
         let listed = [
