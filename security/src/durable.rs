@@ -15,6 +15,9 @@ use tracing::warn;
 const ABANDONED_AFTER: Duration = Duration::from_secs(60);
 /// The maximum number of symbolic links in a chain, as on Linux.
 const MAX_LINKS: usize = 40;
+/// How often, and after which delay, a rename is repeated while another program holds the old file.
+const RENAME_RETRIES: u32 = 20;
+const RENAME_DELAY: Duration = Duration::from_millis(50);
 
 /// The users that can read a new file. Only Unix distinguishes them.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -38,6 +41,8 @@ impl Access {
 /// Replaces or creates a file, and syncs it and its directory. A symbolic link at `path` is replaced too: see [`target`].
 ///
 /// A replaced file keeps its owner, and a group with rights of its own, as far as this process may set them.
+///
+/// On Windows, this function blocks for up to a second while another program holds the old file.
 ///
 /// If only the directory cannot be synced, for example because it is not readable, this function logs a warning.
 ///
@@ -209,7 +214,15 @@ impl Temporary {
     }
 
     fn rename_to(mut self, path: &Path) -> io::Result<()> {
-        fs::rename(&self.path, path)?;
+        let mut retries = 0;
+        while let Err(error) = fs::rename(&self.path, path) {
+            if retries == RENAME_RETRIES || !may_be_held(path, &error) {
+                return Err(error);
+            }
+            retries += 1;
+            std::thread::sleep(RENAME_DELAY);
+        }
+
         self.is_renamed = true;
         Ok(())
     }
@@ -222,6 +235,20 @@ impl Drop for Temporary {
             let _ = fs::remove_file(&self.path);
         }
     }
+}
+
+/// Returns whether a rename may have failed because another program, such as a virus scanner, has a file open.
+fn may_be_held(path: &Path, error: &io::Error) -> bool {
+    const ERROR_ACCESS_DENIED: i32 = 5;
+    const ERROR_SHARING_VIOLATION: i32 = 32;
+    if !cfg!(windows) {
+        return false;
+    }
+
+    // A read-only file causes the same error for good.
+    let is_read_only = fs::metadata(path).is_ok_and(|old| old.permissions().readonly());
+    !is_read_only
+        && matches!(error.raw_os_error(), Some(ERROR_ACCESS_DENIED | ERROR_SHARING_VIOLATION))
 }
 
 /// Makes sure that the new name survives a crash. Only Unix can sync directories.
@@ -242,6 +269,27 @@ mod tests {
         replace_with(&path, b"new", Access::Owner, unreadable).unwrap();
         assert_eq!(fs::read(&path).unwrap(), b"new");
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
+    }
+
+    #[cfg(windows)]
+    #[test]
+    fn a_replacement_waits_briefly_for_a_reader() {
+        use std::os::windows::fs::OpenOptionsExt;
+        const FILE_SHARE_READ: u32 = 1;
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("file");
+        fs::write(&path, b"old").unwrap();
+
+        let reader = OpenOptions::new().read(true).share_mode(FILE_SHARE_READ).open(&path).unwrap();
+        replace(&path, b"new", Access::Owner).unwrap_err();
+        assert_eq!(fs::read(&path).unwrap(), b"old");
+
+        std::thread::spawn(move || {
+            std::thread::sleep(Duration::from_millis(300));
+            drop(reader);
+        });
+        replace(&path, b"new", Access::Owner).unwrap();
+        assert_eq!(fs::read(&path).unwrap(), b"new");
     }
 
     #[cfg(unix)]
