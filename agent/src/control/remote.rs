@@ -168,6 +168,7 @@ impl Remote {
 
     #[cfg(not(unix))]
     pub(crate) fn run(self) -> Result<std::process::ExitCode, String> {
-        Err("this system has no Unix sockets".to_owned())
+        Err("this system has no Unix sockets; write commands to the agent's standard input"
+            .to_owned())
     }
 }

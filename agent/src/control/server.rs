@@ -12,7 +12,7 @@ pub(crate) struct Socket;
 impl Socket {
     pub(crate) fn open(path: Option<&Path>, _: &str) -> Result<Option<Self>, String> {
         match path {
-            Some(_) => Err("--socket: this system has no Unix sockets".to_owned()),
+            Some(_) => Err("--socket: this system has no Unix sockets; write commands to the agent's standard input".to_owned()),
             None => Ok(None),
         }
     }

@@ -4,6 +4,8 @@ use std::io;
 
 #[cfg(unix)]
 use tokio::signal::unix::{Signal, SignalKind, signal};
+#[cfg(windows)]
+use tokio::signal::windows;
 
 #[cfg(unix)]
 pub(crate) struct Signals {
@@ -67,23 +69,41 @@ fn child_survives_hangup() -> bool {
     shell.is_ok_and(|shell| shell.status.success())
 }
 
-#[cfg(not(unix))]
-pub(crate) struct Signals;
+#[cfg(windows)]
+pub(crate) struct Signals {
+    ctrl_c: windows::CtrlC,
+    ctrl_break: windows::CtrlBreak,
+    close: windows::CtrlClose,
+    shutdown: windows::CtrlShutdown,
+}
 
-#[cfg(not(unix))]
+#[cfg(windows)]
 impl Signals {
+    /// Handles the console events from now on. After a close or a shutdown, Windows still ends the process within seconds.
     pub(crate) fn listen() -> io::Result<Self> {
-        Ok(Self)
+        Ok(Self {
+            ctrl_c: windows::ctrl_c()?,
+            ctrl_break: windows::ctrl_break()?,
+            close: windows::ctrl_close()?,
+            shutdown: windows::ctrl_shutdown()?,
+        })
     }
 
+    /// Returns the name of the next event.
     pub(crate) async fn next(&mut self) -> &'static str {
-        match tokio::signal::ctrl_c().await {
-            Ok(()) => "Ctrl-C",
-            Err(_) => std::future::pending().await,
+        tokio::select! {
+            _ = self.ctrl_c.recv() => "Ctrl-C",
+            _ = self.ctrl_break.recv() => "Ctrl-Break",
+            _ = self.close.recv() => "CTRL_CLOSE_EVENT",
+            _ = self.shutdown.recv() => "CTRL_SHUTDOWN_EVENT",
         }
     }
 
+    /// Waits for a further key that asks for the end at once. A close or a shutdown lets the leave continue.
     pub(crate) async fn again(&mut self) {
-        self.next().await;
+        tokio::select! {
+            _ = self.ctrl_c.recv() => {}
+            _ = self.ctrl_break.recv() => {}
+        }
     }
 }

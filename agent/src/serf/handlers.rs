@@ -157,16 +157,29 @@ async fn run_one(serf: &Serf<AnyTransport>, call: &Call, script: &str) {
     }
 }
 
+#[cfg(unix)]
+fn shell(script: &str) -> Command {
+    let mut command = Command::new("/bin/sh");
+    // With one pipe, the lines of both outputs stay in order.
+    command.arg("-c").arg(format!("exec 2>&1\n{script}"));
+    command
+}
+
+#[cfg(windows)]
+fn shell(script: &str) -> Command {
+    use std::os::windows::process::CommandExt;
+
+    let mut command = Command::new("cmd");
+    // `arg` would escape the script's quotes with backslashes, which cmd takes literally. cmd removes the outer quotes,
+    // unless they enclose only the path of a program.
+    command.arg("/C").raw_arg(format!("\"{script}\""));
+    command
+}
+
 /// Runs a script, and returns the end of its output and error output.
 fn execute(script: &str, environment: Vec<(String, String)>, input: &[u8]) -> io::Result<Vec<u8>> {
-    let (shell, flag, script) = if cfg!(windows) {
-        ("cmd", "/C", script.to_owned())
-    } else {
-        // With one pipe, the lines of both outputs stay in order.
-        ("/bin/sh", "-c", format!("exec 2>&1\n{script}"))
-    };
-    let mut command = Command::new(shell);
-    command.args([flag, &script]).envs(environment).stdin(Stdio::piped());
+    let mut command = shell(script);
+    command.envs(environment).stdin(Stdio::piped());
     let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
     let (stdin, stdout, stderr) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
     let output = Mutex::default();
