@@ -7,6 +7,7 @@ mod control;
 mod crashes;
 mod deploy;
 mod files;
+mod foreign;
 #[cfg(target_os = "linux")]
 mod full_disk;
 mod habits;

@@ -302,7 +302,8 @@ fn no_error_shows_a_private_key() {
     let secret = node.key_pem.lines().nth(1).unwrap();
     let as_numbers = format!("{:?}", secret.as_bytes());
     let as_numbers = as_numbers.trim_matches(['[', ']']);
-    for key in [node.key_pem.replace('\n', ""), node.key_pem.replace('\n', " ")] {
+    let lines = Vec::from_iter(node.key_pem.lines());
+    for key in [lines.concat(), lines.join(" ")] {
         let (cert, ca) = (node.cert_pem.as_bytes(), ca.cert_pem().as_bytes());
         let error = TlsConfig::from_pem(cert, key.as_bytes(), ca).unwrap_err();
         assert!(matches!(error, TlsError::NotPem { .. }), "{error}");

@@ -250,6 +250,12 @@ mod tests {
         name.parse().unwrap()
     }
 
+    /// The value comes from another implementation of SipHash-1-3.
+    #[test]
+    fn the_digest_is_the_same_on_all_platforms() {
+        assert_eq!(store_of(&["a", "b"]).digest(), Digest(0xd0bc_3908_2634_2bcb));
+    }
+
     #[test]
     fn the_digest_and_the_size_cover_only_live_copies() {
         let mut store = store_of(&["a", "b"]);

@@ -93,6 +93,20 @@ async fn ready_members_share_the_keys_and_a_leave_moves_only_its_own() {
     assert!(before.iter().zip(owners(0)).all(|(old, new)| (*old == new) == (old != "n4")));
 }
 
+/// The owners come from another implementation of SipHash-1-3.
+#[tokio::test(start_paused = true)]
+async fn keys_have_the_same_owners_on_all_platforms() {
+    let nodes = Cluster::in_memory(1).numbered(4).await;
+    for node in &nodes {
+        node.set_state("ready", "").await.unwrap();
+    }
+    sleep(SECOND).await;
+
+    let owner = |key| nodes[0].owner_of(format!("user/{key}"), "ready").unwrap().id().to_string();
+    let owners: Vec<_> = (0..16).map(owner).collect();
+    assert_eq!(owners.join(" "), "n1 n0 n0 n3 n0 n0 n2 n0 n1 n1 n3 n3 n1 n0 n0 n2");
+}
+
 #[tokio::test(start_paused = true)]
 async fn member_changes_follow_the_filter() {
     let cluster = Cluster::in_memory(1);
