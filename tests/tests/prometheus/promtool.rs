@@ -8,7 +8,7 @@ use memberlist::metrics::{CATALOGUE, Metric, MetricKind};
 use memberlist_tests::prometheus::Naming;
 use serde_json::{Value, json};
 
-use crate::documents::{QUIC_CONNECTIONS, dashboard_queries};
+use crate::documents::{QUIC_CONNECTIONS, dashboard_queries, panel_query, with_other_names};
 use crate::names::page;
 
 const MINUTES: usize = 30;
@@ -83,6 +83,65 @@ fn every_query_of_the_dashboard_has_data_with_all_names_of_the_metrics() {
             }],
         });
         test_rules(&test);
+    }
+}
+
+/// Checks that a query has one sample after 15 minutes, under both names of the metrics.
+fn assert_sample(series: &Value, query: &str, labels: &str, value: u32) {
+    let renamed: Value = serde_json::from_str(&with_other_names(&series.to_string())).unwrap();
+    // Grafana chooses this range for scrapes that are 15 s apart.
+    let query = with_variables(&query.replace("$__rate_interval", "1m"));
+    let check = json!({
+        "expr": query,
+        "eval_time": "15m",
+        "exp_samples": [{"labels": labels, "value": value}],
+    });
+    let tests = [series, &renamed].map(
+        |series| json!({"interval": "15s", "input_series": series, "promql_expr_test": [check]}),
+    );
+    test_rules(&json!({"tests": tests}));
+}
+
+#[test]
+#[ignore = "needs promtool: cargo test --workspace --test prometheus -- --ignored"]
+fn the_dashboard_shows_a_stall_during_which_scrapes_fail() {
+    let stalls = panel_query("Stalls of the process", "{{node}}");
+    for pause_s in [15_usize, 60, 300] {
+        let missed_scrapes = "_ ".repeat(pause_s / 15);
+        let series = json!([{
+            "series": "memberlist_health_stall_sum{node='a'}",
+            "values": format!("0+0x20 {missed_scrapes}{pause_s}+0x60"),
+        }]);
+        let query = format!("round(max_over_time(({stalls})[15m:15s])) >= bool {pause_s}");
+        assert_sample(&series, &query, "{node='a'}", 1);
+    }
+}
+
+#[test]
+#[ignore = "needs promtool: cargo test --workspace --test prometheus -- --ignored"]
+fn the_dashboard_shows_the_exact_mean_of_round_trips() {
+    let series = json!([
+        {"series": "memberlist_probe_rtt_sum{node='a'}", "values": "0+1.54x60"},
+        {"series": "memberlist_probe_rtt_count{node='a'}", "values": "0+10x60"},
+    ]);
+    let mean = panel_query("Round trips of probes", "mean");
+    assert_sample(&series, &format!("round(1000 * ({mean}))"), "{}", 154);
+}
+
+#[test]
+#[ignore = "needs promtool: cargo test --workspace --test prometheus -- --ignored"]
+fn the_dashboard_names_only_the_nodes_with_a_problem() {
+    let keys = "Overdue rotations and broken files";
+    for (title, legend, metric) in [
+        ("Nodes that cannot join", "{{node}}: {{cause}}", "memberlist_joins_failing"),
+        (keys, "{{node}}: rotation overdue", "memberlist_keyring_overdue"),
+        (keys, "{{node}}: broken {{of}}", "memberlist_reload_failed"),
+    ] {
+        let series = json!([
+            {"series": format!("{metric}{{node='a'}}"), "values": "0+0x60"},
+            {"series": format!("{metric}{{node='b'}}"), "values": "1+0x60"},
+        ]);
+        assert_sample(&series, &panel_query(title, legend), "{node='b'}", 1);
     }
 }
 

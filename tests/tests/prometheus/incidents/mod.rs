@@ -83,9 +83,9 @@ incidents! {
         shows ("Alive members, as each node sees them", "scraped nodes", 4);
     views::halves_that_never_joined_miss_members => [MembersCountedDifferently];
     views::a_node_whose_other_seed_is_silent_cannot_join => [CannotJoin at "n0"]
-        shows ("Nodes that cannot join", "{{cause}}", 1);
+        shows ("Nodes that cannot join", "{{node}}: {{cause}}", 1);
     views::a_node_with_another_label_cannot_join => [CannotJoin at "n0"]
-        shows ("Nodes that cannot join", "{{cause}}", 1);
+        shows ("Nodes that cannot join", "{{node}}: {{cause}}", 1);
     views::a_rejected_member_is_a_disagreement => [ViewsDisagree at "strict"]
         or [MembersCountedDifferently, NoConvergence];
     views::a_node_that_misses_updates_does_not_converge => [NoConvergence at "n0"]
@@ -94,11 +94,11 @@ incidents! {
     keys::a_joining_node_with_another_key_is_rejected => [EncryptionFailures at "n0"];
     keys::a_joining_node_without_a_key_is_rejected => [EncryptionFailures at "n0"];
     keys::a_broken_keyring_file_is_a_failed_reload => [ReloadFailed at "n0"]
-        shows ("Overdue rotations and broken files", "broken {{of}}", 1);
+        shows ("Overdue rotations and broken files", "{{node}}: broken {{of}}", 1);
     keys::a_rotation_without_a_keyring_file_is_unsaved => [KeyringUnsaved at "n1"];
     keys::a_key_with_half_of_its_messages_is_worn_out => [KeyIsWornOut];
     keys::a_rotation_that_a_member_blocks_is_overdue => [RotationOverdue at "n0"]
-        shows ("Overdue rotations and broken files", "rotation overdue", 1);
+        shows ("Overdue rotations and broken files", "{{node}}: rotation overdue", 1);
     keys::a_member_with_another_join_key_is_reported_within_a_minute => [NoCommonJoinKey];
     keys::a_key_of_100_days_is_old => [KeyIsOld];
     keys::a_key_is_old_while_two_processes_have_one_name => [KeyIsOld];
