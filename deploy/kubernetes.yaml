@@ -36,6 +36,8 @@ spec:
         app: memberlist
     spec:
       terminationGracePeriodSeconds: 15
+      # The agent finds its seeds by DNS, and never calls the API server.
+      automountServiceAccountToken: false
       securityContext:
         runAsNonRoot: true
         runAsUser: 65532
@@ -71,6 +73,10 @@ spec:
             - {name: packets, containerPort: 7946, protocol: UDP}
             - {name: streams, containerPort: 7946, protocol: TCP}
             - {name: http, containerPort: 8080, protocol: TCP}
+          # Without requests, a busy host starves or evicts this pod first. Raise them for a large cluster.
+          # There is no CPU limit, because throttling delays the answers to pings.
+          resources:
+            requests: {cpu: 100m, memory: 64Mi}
           livenessProbe:
             httpGet: {path: /healthz, port: http}
             timeoutSeconds: 6

@@ -256,3 +256,16 @@ fn a_rollout_waits_for_the_cache_of_the_name_server() {
     let seconds = manifest.lines().find_map(|line| line.strip_prefix("  minReadySeconds: "));
     assert!(seconds.unwrap().parse::<u32>().unwrap() >= 30);
 }
+
+#[test]
+fn a_pod_requests_cpu_and_memory() {
+    let manifest = deploy("kubernetes.yaml");
+    let (_, resources) = manifest.split_once("\n          resources:\n").unwrap();
+    let requests = resources.lines().next().unwrap().trim().strip_prefix("requests: ").unwrap();
+    assert!(requests.contains("cpu: ") && requests.contains("memory: "), "{requests}");
+}
+
+#[test]
+fn a_pod_mounts_no_api_token() {
+    assert!(deploy("kubernetes.yaml").contains("\n      automountServiceAccountToken: false\n"));
+}
