@@ -37,7 +37,7 @@ pub(crate) struct TlsFlags {
     bind_name: bool,
 
     /// With QUIC, also listen on the TCP port of the same number, so that other nodes with this flag detect a crash of
-    /// this node within half a second. Firewalls must let TCP pass
+    /// this node in about a second. Firewalls must let TCP pass
     #[arg(long, alias = "shows-crashes")]
     show_crashes: bool,
 }
