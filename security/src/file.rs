@@ -135,11 +135,17 @@ impl KeyringFile {
 
     /// Works like [`load`](Self::load), and also accepts one key in base64 on each line.
     ///
+    /// In both forms, `#` starts a comment that ends with its line.
+    ///
     /// # Errors
     /// See [`KeyringFileError`].
     pub fn load_join_keys(path: impl AsRef<Path>) -> Result<Self, KeyringFileError> {
         let path = path.as_ref();
-        let (text, open_to_others) = read(path)?;
+        let (mut text, open_to_others) = read(path)?;
+        // `content` must still recognize UTF-16.
+        if !is_utf_16(&text) {
+            blank_comments(&mut text);
+        }
         let text = content(path, &text)?;
 
         let is_json = matches!(text.trim_ascii_start(), [b'[' | b'{' | b'"', ..]);
@@ -237,6 +243,15 @@ fn content<'a>(path: &Path, text: &'a [u8]) -> Result<&'a [u8], KeyringFileError
         return Err(KeyringFileError::Empty { path: path.to_owned() });
     }
     Ok(text)
+}
+
+/// Replaces comments by spaces, so that the positions in errors stay true. No key contains `#`.
+fn blank_comments(text: &mut [u8]) {
+    for line in text.split_mut(|byte| b"\r\n".contains(byte)) {
+        if let Some(start) = line.iter().position(|byte| *byte == b'#') {
+            line[start..].fill(b' ');
+        }
+    }
 }
 
 fn parse_lines(path: &Path, text: &[u8]) -> Result<Vec<SecretKey>, KeyringFileError> {
@@ -411,6 +426,21 @@ mod tests {
         }
         let error = load(&format!("{KEY}\n{KEY}!\n")).unwrap_err().to_string();
         assert!(error.contains("key 2") && !error.contains(&KEY[..8]), "{error}");
+    }
+
+    #[test]
+    fn comments_in_a_file_of_join_keys_are_skipped() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let load = |text: &str| {
+            fs::write(&file, text.replace("KEY", KEY)).unwrap();
+            KeyringFile::load_join_keys(&file).map(|loaded| loaded.keys)
+        };
+
+        for text in ["\u{feff}# blue\r\nKEY\r\n", "KEY # new\n  #KEY", "# JSON\n[\"KEY\"]"] {
+            assert_eq!(load(text).unwrap(), [SecretKey::from_base64(KEY).unwrap()], "{text}");
+        }
+        assert!(matches!(load("# KEY\n\n"), Err(KeyringFileError::Empty { .. })));
+        assert!(matches!(load("#\0 \0"), Err(KeyringFileError::Utf16 { .. })));
     }
 
     #[test]
