@@ -62,15 +62,77 @@ impl<'de> Deserialize<'de> for DurationString {
     }
 }
 
+/// The settings of a node's file outside `protocol`, by their table. The top of the file has an empty name.
+///
+/// The reader of one table cannot see the other tables, so their names stand here.
+const TABLES: [(&str, &str); 4] = [
+    (
+        "",
+        "name meta zone seeds seed_retry_interval seed_check_interval default_port join_concurrency \
+         max_inbound_streams max_buffered_stream_bytes message_capacity event_capacity \
+         max_waiting_state_bytes label label_outgoing inbound_label",
+    ),
+    (
+        "encryption",
+        "keys keyring_file join_keys join_key_file encrypt_outgoing verify_incoming accept_v0 \
+         rotate_every grace_period",
+    ),
+    (
+        "transport",
+        "kind bind_addr advertise_addr shows_crashes tls bind_addrs allowed congestion_control \
+         udp_recv_buffer_bytes udp_send_buffer_bytes max_packet_bytes max_packets_waiting \
+         max_packets_received max_connections max_connections_per_source max_handshakes \
+         max_handshakes_per_source retry_above_handshakes max_inbound_streams \
+         max_inbound_streams_per_connection handshake_timeout idle_timeout unanswered_timeout \
+         initial_rtt read_timeout write_timeout stream_timeout",
+    ),
+    ("transport.tls", "dir cert ca crl bind_names"),
+];
+
+/// Returns where a setting belongs, as in "in the table `encryption`". Several tables can have the same name.
+#[doc(hidden)]
+pub fn place_of(setting: &str) -> Option<String> {
+    let mut places = Vec::new();
+    for (table, names) in TABLES {
+        if names.split(' ').any(|name| name == setting) {
+            places.push(match table {
+                "" => "at the top of the file, before the first table".to_owned(),
+                table => format!("in the table `{table}`"),
+            });
+        }
+    }
+    if setting == PRESET || Config::FIELDS.contains(&setting) {
+        places.push("in the table `protocol`".to_owned());
+    }
+    if places.is_empty() { None } else { Some(places.join(", or ")) }
+}
+
+/// Adds the right place to the error of a derived reader about an unknown name. Serde has that name only in its text.
+#[doc(hidden)]
+pub fn with_place<E: Error>(error: E) -> E {
+    let text = error.to_string();
+    let Some((_, rest)) = text.split_once("unknown field `") else { return error };
+    let name = rest.split('`').next().unwrap_or_default();
+    match place_of(name) {
+        Some(place) => E::custom(format!("unknown field `{name}`, which belongs {place}")),
+        None => error,
+    }
+}
+
 /// The errors of a settings file, which make up one error text.
 #[derive(Debug, Default)]
 pub struct SettingErrors(Vec<String>);
 
 impl SettingErrors {
-    /// Adds an unknown name below `path`, with the nearest of the `known` names.
+    /// Adds an unknown name below `path`, with its right table, or else the nearest of the `known` names.
     pub fn unknown(&mut self, path: &str, name: &str, known: &[&str]) {
         let meant = nearest(name, known).map(|known| format!(", did you mean `{path}{known}`?"));
-        self.0.push(format!("unknown setting `{path}{name}`{}", meant.unwrap_or_default()));
+        let has_plural = known.iter().any(|known| known.strip_suffix('s') == Some(name));
+        let hint = match place_of(name) {
+            Some(place) if !has_plural => format!(", which belongs {place}"),
+            _ => meant.unwrap_or_default(),
+        };
+        self.0.push(format!("unknown setting `{path}{name}`{hint}"));
     }
 
     /// Adds a value that breaks a rule.
@@ -298,6 +360,7 @@ pub fn preset(name: &str) -> Option<Config> {
 }
 
 /// Reads protocol settings inside a larger file, and adds their errors to those of the file.
+#[derive(Debug)]
 pub struct ConfigSeed<'a> {
     /// The prefix of the names in an error, such as `protocol.`.
     pub path: &'a str,

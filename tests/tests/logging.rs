@@ -312,6 +312,23 @@ fn an_address_that_only_the_agent_would_use_is_a_warning() {
     assert_eq!(fields, [[r#"flag="bind""#]]);
 }
 
+#[test]
+fn the_warning_for_a_skipped_flag_names_its_setting() {
+    let (log, _guard) = record_log();
+    for (flag, setting) in [
+        ("rotate_every", "`encryption.rotate_every`"),
+        ("bind_name", "`transport.tls.bind_names`"),
+        ("verify_incoming", "in the table `encryption`"),
+    ] {
+        let file = serde_json::json!({ "agent": { flag: true } });
+        serde_json::from_value::<memberlist::SettingsFile>(file).unwrap();
+
+        let warnings = log.take(Level::WARN);
+        assert_eq!(warnings.len(), 1, "{flag}");
+        assert!(warnings[0].message.ends_with(setting), "{flag}");
+    }
+}
+
 /// Returns whether any member has this key.
 fn is_held(cluster: &Cluster, key: Fingerprint) -> bool {
     cluster.members.keys().any(|i| cluster.held(*i).contains(&key))

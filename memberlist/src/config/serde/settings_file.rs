@@ -3,22 +3,19 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use memberlist_protocol::config_serde::SettingErrors;
+use memberlist_protocol::config_serde::{SettingErrors, place_of};
 use serde::de::{Deserialize, Deserializer, IgnoredAny, MapAccess, Visitor};
 
 use super::read_config;
 use crate::log::macros::warn;
 use crate::{Config, TransportConfig};
 
-/// The flags of the agent that override common settings of the library.
-const NODE_FLAGS: [&str; 7] = ["advertise", "bind", "join", "preset", "transport", "wire", "zone"];
-
 /// The settings of a node and of its transport, from one file (cargo feature `serde`).
 ///
 /// The file has the fields of [`Config`] at its top, and those of [`TransportConfig`] in the table
 /// `transport`. An unknown field is an error. The table `agent` has flags of the agent, and is
 /// skipped. Flags for keys, certificates or a label are an error too, since a program would start
-/// without them. Flags for addresses, seeds or the protocol cause a warning.
+/// without them. Each other flag that would affect the node causes a warning.
 ///
 /// A file that several nodes share can omit `name`. The program then sets `config.name` before the start.
 ///
@@ -30,6 +27,46 @@ pub struct SettingsFile {
     pub config: Config,
     /// The settings of the transport, for [`AnyTransport::bind`](crate::AnyTransport::bind).
     pub transport: TransportConfig,
+}
+
+impl SettingsFile {
+    /// Returns the setting that an entry of the table `agent` changes. The agent shares this list, which is not stable.
+    #[doc(hidden)]
+    pub fn setting_of_flag(flag: &str) -> Option<&'static str> {
+        Some(match flag {
+            "accept_v0" => "encryption.accept_v0",
+            "advertise" => "transport.advertise_addr",
+            "bind" => "transport.bind_addr",
+            "bind_name" | "bind_names" => "transport.tls.bind_names",
+            "delegate_versions" => "protocol.application_versions",
+            "grace_period" => "encryption.grace_period",
+            "join" => "seeds",
+            "join_key_file" => "encryption.join_key_file",
+            "key" => "encryption.keys",
+            "keyring" => "encryption.keyring_file",
+            "label" => "label",
+            "meta" | "tag" | "tags_file" => "meta",
+            "name" => "name",
+            "no_compress" => "protocol.compression",
+            "no_encrypt_outgoing" => "encryption.encrypt_outgoing",
+            "no_label_outgoing" => "label_outgoing",
+            "no_require_label" => "inbound_label",
+            "no_verify_incoming" => "encryption.verify_incoming",
+            "preset" => "protocol.preset",
+            "protocol_version" => "protocol.protocol_version",
+            "rotate_every" => "encryption.rotate_every",
+            "show_crashes" | "shows_crashes" => "transport.shows_crashes",
+            "tls_ca" => "transport.tls.ca",
+            "tls_cert" => "transport.tls.cert",
+            "tls_crl" => "transport.tls.crl",
+            "tls_dir" => "transport.tls.dir",
+            "tls_key" => "transport.tls.key",
+            "transport" => "transport.kind",
+            "wire" => "protocol.wire_format",
+            "zone" => "protocol.zone",
+            _ => return None,
+        })
+    }
 }
 
 impl<'de> Deserialize<'de> for SettingsFile {
@@ -69,11 +106,13 @@ fn check_flags(flags: &BTreeMap<String, IgnoredAny>, errors: &mut SettingErrors)
             errors.rule("agent.", name, "works only in the agent; use the table `encryption`");
         } else if name == "label" {
             errors.rule("agent.", name, "works only in the agent; write it at the top of the file");
-        } else if NODE_FLAGS.contains(&name.as_str()) {
+        } else if let Some(setting) = SettingsFile::setting_of_flag(name) {
             warn!(
                 flag = name,
-                "only the agent uses this setting in `[agent]`; this program skips it"
+                "only the agent uses this setting in `[agent]`; this program skips it, and reads `{setting}`"
             );
+        } else if let Some(place) = place_of(name) {
+            warn!(flag = name, "this program skips this setting in `[agent]`; it belongs {place}");
         }
     }
 }
