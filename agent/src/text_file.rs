@@ -2,7 +2,8 @@
 
 use std::fmt::Display;
 use std::fs::File;
-use std::io::Read;
+use std::io::{self, Read};
+use std::path::Path;
 
 use memberlist::security::SecretKey;
 
@@ -10,6 +11,7 @@ use crate::output::sanitize::is_likely_key;
 
 /// A file with one key is far shorter than this number of bytes.
 const MAX_KEY_FILE_BYTES: u64 = 4096;
+const MAX_SETTINGS_MIB: u64 = 4;
 
 /// The error of a file in UTF-16.
 pub(crate) const UTF_16: &str = "the file is saved as UTF-16; save it as UTF-8";
@@ -21,6 +23,19 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<&str, &'static str> {
     }
     let text = bytes.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(bytes);
     std::str::from_utf8(text).map_err(|_| "the file is not saved as UTF-8")
+}
+
+/// Reads a file with settings, up to their limit. The file may be a pipe, so its size is unknown in advance.
+pub(crate) fn read_settings(path: &Path) -> io::Result<Vec<u8>> {
+    let limit = MAX_SETTINGS_MIB << 20;
+    let mut bytes = Vec::new();
+    File::open(path)?.take(limit + 1).read_to_end(&mut bytes)?;
+
+    if bytes.len() as u64 > limit {
+        let text = format!("the file exceeds the limit of {MAX_SETTINGS_MIB} MiB; check its path");
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, text));
+    }
+    Ok(bytes)
 }
 
 /// Reads a file with one key in base64.

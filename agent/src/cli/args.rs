@@ -151,6 +151,10 @@ impl Args {
             let in_file = Self::from_words(file.flags.words(), is_serf);
             let in_file = in_file.map_err(|refusal| refusal.with_names_of(&file.flags))?;
 
+            for conflict in &file.conflicts {
+                print_error(&format!("warning: {}", file.error(conflict)));
+            }
+
             file.flags.note_typed(typed);
             let all = Self::from_words(&[file.flags.words(), typed].concat(), is_serf);
             let all = all.map_err(|refusal| refusal.with_names_of(&file.flags))?;

@@ -9,16 +9,17 @@
 //! | `transport` | the fields of the library's `TransportConfig` |
 //! | `agent` | flags of the command line, without dashes at the start and with `_` for other dashes |
 //!
-//! Flags on the command line override the file, and `agent` overrides `transport`.
+//! Flags on the command line override the file, and `agent` overrides the other tables.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use memberlist::protocol::config_serde::{PRESET, SettingErrors};
+use memberlist::protocol::config_serde::{PRESET, SettingErrors, with_place};
 use memberlist::{Config, EncryptionTable, SettingsFile, TransportConfig};
 use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 
+use super::conflicts;
 use super::file_flags::FileFlags;
 use crate::text_file;
 
@@ -40,16 +41,19 @@ pub(crate) struct ConfigFile {
     pub(crate) flags: FileFlags,
     /// Whether the file has no text. Such a TOML file is valid, but usually a mistake.
     pub(crate) is_empty: bool,
+    /// The warnings about tables that disagree.
+    pub(crate) conflicts: Vec<String>,
 }
 
 impl ConfigFile {
     /// Reads a file, but none of the files that it names. `known` has the names that are allowed in `agent`.
     pub(crate) fn read(path: &Path, known: &[&str]) -> Result<Self, String> {
         let mut file = Self { path: path.to_owned(), ..Self::default() };
-        let bytes = std::fs::read(path).map_err(|error| file.error(error))?;
+        let bytes = text_file::read_settings(path).map_err(|error| file.error(error))?;
         let text = text_file::decode(&bytes).map_err(|error| file.error(error))?;
         file.is_empty = text.trim().is_empty();
         file.settings = parse(path, text).map_err(|error| file.error(error))?;
+        file.conflicts = conflicts::find(&Value::Object(file.settings.clone()));
 
         let mut errors = Vec::new();
         let agent = file.settings.remove("agent").unwrap_or_default();
@@ -206,7 +210,8 @@ fn transport(mut table: Value, agent: &Value) -> Result<TransportConfig, String>
     let tls = table.as_object_mut().and_then(|table| table.remove("tls")).unwrap_or_default();
     let mut config =
         TransportConfig::deserialize(table).map_err(|error| format!("`transport`: {error}"))?;
-    config.tls = Option::deserialize(tls).map_err(|error| format!("`transport.tls`: {error}"))?;
+    let tls = Option::deserialize(tls).map_err(with_place);
+    config.tls = tls.map_err(|error| format!("`transport.tls`: {error}"))?;
 
     // No flag switches these two off, but `agent` can.
     let is_off = |(flag, field): (&str, &str)| agent[flag] == false || agent[field] == false;

@@ -8,6 +8,7 @@ mod address;
 pub(crate) mod args;
 mod certs;
 mod config_file;
+mod conflicts;
 mod file_flags;
 mod given;
 mod help;

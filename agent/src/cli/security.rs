@@ -195,8 +195,15 @@ impl Security {
 }
 
 fn is_key_as_path(path: Option<&Path>) -> bool {
-    let missing = path.filter(|path| !path.exists()).and_then(Path::to_str);
-    missing.is_some_and(|path| path.ends_with('=') && is_likely_key(path))
+    let Some(path) = path.filter(|path| !path.exists()) else { return false };
+    let text = path.to_string_lossy();
+
+    // A key of 192 bits has no padding. It has capitals, and no directory in it exists.
+    let has_directory = path.ancestors().any(|dir| dir.file_name().is_some() && dir.exists());
+    let has_capitals = text.contains(char::is_uppercase);
+    let is_whole_base64 = text.len() == 32 && !text.contains(['-', '_']);
+    let is_unpadded_key = is_whole_base64 && has_capitals && !has_directory;
+    (text.ends_with('=') || is_unpadded_key) && is_likely_key(&text)
 }
 
 /// Prints a new key for a cluster, in base64.

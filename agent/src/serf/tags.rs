@@ -1,8 +1,8 @@
 //! The tags of a member, and the file that keeps them over a restart: a JSON object of strings, as in Serf.
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
-use std::{fs, io};
 
 use memberlist::AnyTransport;
 use memberlist::security::durable::{self, Access};
@@ -57,7 +57,7 @@ impl TagsFile {
     /// Reads the tags. A missing or empty file has none.
     pub(crate) fn read(path: &Path) -> Result<Tags, String> {
         let named = |error: String| format!("--tags-file {}: {error}", path.display());
-        let bytes = match fs::read(path) {
+        let bytes = match text_file::read_settings(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             read => read.map_err(|error| named(error.to_string()))?,
         };

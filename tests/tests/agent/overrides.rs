@@ -1,6 +1,7 @@
 //! Flags together with a settings file.
 
 use std::fs;
+use std::io::Write;
 use std::path::Path;
 use std::process::Command;
 
@@ -105,4 +106,59 @@ fn a_mistyped_flag_or_value_gets_a_suggestion() {
         let error = String::from_utf8(run_to_end(&[word]).stderr).unwrap();
         assert!(error.contains(&format!("did you mean `{meant}`?")), "{error}");
     }
+}
+
+/// Returns the standard error of `--print-config`.
+fn complaints(dir: &TempDir, settings: &str) -> String {
+    let output = command(dir, settings, &["--print-config"]).output().unwrap();
+    String::from_utf8(output.stderr).unwrap()
+}
+
+#[test]
+fn an_edit_of_a_printed_file_that_has_no_effect_causes_a_warning() {
+    let dir = TempDir::new("conflict");
+    let printed = command(&dir, SETTINGS, &["--print-config", "--rotate-every=9h"]).output();
+    let printed = String::from_utf8(printed.unwrap().stdout).unwrap();
+    assert_eq!(complaints(&dir, &printed), "");
+
+    let warning = complaints(&dir, &printed.replacen("9h", "1h", 1));
+    assert!(warning.contains("`agent.rotate_every` wins"), "{warning}");
+}
+
+#[test]
+fn a_setting_at_the_end_of_a_file_gets_its_place() {
+    let dir = TempDir::new("appended");
+    for table in ["", "[transport.tls]", "[protocol]", "[metrics]", "[agent]"] {
+        let error = complaints(&dir, &format!("{SETTINGS}{table}\nseeds = ['a']"));
+        assert!(error.contains("seeds`, which belongs at the top"), "{table}: {error}");
+    }
+}
+
+#[test]
+fn an_endless_settings_file_is_refused() {
+    for arguments in [["run", "--config", "/dev/zero"], ["serf", "--config-file", "/dev/zero"]] {
+        let error = String::from_utf8(run_to_end(&arguments).stderr).unwrap();
+        assert!(error.contains("limit of 4 MiB"), "{error}");
+    }
+}
+
+#[test]
+fn settings_from_a_pipe_apply() {
+    let (reader, mut writer) = std::io::pipe().unwrap();
+    writer.write_all(b"label = 'blue'").unwrap();
+    drop(writer);
+
+    let flags = ["--name=a", "--bind=127.0.0.1", "--config=/dev/stdin", "--print-config"];
+    let output = Command::new(program()).args(flags).stdin(reader).output().unwrap();
+    let printed = String::from_utf8(output.stdout).unwrap();
+    assert!(printed.contains("label = \"blue\""), "{printed}");
+}
+
+#[test]
+fn a_key_without_padding_becomes_no_file_name() {
+    let dir = TempDir::new("pasted");
+    let key = "Q1w2e3r4t5z6u7i8o9p0a1s2d3f4g5h6";
+    let output = command(&dir, SETTINGS, &["--print-config", "--keyring", key]).output().unwrap();
+    assert!(!output.status.success());
+    assert!(!String::from_utf8(output.stderr).unwrap().contains(key));
 }

@@ -100,7 +100,11 @@ fn rule(option: &str) -> Option<Rule> {
 /// Returns whether a path is a directory, or a JSON file with an option that only Serf has.
 pub(crate) fn is_of_serf(path: &Path) -> bool {
     let is_of_serf = |option: &String| option != "protocol" && rule(option).is_some();
-    path.is_dir() || read_file(path).is_ok_and(|options| options.keys().any(is_of_serf))
+    // A pipe can be read only once.
+    if !path.is_file() {
+        return path.is_dir();
+    }
+    read_file(path).is_ok_and(|options| options.keys().any(is_of_serf))
 }
 
 /// Reads files, and the `.json` files of directories. Returns the settings, and the warnings.
@@ -165,7 +169,7 @@ fn files_at(path: &Path) -> std::io::Result<Vec<PathBuf>> {
 
 /// Returns the options of a file. Their names are in lower case, since Serf ignores the case.
 fn read_file(path: &Path) -> Result<Map<String, Value>, String> {
-    let bytes = fs::read(path).map_err(|error| error.to_string())?;
+    let bytes = text_file::read_settings(path).map_err(|error| error.to_string())?;
     match serde_json::from_str(text_file::decode(&bytes)?).map_err(|error| error.to_string())? {
         Value::Object(options) => {
             Ok(options.into_iter().map(|(name, value)| (name.to_lowercase(), value)).collect())
