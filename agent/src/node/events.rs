@@ -51,6 +51,12 @@ pub(crate) async fn report_early_key(
     }
 }
 
+/// Returns whether a packet has come from another member than its sender.
+fn is_relayed(message: &UserMessage, node: &Memberlist<AnyTransport>) -> bool {
+    let Some(origin) = message.origin.as_ref().filter(|_| !message.reliable) else { return false };
+    node.members().iter().any(|member| member.addr() == message.from && member.id() != origin)
+}
+
 /// Reports every message until the node is shut down. Messages of Serf's protocol only go to the log.
 pub(crate) async fn report_messages(
     mut messages: Messages,
@@ -62,7 +68,8 @@ pub(crate) async fn report_messages(
         let name = sender_of(&message, &node);
         let may_be_serf = format != WireFormat::Native;
         if !(may_be_serf && serf::log_message(&message.payload, name.as_deref())) {
-            output.send(Report::message(message, name)).await;
+            let is_relayed = is_relayed(&message, &node);
+            output.send(Report::message(message, name, is_relayed)).await;
         }
     }
 }

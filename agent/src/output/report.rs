@@ -95,6 +95,9 @@ pub(crate) enum Report {
         #[serde(skip_serializing_if = "Option::is_none")]
         name: Option<String>,
         addr: SocketAddr,
+        /// Whether `addr` is that of another member, which has passed the broadcast on.
+        #[serde(skip)]
+        is_relayed: bool,
         reliable: bool,
         bytes: usize,
         text: String,
@@ -393,8 +396,9 @@ impl Report {
     }
 
     /// Reports a message, with the name of its sender if that is known.
-    pub(crate) fn message(message: UserMessage, name: Option<String>) -> Self {
+    pub(crate) fn message(message: UserMessage, name: Option<String>, is_relayed: bool) -> Self {
         Self::Message {
+            is_relayed,
             name,
             addr: message.from,
             reliable: message.reliable,
@@ -521,6 +525,16 @@ mod tests {
 
     use super::*;
     use crate::output::sanitize::controls_terminal;
+
+    #[test]
+    fn only_the_text_of_a_relayed_broadcast_says_via() {
+        let message = UserMessage::new("hello", ([10, 0, 0, 2], 7946).into());
+        let direct = Report::message(message.clone(), Some("a".to_owned()), false);
+        let relayed = Report::message(message, Some("a".to_owned()), true);
+        assert!(relayed.render(false).contains(" via 10.0.0.2:7946 "));
+        assert!(!direct.render(false).contains("via"));
+        assert!(!relayed.render(true).contains("relayed"));
+    }
 
     #[test]
     fn strings_from_peers_cannot_control_the_terminal() {

@@ -73,7 +73,8 @@ impl Report {
                 let title = format!("{missed} events were missed; the present members are");
                 table(line("snapshot", "", &title), members, &[])
             }
-            Self::Message { name, addr, reliable, text, .. } => {
+            Self::Message { name, addr, is_relayed, reliable, text, .. } => {
+                let addr = if *is_relayed { format!("via {addr}") } else { addr.to_string() };
                 let how = if *reliable { "reliable" } else { "packet" };
                 let name = name.as_deref().unwrap_or_default();
                 line("message", name, &format!("{addr:<21}  {how:<8}  {text}"))
