@@ -67,6 +67,7 @@
 //! | `socket2` 0.6 | `transport::ip::new_socket` |
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
+#![warn(missing_debug_implementations)]
 
 #[cfg(any(feature = "net", feature = "_tcp", feature = "_quic"))]
 pub mod any_transport;

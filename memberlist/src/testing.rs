@@ -2,6 +2,8 @@
 //!
 //! Not for applications: these items may change at any time.
 
+#![allow(missing_debug_implementations, reason = "these wrappers are no part of the API")]
+
 use std::sync::Arc;
 
 use memberlist_protocol::Member;

@@ -27,6 +27,7 @@
 //! Encryption keeps such peers out.
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
+#![warn(missing_debug_implementations)]
 
 mod config;
 #[cfg(feature = "serde")]

@@ -1,6 +1,7 @@
 //! The handle of a member.
 
 use std::collections::VecDeque;
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,6 +36,12 @@ const MAX_QUERY_TIME: Duration = Duration::from_secs(365 * 86_400);
 /// The member stops when the last clone is dropped. Call [`leave`](Self::leave) first, so that the others list it as left.
 pub struct Serf<T: Transport = NetTransport> {
     pub(crate) inner: Arc<Inner<T>>,
+}
+
+impl<T: Transport> fmt::Debug for Serf<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Serf").field("node", &self.inner.node).finish_non_exhaustive()
+    }
 }
 
 impl<T: Transport> Clone for Serf<T> {
@@ -80,6 +87,12 @@ pub struct Answers {
     shared: Arc<Shared>,
 }
 
+impl fmt::Debug for Answers {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Answers").field("deadline", &self.deadline).finish_non_exhaustive()
+    }
+}
+
 impl Answers {
     /// Returns the next answer, or `None` after the time of the query.
     pub async fn next(&mut self) -> Option<Answer> {
@@ -94,6 +107,7 @@ impl Drop for Answers {
 }
 
 /// The events of a pool, for one subscriber.
+#[derive(Debug)]
 pub struct Subscription {
     /// The joins of the members that were present at the start.
     joins: VecDeque<Event>,

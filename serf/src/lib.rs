@@ -37,6 +37,8 @@
 //! have missed them. These are about the last 512 events; there are more if several members have sent events with the
 //! same number.
 
+#![warn(missing_debug_implementations)]
+
 // The reference shows the methods in the order of these two modules.
 mod start;
 

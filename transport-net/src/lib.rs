@@ -15,6 +15,7 @@
 //! allow-list ([`NetConfig::allowed`]) stops misconfigured nodes, and not attackers who forge addresses.
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
+#![warn(missing_debug_implementations)]
 
 mod acceptor;
 mod config;

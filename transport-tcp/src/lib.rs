@@ -20,6 +20,7 @@
 //! The module [`streams`] runs the same protocol over streams that the application dials and accepts itself.
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
+#![warn(missing_debug_implementations)]
 
 mod accept;
 mod certificates;

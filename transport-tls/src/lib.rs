@@ -7,6 +7,7 @@
 //! `aws-lc-rs`, or else from the default feature `ring`.
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
+#![warn(missing_debug_implementations)]
 
 #[cfg(not(any(feature = "ring", feature = "aws-lc-rs")))]
 compile_error!("enable the cargo feature `ring` or `aws-lc-rs` of the transport");

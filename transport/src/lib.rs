@@ -12,6 +12,7 @@
 //! Items that this reference hides are shared by the crates of this library. They can change in any release.
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
+#![warn(missing_debug_implementations)]
 
 mod addr;
 mod backoff;

@@ -1,5 +1,6 @@
 //! User messages on their way to the application.
 
+use std::fmt;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
@@ -20,6 +21,12 @@ pub(crate) type Inbox = mpsc::Sender<Box<Delivery>>;
 
 /// A queue of user messages, and a [`Stream`] of them: see [`Builder::messages`](crate::Builder::messages).
 pub struct Messages(pub(crate) mpsc::Receiver<Box<Delivery>>);
+
+impl fmt::Debug for Messages {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Messages").field("waiting", &self.0.len()).finish_non_exhaustive()
+    }
+}
 
 impl Messages {
     /// Returns the next message, or `None` after shutdown.

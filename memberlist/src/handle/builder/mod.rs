@@ -7,6 +7,7 @@ pub(crate) mod check;
 #[cfg(feature = "encryption")]
 mod cluster_keys;
 
+use std::fmt;
 use std::future::poll_fn;
 #[cfg(feature = "net")]
 use std::net::ToSocketAddrs;
@@ -84,6 +85,12 @@ pub struct Builder {
     observed: bool,
     messages: Option<Inbox>,
     handler: Handler,
+}
+
+impl fmt::Debug for Builder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Builder").field("config", &self.config).finish_non_exhaustive()
+    }
 }
 
 impl Builder {

@@ -9,6 +9,7 @@ mod rotate;
 pub(super) mod schedule;
 mod survey;
 
+use std::fmt;
 use std::marker::PhantomData;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -39,6 +40,12 @@ use crate::metrics::sample::KeyringStatus;
 pub struct Keys<'m, T: Transport> {
     manager: KeyManager<'m>,
     transport: PhantomData<&'m T>,
+}
+
+impl<T: Transport> fmt::Debug for Keys<'_, T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Keys").finish_non_exhaustive()
+    }
 }
 
 /// # Keys
