@@ -16,7 +16,7 @@
 //! [`agree`], never for time alone. `tests/it/cluster.rs` lists the scenarios and the setups.
 //!
 //! The other tests of `it` are grouped by topic: `applications`, `failures`, `joins`, `keys`, `node` and `transports`.
-//! They also get their nodes from a [`Cluster`], because each further transport type compiles the node again.
+//! They also get their nodes from a [`Cluster`].
 
 pub mod cluster;
 pub mod events;

@@ -239,12 +239,6 @@ impl Scenario {
         Self { connections, ..self }
     }
 
-    /// Returns the same scenario with processes that name their zones. In some runs, a few processes name none.
-    #[must_use]
-    pub fn zoning(self, zones: bool) -> Self {
-        Self { zones, ..self }
-    }
-
     pub(crate) fn zone_number(&self, id: ProcessId) -> usize {
         self.placement[id as usize % self.placement.len()]
     }

@@ -50,7 +50,7 @@ fn assert_no_event(node: &Process, events: &[&str], name: &str) {
 }
 
 #[test]
-#[ignore = "needs Go: cargo test -p memberlist-tests --test interop -- --ignored"]
+#[ignore = "needs Go: cargo test --workspace --test interop -- --ignored"]
 fn crashed_nodes_are_declared_dead_and_may_return() {
     let mut all = cluster(&["g0", "r0", "g1", "r1"], &sealed());
     for name in ["g1", "r1"] {
@@ -75,7 +75,7 @@ fn crashed_nodes_are_declared_dead_and_may_return() {
 }
 
 #[test]
-#[ignore = "needs Go: cargo test -p memberlist-tests --test interop -- --ignored"]
+#[ignore = "needs Go: cargo test --workspace --test interop -- --ignored"]
 fn in_a_cluster_of_two_a_crashed_node_is_declared_dead() {
     for names in [["g0", "r0"], ["r0", "g0"]] {
         let mut all = cluster(&names, &Options::default());
@@ -89,7 +89,7 @@ fn in_a_cluster_of_two_a_crashed_node_is_declared_dead() {
 }
 
 #[test]
-#[ignore = "needs Go: cargo test -p memberlist-tests --test interop -- --ignored"]
+#[ignore = "needs Go: cargo test --workspace --test interop -- --ignored"]
 fn a_paused_node_refutes_its_suspicion() {
     let mut all = cluster(&["g0", "r0", "g1", "r1"], &sealed());
     for name in ["g1", "r1", "g1"] {
@@ -113,7 +113,7 @@ fn a_paused_node_refutes_its_suspicion() {
 }
 
 #[test]
-#[ignore = "needs Go: cargo test -p memberlist-tests --test interop -- --ignored"]
+#[ignore = "needs Go: cargo test --workspace --test interop -- --ignored"]
 fn a_node_that_left_is_not_dead_and_may_return() {
     let options = Options { preset: RELIABLE_PRESET, ..Options::default() };
     let mut all = cluster(&["r0", "g0", "r1", "g1"], &options);
@@ -145,7 +145,7 @@ fn a_node_that_left_is_not_dead_and_may_return() {
 }
 
 #[test]
-#[ignore = "needs Go: cargo test -p memberlist-tests --test interop -- --ignored"]
+#[ignore = "needs Go: cargo test --workspace --test interop -- --ignored"]
 fn two_nodes_with_one_name_are_reported_and_the_first_one_stays() {
     for (name, kind) in
         [("g1", Kind::Go), ("r1", Kind::Go), ("g1", Kind::Agent), ("r1", Kind::Agent)]
@@ -183,7 +183,7 @@ fn two_nodes_with_one_name_are_reported_and_the_first_one_stays() {
 }
 
 #[test]
-#[ignore = "needs Go: cargo test -p memberlist-tests --test interop -- --ignored"]
+#[ignore = "needs Go: cargo test --workspace --test interop -- --ignored"]
 fn two_clusters_become_one() {
     let mut all = cluster(&["g0", "r0", "g1"], &sealed());
     let mut others = cluster(&["r1", "g2", "r2"], &sealed());
@@ -206,7 +206,7 @@ fn two_clusters_become_one() {
 
 /// Half of the nodes, of both kinds, are paused until the others have declared them dead.
 #[test]
-#[ignore = "needs Go: cargo test -p memberlist-tests --test interop -- --ignored"]
+#[ignore = "needs Go: cargo test --workspace --test interop -- --ignored"]
 fn a_cluster_heals_after_half_of_it_was_paused() {
     let mut all = cluster(&["g0", "r0", "g1", "r1", "g2", "r2"], &Options::default());
     let paused = all.split_off(3);
@@ -230,7 +230,7 @@ fn a_cluster_heals_after_half_of_it_was_paused() {
 }
 
 #[test]
-#[ignore = "needs Go: cargo test -p memberlist-tests --test interop -- --ignored"]
+#[ignore = "needs Go: cargo test --workspace --test interop -- --ignored"]
 fn a_dead_go_peer_may_return_at_another_address() {
     let mut all = cluster(&["r0", "g0"], &Options::default());
     let mut peer = all.pop().unwrap();

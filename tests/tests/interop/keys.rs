@@ -48,7 +48,7 @@ fn assert_calm(all: &mut [Process]) {
 }
 
 #[test]
-#[ignore = "needs Go: cargo test -p memberlist-tests --test interop -- --ignored"]
+#[ignore = "needs Go: cargo test --workspace --test interop -- --ignored"]
 fn keys_are_replaced_node_by_node() {
     let mut all = cluster(&["g0", "r0", "g1", "r1"], &sealed());
     for (name, key, keys) in
@@ -80,7 +80,7 @@ fn keys_are_replaced_node_by_node() {
 }
 
 #[test]
-#[ignore = "needs Go: cargo test -p memberlist-tests --test interop -- --ignored"]
+#[ignore = "needs Go: cargo test --workspace --test interop -- --ignored"]
 fn key_rotation_is_rejected_in_a_cluster_with_go_peers() {
     for wire in ["hashicorp", "mixed"] {
         let options = Options { wire, ..sealed() };

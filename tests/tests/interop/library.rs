@@ -64,7 +64,7 @@ async fn pair(options: &Options, app: App) -> (Process, Memberlist<NetTransport>
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Go: cargo test -p memberlist-tests --test interop -- --ignored"]
+#[ignore = "needs Go: cargo test --workspace --test interop -- --ignored"]
 async fn payloads_of_any_content_and_length_arrive() {
     let sealed = Options { label: "blue", keys: vec![KEY], ..Options::default() };
     let plain = Options { compress: false, ..Options::default() };
@@ -123,7 +123,7 @@ async fn payloads_of_any_content_and_length_arrive() {
 
 /// No message on a stream may be lost or mixed with another one.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Go: cargo test -p memberlist-tests --test interop -- --ignored"]
+#[ignore = "needs Go: cargo test --workspace --test interop -- --ignored"]
 async fn simultaneous_messages_all_arrive() {
     const MESSAGES: usize = 300;
     let (mut peer, node, mut messages) = pair(&Options::default(), App::default()).await;

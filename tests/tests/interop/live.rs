@@ -94,14 +94,14 @@ fn alike(names: &[&'static str], options: Options) {
 }
 
 #[test]
-#[ignore = "needs Go: cargo test -p memberlist-tests --test interop -- --ignored"]
+#[ignore = "needs Go: cargo test --workspace --test interop -- --ignored"]
 fn clusters_work_without_encryption() {
     alike(&names(1, 1, false), Options::default());
     alike(&names(2, 3, true), Options::default());
 }
 
 #[test]
-#[ignore = "needs Go: cargo test -p memberlist-tests --test interop -- --ignored"]
+#[ignore = "needs Go: cargo test --workspace --test interop -- --ignored"]
 fn clusters_work_with_keys_of_each_length() {
     for (key, names) in
         [(AES_128, names(1, 1, true)), (AES_192, names(5, 1, false)), (KEY, names(1, 5, true))]
@@ -111,7 +111,7 @@ fn clusters_work_with_keys_of_each_length() {
 }
 
 #[test]
-#[ignore = "needs Go: cargo test -p memberlist-tests --test interop -- --ignored"]
+#[ignore = "needs Go: cargo test --workspace --test interop -- --ignored"]
 fn clusters_work_with_labels() {
     alike(&names(2, 2, false), Options { label: "blue", ..Options::default() });
     let sealed = Options { label: "blue", keys: vec![KEY], ..Options::default() };
@@ -119,7 +119,7 @@ fn clusters_work_with_labels() {
 }
 
 #[test]
-#[ignore = "needs Go: cargo test -p memberlist-tests --test interop -- --ignored"]
+#[ignore = "needs Go: cargo test --workspace --test interop -- --ignored"]
 fn clusters_work_if_only_some_nodes_compress() {
     let on = Options { label: "blue", keys: vec![KEY], ..Options::default() };
     let off = Options { compress: false, ..on.clone() };
@@ -129,7 +129,7 @@ fn clusters_work_if_only_some_nodes_compress() {
 }
 
 #[test]
-#[ignore = "needs Go: cargo test -p memberlist-tests --test interop -- --ignored"]
+#[ignore = "needs Go: cargo test --workspace --test interop -- --ignored"]
 fn clusters_work_with_each_protocol_version() {
     let sealed = Options { keys: vec![KEY], ..Options::default() };
     for protocol in [|_: &str| 3, |_: &str| 4, |_: &str| 5] {
@@ -144,7 +144,7 @@ fn clusters_work_with_each_protocol_version() {
 }
 
 #[test]
-#[ignore = "needs Go: cargo test -p memberlist-tests --test interop -- --ignored"]
+#[ignore = "needs Go: cargo test --workspace --test interop -- --ignored"]
 fn ten_nodes_of_each_kind_form_a_cluster() {
     let sealed = Options { label: "blue", keys: vec![KEY], ..Options::default() };
     alike(&names(10, 10, false), sealed);
@@ -152,7 +152,7 @@ fn ten_nodes_of_each_kind_form_a_cluster() {
 
 /// Half of the nodes are one step further than the others, for each step from plaintext to encryption.
 #[test]
-#[ignore = "needs Go: cargo test -p memberlist-tests --test interop -- --ignored"]
+#[ignore = "needs Go: cargo test --workspace --test interop -- --ignored"]
 fn clusters_work_in_each_step_to_encryption() {
     let plain = Options::default();
     let keyed = Options { keys: vec![KEY], ..plain.clone() };
@@ -169,7 +169,7 @@ fn clusters_work_in_each_step_to_encryption() {
 }
 
 #[test]
-#[ignore = "needs Go: cargo test -p memberlist-tests --test interop -- --ignored"]
+#[ignore = "needs Go: cargo test --workspace --test interop -- --ignored"]
 fn clusters_work_over_ipv6() {
     let mut all: Vec<Process> = Vec::new();
     for name in ["g0", "r0", "g1", "r1"] {
@@ -186,7 +186,7 @@ fn clusters_work_over_ipv6() {
 
 /// Nodes with protocol version 1 assume that all nodes have the same port. They also pad what they encrypt.
 #[test]
-#[ignore = "needs Go: cargo test -p memberlist-tests --test interop -- --ignored"]
+#[ignore = "needs Go: cargo test --workspace --test interop -- --ignored"]
 fn clusters_work_with_protocol_version_1() {
     let options = Options { protocol: 1, keys: vec![KEY], ..Options::default() };
     let mut all = vec![Kind::Agent.start("r0", "127.0.0.2:0", &options, &[])];

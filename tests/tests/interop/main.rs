@@ -1,5 +1,5 @@
 //! Tests with HashiCorp's Go memberlist itself. They need Go, and run with
-//! `cargo test -p memberlist-tests --test interop -- --ignored`.
+//! `cargo test --workspace --test interop -- --ignored`.
 //!
 //! Most of them start clusters of Go peers (`tests/go-peer`) and agents. The names of agents begin with r.
 //!
@@ -40,7 +40,7 @@ fn sealed() -> Options {
 }
 
 #[test]
-#[ignore = "needs Go: cargo test -p memberlist-tests --test interop -- --ignored"]
+#[ignore = "needs Go: cargo test --workspace --test interop -- --ignored"]
 fn two_go_peers_join_exchange_messages_and_leave() {
     let go_flags = strings(&["--state", "what I know", "--ack-payload", "here"]);
     let options = Options { go_flags, ..sealed() };
@@ -83,7 +83,7 @@ fn two_go_peers_join_exchange_messages_and_leave() {
 }
 
 #[test]
-#[ignore = "needs Go: cargo test -p memberlist-tests --test interop -- --ignored"]
+#[ignore = "needs Go: cargo test --workspace --test interop -- --ignored"]
 fn a_go_peer_without_a_leave_message_is_declared_dead() {
     // A suspicion starts within a second and lasts three seconds, so that the test can observe it.
     let mut go_flags = strings(&["--probe-interval", "200ms", "--probe-timeout", "100ms"]);
@@ -105,7 +105,7 @@ fn a_go_peer_without_a_leave_message_is_declared_dead() {
 }
 
 #[test]
-#[ignore = "needs Go: cargo test -p memberlist-tests --test interop -- --ignored"]
+#[ignore = "needs Go: cargo test --workspace --test interop -- --ignored"]
 fn go_peers_with_different_keys_or_labels_cannot_join() {
     let mut a = go_peer::start("a", &sealed().of_go());
     let others = [
@@ -136,7 +136,7 @@ fn go_peers_with_different_keys_or_labels_cannot_join() {
 }
 
 #[test]
-#[ignore = "needs Go: cargo test -p memberlist-tests --test interop -- --ignored"]
+#[ignore = "needs Go: cargo test --workspace --test interop -- --ignored"]
 fn the_go_peer_decodes_packets_and_streams() {
     let ping = b"\x00\x82\xa4Node\xa3bar\xa5SeqNo\x2a";
     let decoded = json!({ "type": "ping", "SeqNo": 42, "Node": "626172",
@@ -168,7 +168,7 @@ fn the_go_peer_decodes_packets_and_streams() {
 }
 
 #[test]
-#[ignore = "needs Go: cargo test -p memberlist-tests --test interop -- --ignored"]
+#[ignore = "needs Go: cargo test --workspace --test interop -- --ignored"]
 fn the_go_peer_rejects_invalid_flags() {
     let good = ["--name", "a", "--bind", "127.0.0.1:0"];
     let cases: [&[&str]; 8] = [

@@ -43,7 +43,7 @@ fn labelled(label: &'static str) -> Options {
 }
 
 #[test]
-#[ignore = "needs Go: cargo test -p memberlist-tests --test interop -- --ignored"]
+#[ignore = "needs Go: cargo test --workspace --test interop -- --ignored"]
 fn a_native_agent_and_a_go_peer_reject_each_other() {
     let native = |options: Options| Options { wire: "native", ..options };
     let plain = Options::default();
@@ -64,7 +64,7 @@ fn a_native_agent_and_a_go_peer_reject_each_other() {
 }
 
 #[test]
-#[ignore = "needs Go: cargo test -p memberlist-tests --test interop -- --ignored"]
+#[ignore = "needs Go: cargo test --workspace --test interop -- --ignored"]
 fn nodes_with_different_keys_reject_each_other() {
     let plain = Options::default();
     reject_each_other(
@@ -91,7 +91,7 @@ fn nodes_with_different_keys_reject_each_other() {
 }
 
 #[test]
-#[ignore = "needs Go: cargo test -p memberlist-tests --test interop -- --ignored"]
+#[ignore = "needs Go: cargo test --workspace --test interop -- --ignored"]
 fn nodes_with_different_labels_reject_each_other() {
     let plain = Options::default();
     let expected = "the peer expects another label";
@@ -101,7 +101,7 @@ fn nodes_with_different_labels_reject_each_other() {
 }
 
 #[test]
-#[ignore = "needs Go: cargo test -p memberlist-tests --test interop -- --ignored"]
+#[ignore = "needs Go: cargo test --workspace --test interop -- --ignored"]
 fn nodes_with_different_application_versions_reject_each_other() {
     let serf = strings(&["--delegate-versions", "2:5:4"]);
     let flags = Options { go_flags: serf.clone(), agent_flags: serf, ..Options::default() };
@@ -115,7 +115,7 @@ fn nodes_with_different_application_versions_reject_each_other() {
 }
 
 #[test]
-#[ignore = "needs Go: cargo test -p memberlist-tests --test interop -- --ignored"]
+#[ignore = "needs Go: cargo test --workspace --test interop -- --ignored"]
 fn rejected_nodes_do_not_disturb_the_cluster() {
     let sealed = Options { label: "blue", ..keyed(KEY) };
     let mut all = cluster(&["g0", "r0", "r1"], &sealed);

@@ -112,13 +112,13 @@ fn replaced(options: &Options) {
 }
 
 #[test]
-#[ignore = "needs Go: cargo test -p memberlist-tests --test interop -- --ignored"]
+#[ignore = "needs Go: cargo test --workspace --test interop -- --ignored"]
 fn go_nodes_are_replaced_one_by_one_without_encryption() {
     replaced(&Options { wire: "mixed", preset: RELIABLE_PRESET, ..Options::default() });
 }
 
 #[test]
-#[ignore = "needs Go: cargo test -p memberlist-tests --test interop -- --ignored"]
+#[ignore = "needs Go: cargo test --workspace --test interop -- --ignored"]
 fn go_nodes_are_replaced_one_by_one_with_label_and_key() {
     let sealed = Options { label: "blue", keys: vec![KEY], ..Options::default() };
     replaced(&Options { wire: "mixed", preset: RELIABLE_PRESET, ..sealed });
@@ -126,7 +126,7 @@ fn go_nodes_are_replaced_one_by_one_with_label_and_key() {
 
 /// The agents join through a Go node, which forwards their records without run ids.
 #[test]
-#[ignore = "needs Go: cargo test -p memberlist-tests --test interop -- --ignored"]
+#[ignore = "needs Go: cargo test --workspace --test interop -- --ignored"]
 fn agents_share_member_state_beside_go_nodes() {
     let options = Options { wire: "mixed", preset: RELIABLE_PRESET, ..Options::default() };
     let mut all: Vec<Process> = Vec::new();

@@ -29,7 +29,7 @@ fn points(line: &str) -> String {
 }
 
 #[test]
-#[ignore = "needs Chromium: cargo test -p memberlist-tests --test agent -- --ignored browser"]
+#[ignore = "needs Chromium: cargo test --workspace --test agent -- --ignored browser"]
 fn the_page_shows_the_state_of_a_running_agent() {
     let program = browser().expect("chromium or chromium-browser must be installed");
     let (a, http) = start("a", &["--label", "blue", "--meta", "zone=east rack=12"]);
@@ -63,7 +63,7 @@ fn the_page_shows_the_state_of_a_running_agent() {
 }
 
 #[test]
-#[ignore = "needs Chromium: cargo test -p memberlist-tests --test agent -- --ignored browser"]
+#[ignore = "needs Chromium: cargo test --workspace --test agent -- --ignored browser"]
 fn the_page_shows_the_key_and_the_expiry_of_the_certificate() {
     let dir = memberlist_tests::program::TempDir::new("browser-expiry");
     let out = dir.file("certs");

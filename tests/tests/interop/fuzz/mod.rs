@@ -41,7 +41,7 @@ fn number(variable: &str, default: u64) -> u64 {
 }
 
 #[test]
-#[ignore = "needs Go: cargo test -p memberlist-tests --test interop -- --ignored"]
+#[ignore = "needs Go: cargo test --workspace --test interop -- --ignored"]
 fn both_libraries_decode_random_bytes_alike() {
     let (count, seed) = (number("MEMBERLIST_FUZZ_CASES", CASES), number("MEMBERLIST_FUZZ_SEED", 1));
     let batches: Vec<u64> = (0..count.div_ceil(BATCH)).collect();
