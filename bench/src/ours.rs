@@ -52,6 +52,9 @@ pub struct Options {
     /// The setting `crash_window`
     #[arg(long)]
     crash_window_ms: Option<u64>,
+    /// The setting `probe_interval`
+    #[arg(long)]
+    probe_interval_ms: Option<u64>,
     /// Run QUIC with the key alone
     #[arg(long)]
     without_certificates: bool,
@@ -100,6 +103,9 @@ impl Implementation for Ours {
         let mut config = if spec.wan { Config::wan(spec.name) } else { Config::lan(spec.name) };
         if let Some(window_ms) = self.options.crash_window_ms {
             config.protocol.crash_window = Duration::from_millis(window_ms);
+        }
+        if let Some(interval_ms) = self.options.probe_interval_ms {
+            config.protocol.probe_interval = Duration::from_millis(interval_ms);
         }
         if spec.encrypted {
             let key = SecretKey::from_bytes(&KEY[..16]).map_err(|error| error.to_string())?;

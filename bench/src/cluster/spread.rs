@@ -96,6 +96,7 @@ fn total(workers: &[Worker]) -> Result<Usage, String> {
         let usage = worker.usage()?;
         total.cpu_time += usage.cpu_time;
         total.resident += usage.resident;
+        total.anonymous += usage.anonymous;
     }
     Ok(total)
 }

@@ -47,6 +47,8 @@ pub struct Usage {
     pub cpu_time: Duration,
     /// Resident memory now, in bytes.
     pub resident: u64,
+    /// The part of `resident` without pages of files, such as the code that all nodes of a host share.
+    pub anonymous: u64,
     /// Datagrams that left a UDP socket in the network of the process.
     pub datagrams: u64,
     /// Bytes on the loopback device and on the device of a WAN, with all headers, including those of TCP.
@@ -208,14 +210,20 @@ fn parse(stat: &str, status: &str, snmp: &str, dev: &str) -> Option<Usage> {
     let mut times = stat.rsplit(')').next()?.split_whitespace().skip(11);
     let mut ticks = || times.next()?.parse::<u64>().ok();
     let ticks = ticks()? + ticks()?;
-    let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
-    let resident_kib: u64 = resident.split_whitespace().next()?.parse().ok()?;
+    let resident = memory_bytes(status, "VmRSS:")?;
+    let anonymous = memory_bytes(status, "RssAnon:")?;
     let mut udp = snmp.lines().filter_map(|line| line.strip_prefix("Udp:"));
     let column = udp.next()?.split_whitespace().position(|name| name == "OutDatagrams")?;
     let datagrams = udp.next()?.split_whitespace().nth(column)?.parse().ok()?;
     let bytes = sent_bytes(dev, "lo")? + sent_bytes(dev, WAN_DEVICE).unwrap_or_default();
     let cpu_time = Duration::from_millis(ticks * 10);
-    Some(Usage { cpu_time, resident: resident_kib * 1024, datagrams, bytes })
+    Some(Usage { cpu_time, resident, anonymous, datagrams, bytes })
+}
+
+fn memory_bytes(status: &str, name: &str) -> Option<u64> {
+    let value = status.lines().find_map(|line| line.strip_prefix(name))?;
+    let kib: u64 = value.split_whitespace().next()?.parse().ok()?;
+    Some(kib * 1024)
 }
 
 fn sent_bytes(dev: &str, device: &str) -> Option<u64> {
@@ -232,12 +240,13 @@ mod tests {
     #[test]
     fn usage_is_read_from_the_files_of_linux() {
         let stat = "42 (a) b) S 1 2 3 4 5 6 7 8 9 10 150 50 0 0 20";
-        let status = "Name:\ta\nVmRSS:\t    2048 kB\nThreads:\t3\n";
+        let status = "Name:\ta\nVmRSS:\t    2048 kB\nRssAnon:\t    1024 kB\nThreads:\t3\n";
         let snmp = "Udp: InDatagrams NoPorts OutDatagrams\nUdp: 7 0 9\nUdpLite: InDatagrams\n";
         let dev = "Inter-|   Receive\n    lo: 100 5 0 0 0 0 0 0 333 5 0 0 0 0 0 0\n  eth0: 1 2\n";
         let usage = parse(stat, status, snmp, dev);
         let cpu_time = Duration::from_secs(2);
-        let expected = Usage { cpu_time, resident: 2 << 20, datagrams: 9, bytes: 333 };
+        let expected =
+            Usage { cpu_time, resident: 2 << 20, anonymous: 1 << 20, datagrams: 9, bytes: 333 };
         assert_eq!(usage, Some(expected));
         assert_eq!(parse("", status, snmp, dev), None);
         assert_eq!(parse(stat, "", snmp, dev), None);

@@ -63,8 +63,8 @@ figures! {
     FirstMemory: Bytes, Less, "memory of a node after the first minute";
     SteadyMemory: Bytes, Less, "idle memory per node";
 
-    FirstMessage: Seconds, Less, "first message to a member";
-    FirstRequest: Seconds, Less, "first request to a member";
+    FirstMessage: Seconds, Less, "first message, to 9 members at once";
+    FirstRequest: Seconds, Less, "first request, to 9 members at once";
     MessageAfterPause: Seconds, Less, "message after a pause";
     MessageBurst: Seconds, Less, "1,000 messages at once";
     RequestBurst: Seconds, Less, "1,000 requests at once";
@@ -119,6 +119,8 @@ pub(super) enum Column {
     Tcp,
     Tls,
     Quic,
+    /// UDP and TCP with the probe interval of Go's WAN settings.
+    NetAt5s,
     /// This library in a measurement without a transport.
     Ours,
     Go,
@@ -136,6 +138,7 @@ impl Column {
             Self::Tcp => "TCP",
             Self::Tls => "TCP with TLS",
             Self::Quic => "QUIC",
+            Self::NetAt5s => "UDP and TCP at 5 s",
             Self::Ours => "this library",
             Self::Go => "Go memberlist",
             Self::Al8n => "the memberlist crate",

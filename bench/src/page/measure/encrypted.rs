@@ -15,7 +15,7 @@ use crate::cluster::limits::Limits;
 use crate::cluster::loss::in_own_network;
 use crate::cluster::network::{self, Network};
 use crate::cluster::programs::{Library, Programs};
-use crate::cluster::scenario::{HANG_PATIENCE, bytes_a_node};
+use crate::cluster::scenario::HANG_PATIENCE;
 use crate::cluster::worker::{Program, Usage, Worker};
 use crate::page::figure::{Column, Figure};
 use crate::page::log;
@@ -52,13 +52,14 @@ struct Contender {
 impl Contender {
     fn all(network: Network, nodes: usize) -> Result<Vec<Self>, String> {
         const KEY_ALONE: &str = "--without-certificates";
-        // Go is first, because it needs the most time to detect the failures.
+        // Columns with Go's probe interval are first, because they need the most time to detect the failures.
         let mut columns = vec![
             (Column::Go, Library::Go, vec![]),
             (Column::Quic, Library::Quic, vec![KEY_ALONE]),
             (Column::Net, Library::Net, vec![]),
         ];
         if network == Network::Wan {
+            columns.insert(1, (Column::NetAt5s, Library::Net, vec!["--probe-interval-ms=5000"]));
             columns.push((Column::Tls, Library::Tcp, vec![]));
         }
 
@@ -223,7 +224,9 @@ impl<'a> Cluster<'a> {
 
         let node_seconds = began.elapsed().as_secs_f64() * self.plan.nodes as f64;
         self.add(Figure::SteadyTraffic, Some((after.bytes - before.bytes) as f64 / node_seconds));
-        self.add(Figure::SteadyMemory, Some(bytes_a_node(empty, &after, self.plan.nodes)));
+
+        let memory = after.anonymous.saturating_sub(empty.anonymous);
+        self.add(Figure::SteadyMemory, Some(memory as f64 / self.plan.nodes as f64));
         Ok(())
     }
 

@@ -7,7 +7,7 @@
 //! | `{less SLICE FIGURE A B}` | the medians of two columns; the sentence around it claims that A is less than B |
 //! | `{check SLICE FIGURE A B}` | no text; the claim is checked as for `less` |
 //! | `{setting SLICE FIELD}` | a field of the slice's settings |
-//! | `{wan}`, `{congestion_control}`, `{versions}`, `{origins}` | the conditions of the measurements |
+//! | `{wan}`, `{congestion_control}`, `{versions}`, `{machine SLICE}` | the conditions of the measurements |
 
 use std::collections::BTreeMap;
 
@@ -79,7 +79,10 @@ fn expand(placeholder: &str, all: &AllResults) -> Result<String, String> {
         )),
         ["congestion_control"] => Ok(all[&Slice::Distance].machine.congestion_control.clone()),
         ["versions"] => Ok(versions(all)),
-        ["origins"] => Ok(origins(all)),
+        ["machine", slice] => {
+            let Machine { processor, cores, .. } = &all[&Slice::from_str(slice, false)?].machine;
+            Ok(format!("`{slice}`: {cores} cores, {processor}"))
+        }
         _ => Err("unknown placeholder".into()),
     }
 }
@@ -108,16 +111,4 @@ fn versions(all: &AllResults) -> String {
     let versions = versions.iter().map(|(column, version)| format!("{} {version}", column.name()));
     // `bench/peers/state/Cargo.toml` pins this version.
     list(&versions.chain(["chitchat 0.13".into()]).collect::<Vec<_>>())
-}
-
-/// Names the machines of the results, each with its slices.
-fn origins(all: &AllResults) -> String {
-    let mut hosts = BTreeMap::<String, Vec<String>>::new();
-    for (slice, results) in all {
-        let Machine { processor, cores, .. } = &results.machine;
-        let host = format!("{cores} cores of {processor}");
-        hosts.entry(host).or_default().push(format!("`{slice}`"));
-    }
-    let sentences = hosts.iter().map(|(host, slices)| format!("{host} measured {}.", list(slices)));
-    sentences.collect::<Vec<_>>().join(" ")
 }
