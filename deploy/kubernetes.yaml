@@ -48,7 +48,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: agent
-          image: localhost/memberlist-agent:0.1.5
+          image: localhost/memberlist-agent:0.1.6
           imagePullPolicy: IfNotPresent
           args:
             - --name=$(POD_NAME)

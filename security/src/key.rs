@@ -93,12 +93,25 @@ impl KeySize {
 ///
 /// The bytes are on the heap, so moving a key leaves no copy behind. Each clone has its own copy, which is erased
 /// too.
-#[derive(Clone, Zeroize, ZeroizeOnDrop)]
+#[derive(Clone)]
 pub struct SecretKey {
     bytes: Box<[u8]>,
-    #[zeroize(skip)]
     size: KeySize,
 }
+
+impl Zeroize for SecretKey {
+    fn zeroize(&mut self) {
+        self.bytes.zeroize();
+    }
+}
+
+impl Drop for SecretKey {
+    fn drop(&mut self) {
+        self.zeroize();
+    }
+}
+
+impl ZeroizeOnDrop for SecretKey {}
 
 impl SecretKey {
     /// Creates a key from its bytes. The caller erases its own copy.
