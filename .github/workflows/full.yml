@@ -20,7 +20,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stages: [transports busy soak day, simulate, search keys, examples macos windows, serf peers exporters, fuzz, latest]
+        stages: [transports busy soak day, simulate, search keys, examples macos windows, serf peers exporters, fuzz, latest, arm, i686, wine]
     steps:
       - uses: actions/checkout@v4
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
