@@ -53,7 +53,11 @@ pub(crate) async fn report_early_key(
 
 /// Returns whether a packet has come from another member than its sender.
 fn is_relayed(message: &UserMessage, node: &Memberlist<AnyTransport>) -> bool {
-    let Some(origin) = message.origin.as_ref().filter(|_| !message.reliable) else { return false };
+    if message.reliable {
+        return false;
+    }
+
+    let Some(origin) = &message.origin else { return false };
     node.members().iter().any(|member| member.addr() == message.from && member.id() != origin)
 }
 
