@@ -5,7 +5,7 @@
 use std::convert::Infallible;
 use std::fmt;
 use std::io::Write;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::str::FromStr;
 use std::time::Duration;
@@ -13,8 +13,6 @@ use std::time::Duration;
 use clap::{Parser, ValueEnum};
 use memberlist::security::{KeySize, RandomnessError, SecretKey};
 use memberlist::{Config, EncryptionTable, InboundLabel};
-
-use crate::output::sanitize::is_likely_key;
 
 #[derive(clap::Args, Debug)]
 #[command(next_help_heading = "Keys, labels, compression")]
@@ -96,12 +94,12 @@ impl Security {
     /// Checks that the flags fit each other. With a settings file, they may also depend on its contents. Opens no file.
     pub(crate) fn check(&self, has_file: bool) -> Result<(), String> {
         // The agent would create a file whose name is the secret, or print it in an error.
-        if is_key_as_path(self.keyring.as_deref()) {
+        if self.keyring.as_deref().is_some_and(EncryptionTable::is_pasted_key) {
             return Err(
                 "--keyring needs the path of a file; give a key itself with --key".to_owned()
             );
         }
-        if is_key_as_path(self.join_key_file.as_deref()) {
+        if self.join_key_file.as_deref().is_some_and(EncryptionTable::is_pasted_key) {
             return Err("--join-key-file needs the path of a file, not a key".to_owned());
         }
         if has_file {
@@ -192,18 +190,6 @@ impl Security {
         };
         self.keys.iter().enumerate().map(key).collect()
     }
-}
-
-fn is_key_as_path(path: Option<&Path>) -> bool {
-    let Some(path) = path.filter(|path| !path.exists()) else { return false };
-    let text = path.to_string_lossy();
-
-    // A key of 192 bits has no padding. It has capitals, and no directory in it exists.
-    let has_directory = path.ancestors().any(|dir| dir.file_name().is_some() && dir.exists());
-    let has_capitals = text.contains(char::is_uppercase);
-    let is_whole_base64 = text.len() == 32 && !text.contains(['-', '_']);
-    let is_unpadded_key = is_whole_base64 && has_capitals && !has_directory;
-    (text.ends_with('=') || is_unpadded_key) && is_likely_key(&text)
 }
 
 /// Prints a new key for a cluster, in base64.

@@ -570,4 +570,10 @@ mod tests {
             assert_eq!(without_keys(text), text);
         }
     }
+
+    #[test]
+    fn a_path_with_the_length_of_a_key_is_shown() {
+        let error = "no key file at /var/lib/memberlist/data/keyring";
+        assert_eq!(without_keys(error), error);
+    }
 }

@@ -1,6 +1,6 @@
 //! Reads and writes the settings below `encryption`.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use memberlist_protocol::config_serde::DurationString;
@@ -104,7 +104,7 @@ impl Entry {
     fn path(self) -> Result<Option<PathBuf>, &'static str> {
         match self {
             Self::Nothing => Ok(None),
-            Self::Text(text) if is_pasted_key(&text) => {
+            Self::Text(text) if EncryptionTable::is_pasted_key(text.as_ref()) => {
                 Err("must be the path of a file, not a key; put keys into `keys`")
             }
             Self::Text(text) => Ok(Some(text.into())),
@@ -140,18 +140,6 @@ fn entry<'de, M: MapAccess<'de>>(map: &mut M) -> Result<Entry, M::Error> {
 
 fn is_key(text: &str) -> bool {
     SecretKey::from_base64(text).is_ok()
-}
-
-/// Returns whether a key stands in the place of a path. An ordinary path can be valid base64 too.
-fn is_pasted_key(text: &str) -> bool {
-    let is_standard_base64 = text.trim().len() % 4 == 0 && !text.contains(['-', '_']);
-    if !is_standard_base64 || !is_key(text) {
-        return false;
-    }
-
-    // The root and the working directory have no file name. They are the parents of most keys.
-    let exists = |path: &Path| path.file_name().is_some() && path.exists();
-    text.ends_with('=') || !Path::new(text).ancestors().any(exists)
 }
 
 struct ReadEntry;
@@ -303,17 +291,6 @@ mod tests {
         let table = serde_json::json!({"keys": KEY, "keyring_file": path, "rotate_every": "9s"});
         assert!(read(&table.to_string()).unwrap_err().contains("at least 10 s"));
         assert!(!path.exists());
-    }
-
-    #[test]
-    fn a_path_in_an_existing_directory_is_no_key() {
-        let with_32_characters = |start: &str| format!("{start:k<32}");
-        assert!(!is_pasted_key(&with_32_characters("src/config/")));
-        assert!(!is_pasted_key(&with_32_characters("src/missing/")));
-        assert!(is_pasted_key(&format!("{:A<43}=", "src/")));
-        for start in ["", "/", "//", "missing/"] {
-            assert!(is_pasted_key(&with_32_characters(start)), "{start}");
-        }
     }
 
     #[test]

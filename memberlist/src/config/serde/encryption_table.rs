@@ -49,6 +49,25 @@ pub enum EncryptionTableError {
 }
 
 impl EncryptionTable {
+    /// Returns whether a key stands in the place of a path. An ordinary path can be valid base64 too.
+    pub fn is_pasted_key(path: &Path) -> bool {
+        let text = path.to_str().unwrap_or_default().trim();
+        if SecretKey::from_base64(text).is_err() || path.exists() {
+            return false;
+        }
+        if text.ends_with('=') {
+            return true;
+        }
+
+        // Without padding, short names and names with separators are too often valid base64.
+        let is_long_word = text.len() >= 32 && !text.contains(['-', '_']);
+        // A random key practically always has capitals.
+        let is_lower_case_path = text.contains('/') && !text.contains(char::is_uppercase);
+        // The root and the working directory have no file name. They are the parents of most keys.
+        let has_directory = path.ancestors().any(|dir| dir.file_name().is_some() && dir.exists());
+        is_long_word && !is_lower_case_path && !has_directory
+    }
+
     /// Returns the errors that show without the keys. Opens no file.
     pub fn errors(&self, format: WireFormat) -> Vec<ConfigFault> {
         let placeholder = SecretKey::from_bytes(&[0; 32]).expect("a key can have 32 bytes");
@@ -116,6 +135,42 @@ impl EncryptionTable {
             accept_v0: self.accept_v0.unwrap_or(false),
             rotate_every: self.rotate_every,
             grace_period: self.grace_period,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ordinary_paths_are_no_keys() {
+        for path in [
+            format!("{:K<32}", "src/config/"),
+            format!("{:K<32}", "src/missing/"),
+            format!("{:k<32}", "/missing/"),
+            format!("{:K<32}", "cluster-"),
+            "ProductionNodesKeyring".to_owned(),
+        ] {
+            assert!(SecretKey::from_base64(&path).is_ok(), "{path}");
+            assert!(!EncryptionTable::is_pasted_key(path.as_ref()), "{path}");
+        }
+    }
+
+    #[test]
+    fn pasted_keys_are_no_paths() {
+        for key in [
+            "K".repeat(32),
+            "A".repeat(43),
+            "0f".repeat(16),
+            format!("{:K<32}", "/"),
+            format!("{:K<32}", "//"),
+            format!("{:K<32}", "missing/"),
+            format!("{:A<43}=", "src/"),
+            format!("{:A<43}=\r\n", "src/"),
+            format!("{:A<43}=", "url-safe_"),
+        ] {
+            assert!(EncryptionTable::is_pasted_key(key.as_ref()), "{key}");
         }
     }
 }
