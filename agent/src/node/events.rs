@@ -2,7 +2,7 @@
 
 use memberlist::security::Fingerprint;
 use memberlist::{
-    AnyTransport, Bytes, Delegate, Event, Memberlist, Messages, NodeState, Subscription,
+    AnyTransport, Bytes, Delegate, Event, Member, Memberlist, Messages, NodeState, Subscription,
     TransportKind, UserMessage, WireFormat,
 };
 
@@ -52,13 +52,15 @@ pub(crate) async fn report_early_key(
 }
 
 /// Returns whether a packet has come from another member than its sender.
-fn is_relayed(message: &UserMessage, node: &Memberlist<AnyTransport>) -> bool {
+fn is_relayed(message: &UserMessage, members: &[Member]) -> bool {
     if message.reliable {
         return false;
     }
 
     let Some(origin) = &message.origin else { return false };
-    node.members().iter().any(|member| member.addr() == message.from && member.id() != origin)
+    // A member that is gone can still be listed at the address of the sender.
+    let mut at_address = members.iter().filter(|member| member.addr() == message.from).peekable();
+    at_address.peek().is_some() && at_address.all(|member| member.id() != origin)
 }
 
 /// Reports every message until the node is shut down. Messages of Serf's protocol only go to the log.
@@ -72,7 +74,7 @@ pub(crate) async fn report_messages(
         let name = sender_of(&message, &node);
         let may_be_serf = format != WireFormat::Native;
         if !(may_be_serf && serf::log_message(&message.payload, name.as_deref())) {
-            let is_relayed = is_relayed(&message, &node);
+            let is_relayed = is_relayed(&message, &node.known_members());
             output.send(Report::message(message, name, is_relayed)).await;
         }
     }
@@ -150,6 +152,37 @@ impl Delegate for State {
     fn merge_remote_state(&self, state: Bytes, join: bool) {
         if !(self.may_be_serf && serf::log_message(&state, None)) {
             self.output.try_send(Report::state(&state, join));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::SocketAddr;
+
+    use super::*;
+
+    fn host(number: u8) -> SocketAddr {
+        ([10, 0, 0, number], 7946).into()
+    }
+
+    #[test]
+    fn only_a_packet_from_another_member_is_relayed() {
+        let members = [("former", 1), ("relay", 2), ("sender", 1)]
+            .map(|(name, number)| Member::new(name.parse().unwrap(), host(number)));
+
+        for (case, origin, from, reliable, expected) in [
+            ("relayed", Some("sender"), 2, false, true),
+            ("relayed for an unlisted sender", Some("new"), 2, false, true),
+            ("direct", Some("sender"), 1, false, false),
+            ("direct, through NAT", Some("sender"), 3, false, false),
+            ("reliable", Some("sender"), 2, true, false),
+            ("without a name", None, 2, false, false),
+        ] {
+            let mut message = UserMessage::new("hello", host(from));
+            message.origin = origin.map(|name| name.parse().unwrap());
+            message.reliable = reliable;
+            assert_eq!(is_relayed(&message, &members), expected, "{case}");
         }
     }
 }
