@@ -21,7 +21,7 @@ pub(super) fn find(file: &Value) -> Vec<String> {
             let written = normal_form(flag, written);
             if !written.is_empty() && written != normal_form(flag, &overriding) {
                 warnings.push(format!(
-                    "`agent.{flag}` and `{setting}` disagree, and `agent.{flag}` wins in this file; remove one of them"
+                    "`agent.{flag}` and `{setting}` disagree, and `agent.{flag}` wins in this file; remove `{setting}` to keep the value in effect"
                 ));
             }
         }
@@ -74,6 +74,10 @@ fn respelled(flag: &str, text: &str) -> Option<String> {
         "grace_period" | "rotate_every" => {
             Some(format!("{:?}", humantime::parse_duration(text).ok()?))
         }
+        "join_key_file" | "keyring" | "tls_ca" | "tls_cert" | "tls_crl" | "tls_dir" | "tls_key" => {
+            let path = std::path::absolute(text).ok()?;
+            Some(path.components().as_path().display().to_string())
+        }
         "no_require_label" | "preset" | "transport" | "wire" => Some(text.to_lowercase()),
         _ => None,
     }
@@ -97,6 +101,8 @@ mod tests {
             ("bind = '::1'", "transport.bind_addrs = ['10.0.0.1']", 1),
             ("transport = 'TCP'", "transport.kind = 'tcp'", 0),
             ("tls_dir = 'a'", "transport.tls.ca = 'b'", 1),
+            ("tls_dir = 'a'", "transport.tls.dir = './a/'", 0),
+            ("keyring = 'a'", "encryption.keyring_file = 'b'", 1),
             ("join = 'a'", "seeds = ['b']", 0),
             ("zone = 'a'", "zone = 'b'", 1),
             ("no_compress = true", "protocol.compression = true", 1),
