@@ -112,9 +112,13 @@ pub fn place_of(setting: &str) -> Option<String> {
 pub fn with_place<E: Error>(error: E) -> E {
     let text = error.to_string();
     let Some((_, rest)) = text.split_once("unknown field `") else { return error };
-    let name = rest.split('`').next().unwrap_or_default();
+    let Some((name, rest)) = rest.split_once("`, ") else { return error };
+    // The name can also be a misspelling of an expected one.
+    let expected = rest.lines().next().unwrap_or_default();
     match place_of(name) {
-        Some(place) => E::custom(format!("unknown field `{name}`, which belongs {place}")),
+        Some(place) => {
+            E::custom(format!("unknown field `{name}`, which belongs {place}; {expected}"))
+        }
         None => error,
     }
 }

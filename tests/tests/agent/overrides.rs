@@ -135,6 +135,13 @@ fn a_setting_at_the_end_of_a_file_gets_its_place() {
 }
 
 #[test]
+fn a_hint_keeps_the_expected_names() {
+    let dir = TempDir::new("misspelled");
+    let error = complaints(&dir, &format!("{SETTINGS}[transport.tls]\nkeys = 'a.key'"));
+    assert!(error.contains("`key`"), "{error}");
+}
+
+#[test]
 fn an_endless_settings_file_is_refused() {
     for arguments in [["run", "--config", "/dev/zero"], ["serf", "--config-file", "/dev/zero"]] {
         let error = String::from_utf8(run_to_end(&arguments).stderr).unwrap();
