@@ -119,6 +119,15 @@ fn the_dashboard_shows_a_stall_during_which_scrapes_fail() {
 
 #[test]
 #[ignore = "needs promtool: cargo test --workspace --test prometheus -- --ignored"]
+fn the_dashboard_shows_a_stall_between_distant_points() {
+    let stalls = panel_query("Stalls of the process", "{{node}}").replace("$__rate_interval", "1h");
+    let series =
+        json!([{"series": "memberlist_health_stall_sum{node='a'}", "values": "0+0x4 5+0x60"}]);
+    assert_sample(&series, &format!("round({stalls})"), "{node='a'}", 5);
+}
+
+#[test]
+#[ignore = "needs promtool: cargo test --workspace --test prometheus -- --ignored"]
 fn the_dashboard_shows_the_exact_mean_of_round_trips() {
     let series = json!([
         {"series": "memberlist_probe_rtt_sum{node='a'}", "values": "0+1.54x60"},
