@@ -27,12 +27,8 @@ pub(crate) fn provider() -> Arc<CryptoProvider> {
     provider
         .cipher_suites
         .sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
-    // The hybrid key share contains one for X25519. So a peer with `ring` needs no further round trip.
-    provider.kx_groups.sort_by_key(|group| match group.name() {
-        NamedGroup::X25519MLKEM768 => 0,
-        NamedGroup::X25519 => 1,
-        _ => 2,
-    });
+    // The other groups keep the order of rustls. Its servers insist on that order, at the cost of a round trip.
+    provider.kx_groups.sort_by_key(|group| group.name() != NamedGroup::X25519MLKEM768);
     Arc::new(provider)
 }
 

@@ -16,7 +16,9 @@ use rustls::{ClientConfig, RootCertStore};
 use tokio::io::AsyncReadExt;
 use tokio::net::UdpSocket;
 
-use crate::common::{TIMEOUT, bind, bind_with, ca, exchange, recv, to, until, within};
+use crate::common::{
+    TIMEOUT, bind, bind_with, ca, exchange, recv, ring_provider, to, until, within,
+};
 
 /// A plain QUIC client with a certificate of the cluster. It can break all rules of the protocol.
 async fn insider(ca: &ClusterCa, server: &QuicTransport) -> (quinn::Endpoint, quinn::Connection) {
@@ -33,7 +35,7 @@ async fn insider_with(
     let key = PrivateKeyDer::from_pem_slice(certificate.key_pem.as_bytes()).unwrap();
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(ca.cert_pem().as_bytes()).unwrap()).unwrap();
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = ring_provider();
     let mut tls = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])
         .unwrap()

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use crate::common::relay::Relay;
 use crate::common::{
-    TIMEOUT, bind, bind_hidden, ca, exchange, exchange_at, recv, to, until, within,
+    TIMEOUT, bind, bind_hidden, ca, exchange, exchange_at, recv, ring_provider, to, until, within,
 };
 
 /// Creates a configuration with a certificate of one CA, and trust in several.
@@ -35,7 +35,7 @@ fn own_rustls(issuer: &ClusterCa, trusted: &ClusterCa) -> TlsConfig {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(trusted.cert_pem().as_bytes()).unwrap()).unwrap();
     let roots = Arc::new(roots);
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = ring_provider();
     let versions = &[&rustls::version::TLS13];
     let clients =
         WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider));

@@ -12,7 +12,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 
-use crate::common::{TIMEOUT, bind, ca, exchange, recv, to, until, within};
+use crate::common::{TIMEOUT, bind, ca, exchange, recv, ring_provider, to, until, within};
 
 fn roots(ca: &ClusterCa) -> RootCertStore {
     let mut roots = RootCertStore::empty();
@@ -21,7 +21,7 @@ fn roots(ca: &ClusterCa) -> RootCertStore {
 }
 
 fn builder(ca: &ClusterCa) -> rustls::ConfigBuilder<ClientConfig, rustls::client::WantsClientCert> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = ring_provider();
     ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])
         .unwrap()
@@ -171,15 +171,14 @@ fn configurations_without_tls_1_3_are_refused() {
     let certificate = ca.issue("node").unwrap();
     let chain = vec![CertificateDer::from_pem_slice(certificate.cert_pem.as_bytes()).unwrap()];
     let key = PrivateKeyDer::from_pem_slice(certificate.key_pem.as_bytes()).unwrap();
-    let provider = || Arc::new(rustls::crypto::ring::default_provider());
     let (old, new) = (&[&rustls::version::TLS12], &[&rustls::version::TLS13]);
     let server = |versions| {
-        let builder = ServerConfig::builder_with_provider(provider());
+        let builder = ServerConfig::builder_with_provider(ring_provider());
         let builder = builder.with_protocol_versions(versions).unwrap().with_no_client_auth();
         builder.with_single_cert(chain.clone(), key.clone_key()).unwrap()
     };
     let client = |versions| {
-        let builder = ClientConfig::builder_with_provider(provider());
+        let builder = ClientConfig::builder_with_provider(ring_provider());
         let builder = builder.with_protocol_versions(versions).unwrap();
         builder.with_root_certificates(roots(&ca)).with_no_client_auth()
     };
@@ -227,7 +226,7 @@ async fn the_error_for_another_service_says_so() {
     let certificate = ca.issue("web").unwrap();
     let chain = vec![CertificateDer::from_pem_slice(certificate.cert_pem.as_bytes()).unwrap()];
     let key = PrivateKeyDer::from_pem_slice(certificate.key_pem.as_bytes()).unwrap();
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = ring_provider();
     let mut server = rustls::ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])
         .unwrap()

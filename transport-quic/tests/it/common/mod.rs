@@ -123,3 +123,8 @@ pub(crate) fn bind_keyed(addr: Option<SocketAddr>, numbers: &[u8]) -> (QuicTrans
     transport.set_cluster_keys(keys.clone());
     (transport, keys)
 }
+
+#[allow(deprecated, reason = "it is the provider of most peers")]
+pub(crate) fn ring_provider() -> Arc<rustls::crypto::CryptoProvider> {
+    Arc::new(rustls::crypto::ring::default_provider())
+}
