@@ -58,9 +58,8 @@ fn is_relayed(message: &UserMessage, members: &[Member]) -> bool {
     }
 
     let Some(origin) = &message.origin else { return false };
-    // A member that is gone can still be listed at the address of the sender.
-    let mut at_address = members.iter().filter(|member| member.addr() == message.from).peekable();
-    at_address.peek().is_some() && at_address.all(|member| member.id() != origin)
+    let mut live = members.iter().filter(|member| member.state.is_live());
+    live.any(|member| member.addr() == message.from && member.id() != origin)
 }
 
 /// Reports every message until the node is shut down. Messages of Serf's protocol only go to the log.
@@ -168,13 +167,15 @@ mod tests {
 
     #[test]
     fn only_a_packet_from_another_member_is_relayed() {
-        let members = [("former", 1), ("relay", 2), ("sender", 1)]
+        let mut members = [("former", 4), ("relay", 2), ("sender", 1)]
             .map(|(name, number)| Member::new(name.parse().unwrap(), host(number)));
+        members[0].state = NodeState::Dead;
 
         for (case, origin, from, reliable, expected) in [
             ("relayed", Some("sender"), 2, false, true),
             ("relayed for an unlisted sender", Some("new"), 2, false, true),
             ("direct", Some("sender"), 1, false, false),
+            ("direct, from an unlisted sender", Some("new"), 4, false, false),
             ("direct, through NAT", Some("sender"), 3, false, false),
             ("reliable", Some("sender"), 2, true, false),
             ("without a name", None, 2, false, false),
