@@ -1,6 +1,5 @@
 //! Makes strings safe to print: those from peers may control the terminal, and those from users may contain a key.
 
-use memberlist::EncryptionTable;
 use memberlist::security::SecretKey;
 
 /// Formats an output line: the event, the name, and the rest.
@@ -70,8 +69,11 @@ pub(crate) fn without_keys(text: &str) -> String {
 ///
 /// Such words are usually in lower case, and a random key practically never is.
 pub(crate) fn is_likely_key(word: &str) -> bool {
+    let Ok(key) = SecretKey::from_base64(word) else { return false };
     if word.contains(|c: char| c.is_ascii_uppercase()) {
-        return SecretKey::from_base64(word).is_ok();
+        return true;
     }
-    EncryptionTable::is_pasted_key(word.as_ref())
+
+    let is_path = word.contains('/') && !word.ends_with('=');
+    !is_path && *key.to_base64() == word
 }
