@@ -21,7 +21,7 @@ pub(super) fn find(file: &Value) -> Vec<String> {
             let written = normal_form(flag, written);
             if !written.is_empty() && written != normal_form(flag, &overriding) {
                 warnings.push(format!(
-                    "`agent.{flag}` and `{setting}` disagree, and `agent.{flag}` wins in this file; remove `{setting}` to keep the value in effect"
+                    "`agent.{flag}` and `{setting}` disagree, and `agent.{flag}` wins in this file; keep the intended value, but only outside `agent`"
                 ));
             }
         }
