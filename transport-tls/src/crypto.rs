@@ -27,7 +27,7 @@ pub(crate) fn provider() -> Arc<CryptoProvider> {
     provider
         .cipher_suites
         .sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
-    // The other groups keep the order of rustls. Its servers insist on that order, at the cost of a round trip.
+    // The other groups keep the order of rustls. Otherwise, a server of rustls 0.23.49 demands another key share.
     provider.kx_groups.sort_by_key(|group| group.name() != NamedGroup::X25519MLKEM768);
     Arc::new(provider)
 }
