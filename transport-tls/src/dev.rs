@@ -75,7 +75,7 @@ impl std::fmt::Debug for ClusterCa {
 
 impl ClusterCa {
     fn new() -> Result<Self, TlsError> {
-        let key = KeyPair::generate()?;
+        let key = generate_key()?;
         let mut params = CertificateParams::new([])?;
         // Each CA gets a name of its own, so that errors can tell them apart.
         let id: String =
@@ -129,7 +129,7 @@ impl ClusterCa {
     /// # Errors
     /// The same as for [`issue`](Self::issue).
     pub fn issue_for(&self, name: &str, valid_for: Duration) -> Result<NodeCertificate, TlsError> {
-        let key = KeyPair::generate()?;
+        let key = generate_key()?;
         let mut params = CertificateParams::new([name.to_owned()])?;
         params.distinguished_name = common_name(name);
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -237,6 +237,11 @@ impl TlsConfig {
     pub fn cluster_ca() -> Result<ClusterCa, TlsError> {
         ClusterCa::new()
     }
+}
+
+/// Generates a key on the curve P-256. rcgen's default curve depends on its version.
+fn generate_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
 }
 
 fn common_name(name: &str) -> DistinguishedName {
