@@ -80,3 +80,22 @@ async fn updates_of_meta_do_not_settle_a_node_that_is_cut_off() {
     keep_updating_meta(joiner.clone());
     joiner.wait_until_settled(60 * SECOND).await.unwrap_err();
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_second_wait_does_not_settle_without_a_member_that_has_joined_since_the_first() {
+    for seed in 1..=6 {
+        let cluster = Cluster::in_memory(seed);
+        let observer = join_busy_members(&cluster, 10).await;
+        observer.wait_until_settled(60 * SECOND).await.unwrap();
+
+        // The observer misses the gossip about the new member.
+        let others: Vec<_> = (0..10).chain([11]).map(addr).collect();
+        cluster.network().partition(&[observer.addr()], &others);
+        let _late = cluster.start_and_join(11, Builder::new(Config::wan("late"))).await;
+        sleep(4 * SECOND).await;
+        cluster.network().heal();
+
+        observer.wait_until_settled(60 * SECOND).await.unwrap();
+        assert!(observer.member("late").is_some(), "seed {seed}");
+    }
+}
