@@ -3,8 +3,10 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use memberlist::Transport;
 use memberlist_tests::cluster::{addr, builder};
 use memberlist_tests::{Cluster, MAX_WAIT, TestNode, agree};
+use tokio::io::copy_bidirectional;
 use tokio::time::sleep;
 
 /// A time in which a node reaps a member, and reports silent seeds.
@@ -55,4 +57,53 @@ async fn silent_and_failed_seeds_are_reported_beside_one_that_has_left() {
     let health = node.health().await.unwrap().to_string();
     let is_named = [1, 2, 3].map(|number| health.contains(&addr(number).to_string()));
     assert_eq!(is_named, [false, true, true], "{health}");
+}
+
+/// The address of a seed that forwards its streams to node 1.
+const BALANCER: usize = 100;
+
+fn start_balancer(cluster: &Cluster) {
+    let host = cluster.network().bind(addr(BALANCER)).unwrap();
+    tokio::spawn(async move {
+        while let Ok((mut front, _)) = host.accept_stream().await {
+            if let Ok(mut back) = host.open_stream(&addr(1).into(), MAX_WAIT).await {
+                tokio::spawn(async move { copy_bidirectional(&mut front, &mut back).await });
+            }
+        }
+    });
+}
+
+/// Returns a node and one further member, after the member behind the node's seed has left.
+async fn after_leave_behind_balancer(cluster: &Cluster) -> [TestNode; 2] {
+    start_balancer(cluster);
+    let backend = cluster.start_at(addr(1), builder(1)).await;
+    let node = start_with_seeds(cluster, &[addr(BALANCER)]).await;
+    agree(&[&node, &backend]).await;
+    let other = cluster.start_and_join(2, builder(2)).await;
+    agree(&[&node, &backend, &other]).await;
+
+    stop_and_wait(backend).await;
+    [node, other]
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_is_cut_off_reports_a_balancer_behind_which_a_member_has_left() {
+    let cluster = Cluster::in_memory(1);
+    let [node, _other] = after_leave_behind_balancer(&cluster).await;
+    cluster.network().partition(&[addr(0)], &[addr(2), addr(BALANCER)]);
+    sleep(LONG).await;
+
+    let health = node.health().await.unwrap().to_string();
+    assert!(health.contains(&addr(BALANCER).to_string()), "{health}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_last_node_is_healthy_although_its_seed_has_advertised_another_address() {
+    let cluster = Cluster::in_memory(1);
+    let [node, other] = after_leave_behind_balancer(&cluster).await;
+    cluster.network().vanish(addr(BALANCER));
+    stop_and_wait(other).await;
+
+    let health = node.health().await.unwrap();
+    assert!(health.is_healthy(), "{health}");
 }
