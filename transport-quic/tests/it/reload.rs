@@ -462,3 +462,30 @@ async fn a_reload_replaces_an_idle_connection() {
     b.reload(tls(&ca, &[&ca])).unwrap();
     until("a new connection", || b.stats().connections_dialled == 1).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_reload_spreads_the_dials_to_idle_peers_and_ends_within_ten_seconds() {
+    const PEERS: u64 = 40;
+    const STEP: Duration = Duration::from_millis(100);
+
+    pace_paused_clock();
+    let ca = ca();
+    let node = bind(tls(&ca, &[&ca]));
+    let peer_tls = tls(&ca, &[&ca]);
+    let peers: Vec<_> = (0..PEERS).map(|_| bind(peer_tls.clone())).collect();
+    for peer in &peers {
+        exchange(peer, &node, b"hello").await;
+    }
+    tokio::time::sleep(Duration::from_secs(1)).await;
+
+    node.reload(tls(&ca, &[&ca])).unwrap();
+    let deadline = Instant::now() + Duration::from_secs(10);
+    let mut replaced = 0;
+    while replaced < PEERS {
+        assert!(Instant::now() < deadline, "only {replaced} connections were replaced");
+        tokio::time::sleep(STEP).await;
+        let in_step = node.stats().connections_dialled - replaced;
+        assert!(in_step < PEERS / 2, "{in_step} dials within {STEP:?}");
+        replaced += in_step;
+    }
+}
