@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use memberlist::memory::LinkConfig;
 use memberlist::{Builder, Bytes, Config, Encryption, IncomingRequests, RequestError};
 use memberlist_tests::TestNode;
 use memberlist_tests::cluster::addr;
@@ -171,4 +172,53 @@ async fn an_undelivered_answer_fails_a_leave_unless_its_sender_has_left() {
         let (_, left) = tokio::join!(service.ask(), stopping);
         assert_eq!(left.is_ok(), has_left, "{left:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_vanished_caller_delays_a_shutdown_by_at_most_a_second() {
+    for over in [Over::Memory, Over::Quic] {
+        for is_answered in [false, true] {
+            let (service, mut requests) = Service::start(over).await;
+            let stopping = async {
+                let request = requests.next().await.unwrap();
+                service.distant.cluster.network().vanish(addr(0));
+                if is_answered {
+                    request.respond("done");
+                } else {
+                    drop(request);
+                }
+
+                let left = service.server.leave(LEAVE_TIMEOUT).await;
+                assert_eq!(left.is_err(), is_answered, "{left:?}");
+                let began = Instant::now();
+                service.server.shutdown().await;
+                began.elapsed()
+            };
+
+            let (_, took) = tokio::join!(timeout(60 * SECOND, service.ask()), stopping);
+            // QUIC also waits for its close message to be sent.
+            let closing = if over == Over::Quic { SECOND } else { Duration::ZERO };
+            assert!(took <= SECOND + closing, "{over:?}, answered: {is_answered}: {took:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shutdown_waits_for_a_recent_answer_that_travels_slowly() {
+    let (service, mut requests) = Service::start(Over::Memory).await;
+    let stopping = async {
+        let request = requests.next().await.unwrap();
+        service.server.leave(LEAVE_TIMEOUT).await.unwrap();
+        let slow = LinkConfig { delay: 3 * SECOND, ..LinkConfig::default() };
+        service.distant.cluster.network().set_link(addr(2), addr(0), slow);
+
+        request.respond("done");
+        let began = Instant::now();
+        service.server.shutdown().await;
+        began.elapsed()
+    };
+
+    let (answer, took) = tokio::join!(service.ask(), stopping);
+    assert_eq!(answer.unwrap(), "done");
+    assert!(took >= 3 * SECOND, "{took:?}");
 }
