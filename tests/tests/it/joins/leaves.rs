@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use memberlist::memory::LinkConfig;
-use memberlist::{Builder, Config, Encryption, NodeState};
+use memberlist::{Builder, Config, Encryption, Event, NodeState};
 use memberlist_tests::cluster::{addr, builder, state};
 use memberlist_tests::keys::key;
 use memberlist_tests::{Cluster, agree};
@@ -113,4 +113,35 @@ async fn a_seed_that_hangs_delays_no_leave_of_a_member() {
 
     let probe_timeout = nodes[1].settings().await.unwrap().probe_timeout;
     timeout(probe_timeout * 2, nodes[1].leave(LEAVE_TIMEOUT)).await.unwrap().unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_second_process_that_leaves_during_its_join_does_not_remove_the_real_member() {
+    for life in (0..600).step_by(120).map(Duration::from_millis) {
+        let cluster = Cluster::in_memory(1);
+        let link = LinkConfig { delay: Duration::from_millis(20), ..LinkConfig::default() };
+        cluster.network().set_default_link(link);
+        let nodes = cluster.numbered(3).await;
+        agree(&nodes.iter().collect::<Vec<_>>()).await;
+        let mut events = nodes[2].subscribe();
+
+        // The seed answers the join only after the leave has begun.
+        cluster.network().freeze(addr(0));
+        let thawing = async {
+            sleep(Duration::from_millis(1500)).await;
+            cluster.network().thaw(addr(0));
+        };
+        let living = async {
+            let twin = cluster.start_at(addr(7), builder(1)).await;
+            twin.set_seeds(format!("n0/{}", addr(0))).unwrap();
+            sleep(life).await;
+            twin.leave(LEAVE_TIMEOUT).await.unwrap();
+            twin.shutdown().await;
+        };
+        tokio::join!(biased; thawing, living);
+
+        while let Ok(Some(event)) = timeout(Duration::from_secs(20), events.next()).await {
+            assert!(!matches!(event, Event::Left(_)), "{life:?}: {event:?}");
+        }
+    }
 }
