@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use memberlist::net::NetTransport;
 use memberlist::security::Keyring;
+use memberlist::transport::blocking;
 use memberlist::{JoinError, LeaveError, Memberlist, SeedResult, Seeds, Transport};
 use tokio::sync::{broadcast, mpsc};
 use tokio::time::{timeout, timeout_at};
@@ -420,8 +421,8 @@ impl<T: Transport> Serf<T> {
         if file.is_closed || snapshot == file.content {
             return;
         }
-        let written = tokio::task::spawn_blocking(move || snapshot.write(&path).map(|()| snapshot));
-        match written.await.unwrap_or_else(|error| Err(error.into())) {
+        let written = blocking::run(move || snapshot.write(&path).map(|()| snapshot)).await;
+        match written.unwrap_or_else(|| Err(std::io::Error::other("the write was aborted"))) {
             Ok(snapshot) => {
                 file.content = snapshot;
                 file.has_failed = false;

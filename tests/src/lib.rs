@@ -6,7 +6,7 @@
 //! | `agent` | Runs the program `memberlist-agent`. The ignored tests need root or Chromium. |
 //! | `interop` | Runs Go `memberlist` through the program in `go-peer/`. Needs Go and `-- --ignored`. |
 //! | `prometheus` | Checks the names of metrics, the dashboard and the alerts. The ignored tests need `promtool`. |
-//! | `allocations`, `descriptors`, `extremes`, `hostile`, `logging`, `metrics_*` | Each measures or changes state of the whole process. |
+//! | `allocations`, `descriptors`, `extremes`, `hostile`, `logging`, `metrics_*`, `threads` | Each measures or changes state of the whole process. |
 //!
 //! `outside/check` builds a program outside this workspace with each cargo feature of `memberlist`. `outside/pasted`
 //! builds the programs of the README and of the manual's first pages, as a new project would. `exporters` checks the

@@ -5,12 +5,13 @@
 //! A transport gets only certificates that its peers can accept. After any error, it keeps the current ones.
 
 use std::collections::VecDeque;
+use std::io;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, SystemTime};
 
 use humantime::format_rfc3339_seconds;
-use memberlist_transport::{CertificateStatus, lock};
+use memberlist_transport::{CertificateStatus, blocking, lock};
 use rustls::pki_types::UnixTime;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep};
@@ -176,10 +177,11 @@ impl Reloader {
         read: fn(&TlsFiles) -> R,
     ) -> Result<R, TlsError> {
         let copy = files.clone();
-        let result = self.0.runtime.spawn_blocking(move || read(&copy)).await;
-        result.map_err(|error| TlsError::Read {
+        // The caller may run outside of the transport's runtime.
+        let reading = self.0.runtime.spawn(blocking::run(move || read(&copy)));
+        reading.await.ok().flatten().ok_or_else(|| TlsError::Read {
             path: files.paths()[0].clone(),
-            source: error.into(),
+            source: io::Error::other("the read was aborted"),
         })
     }
 

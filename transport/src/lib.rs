@@ -16,6 +16,8 @@
 
 mod addr;
 mod backoff;
+#[doc(hidden)]
+pub mod blocking;
 mod certificates;
 mod cluster_keys;
 pub mod conformance;

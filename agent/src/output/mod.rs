@@ -22,8 +22,8 @@ use std::io::{self, Write};
 use std::thread;
 use std::time::Duration;
 
+use memberlist::transport::blocking;
 use tokio::sync::{mpsc, oneshot};
-use tokio::task::spawn_blocking;
 use tracing::warn;
 
 use self::report::Report;
@@ -96,7 +96,7 @@ impl Output {
     pub(crate) async fn send_large(&self, build: impl FnOnce() -> Report + Send + 'static) {
         let output = self.clone();
         // A panic is already in the log.
-        if let Ok(entry) = spawn_blocking(move || output.entry(&build())).await {
+        if let Some(entry) = blocking::run(move || output.entry(&build())).await {
             let _ = self.queue.send(entry).await;
         }
     }

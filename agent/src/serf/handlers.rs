@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::io::{self, Read, Write};
+use std::pin::pin;
 use std::process::{Command, Stdio};
 use std::str::FromStr;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,10 +10,9 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use memberlist::AnyTransport;
-use memberlist::transport::lock;
+use memberlist::transport::{blocking, lock};
 use memberlist_serf::{Serf, Subscription};
 use tokio::sync::mpsc;
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tracing::{debug, warn};
 
@@ -137,7 +137,7 @@ async fn run_one(serf: &Serf<AnyTransport>, call: &Call, script: &str) {
     let environment = call.environment(serf.memberlist().name(), &serf.tags());
     let (input, text) = (call.input.clone(), script.to_owned());
     let event = call.kind;
-    let mut running = spawn_blocking(move || execute(&text, environment, &input));
+    let mut running = pin!(blocking::run(move || execute(&text, environment, &input)));
     let ran = match timeout(SLOW, &mut running).await {
         Ok(ran) => ran,
         Err(_) => {
@@ -146,7 +146,7 @@ async fn run_one(serf: &Serf<AnyTransport>, call: &Call, script: &str) {
             running.await
         }
     };
-    match (ran.unwrap_or_else(|error| Err(io::Error::other(error))), &call.query) {
+    match (ran.unwrap_or_else(|| Err(io::Error::other("its thread was aborted"))), &call.query) {
         (Err(error), _) => warn!(event, script, %error, "a handler has failed"),
         (Ok(output), Some(query)) if !output.is_empty() => {
             if let Err(error) = serf.respond(query, output) {

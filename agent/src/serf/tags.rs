@@ -6,6 +6,7 @@ use std::str::FromStr;
 
 use memberlist::AnyTransport;
 use memberlist::security::durable::{self, Access};
+use memberlist::transport::blocking;
 use memberlist_serf::{Serf, Tags};
 use tokio::sync::Mutex;
 
@@ -84,7 +85,11 @@ impl TagsFile {
         }
         serf.set_tags(tags.clone()).await.map_err(|error| error.to_string())?;
         if let Some(path) = &*path {
-            tokio::task::block_in_place(|| write(path, &tags)).map_err(|error| {
+            let file = path.clone();
+            let content = tags.clone();
+            let written = blocking::run(move || write(&file, &content)).await;
+            let aborted = || Err(io::Error::other("the write was aborted"));
+            written.unwrap_or_else(aborted).map_err(|error| {
                 let path = path.display();
                 format!("the tags are changed until a restart; could not write {path}: {error}")
             })?;

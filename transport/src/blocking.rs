@@ -1,0 +1,154 @@
+//! Runs blocking calls so that they delay no task, even if threads are scarce.
+//!
+//! The library and the agent use [`run`] instead of tokio's `spawn_blocking`. That function waits
+//! while the application keeps tokio's threads busy, and panics if the system refuses a thread.
+
+use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use tokio::runtime::{Handle, RuntimeFlavor};
+use tokio::sync::oneshot;
+use tokio::task::spawn_blocking;
+use tokio::time::{sleep, timeout};
+
+use crate::lock;
+
+/// How long a call waits for one of tokio's threads before it gets its own.
+const MAX_QUEUE_TIME: Duration = Duration::from_millis(50);
+/// The interval at which a call asks again for a thread that the system has refused.
+const THREAD_RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The place of the last job that timed out in tokio's queue. While that place exists, further
+/// calls avoid the queue, so that abandoned places do not add up.
+static ABANDONED_PLACE: Mutex<Weak<()>> = Mutex::new(Weak::new());
+
+/// Returns whether the runtime's clock stands still while the real one advances.
+///
+/// tokio has no function for this question.
+pub fn is_clock_paused() -> bool {
+    if Handle::current().runtime_flavor() != RuntimeFlavor::CurrentThread {
+        return false;
+    }
+    let before = tokio::time::Instant::now();
+    let real = std::time::Instant::now();
+    while std::time::Instant::now() == real {
+        std::hint::spin_loop();
+    }
+    tokio::time::Instant::now() == before
+}
+
+/// Runs a call on one of tokio's threads, or on its own if none of those is available.
+///
+/// The call waits while the system refuses new threads. Returns `None` if the call panics or the
+/// runtime shuts down.
+pub async fn run<R: Send + 'static>(call: impl FnOnce() -> R + Send + 'static) -> Option<R> {
+    if is_clock_paused() {
+        // Only tokio's own threads keep such a clock from advancing during the call.
+        return spawn_blocking(call).await.ok();
+    }
+
+    let (sender, mut result) = oneshot::channel();
+    // An error means that the caller has stopped waiting.
+    let job = Job::new(move || drop(sender.send(call())));
+
+    let is_queue_stuck = lock(&ABANDONED_PLACE).strong_count() > 0;
+    let place = if is_queue_stuck { None } else { job.enqueue() };
+    if let Some(place) = place {
+        if let Ok(ended) = timeout(MAX_QUEUE_TIME, &mut result).await {
+            return ended.ok();
+        }
+        let has_left_queue = place.strong_count() == 0;
+        if has_left_queue {
+            // A runtime that shuts down discards its queue. The wait then ends with the last clone
+            // of the job.
+            drop(job);
+            return result.await.ok();
+        }
+        *lock(&ABANDONED_PLACE) = place;
+    }
+
+    if job.spawn_thread().is_err() {
+        if is_queue_stuck {
+            // One of tokio's threads may become free before the system grants a new one.
+            job.enqueue();
+        }
+        // This task outlasts a caller that gives up, so that the call frees what it holds.
+        tokio::spawn(job.clone().retry_thread());
+    }
+    drop(job);
+    result.await.ok()
+}
+
+type Call = Box<dyn FnOnce() + Send>;
+
+/// A call that several threads may be asked to make. Only the first one makes it.
+#[derive(Clone)]
+struct Job(Arc<Mutex<Option<Call>>>);
+
+impl Job {
+    fn new(call: impl FnOnce() + Send + 'static) -> Self {
+        Self(Arc::new(Mutex::new(Some(Box::new(call)))))
+    }
+
+    fn has_started(&self) -> bool {
+        lock(&self.0).is_none()
+    }
+
+    fn start(self) {
+        let call = lock(&self.0).take();
+        if let Some(call) = call {
+            call();
+        }
+    }
+
+    /// Queues the job for tokio's threads. The returned place exists while the job is queued.
+    ///
+    /// Returns `None` if tokio has no such thread, and the system refuses one. tokio panics then.
+    fn enqueue(&self) -> Option<Weak<()>> {
+        let job = self.clone();
+        let place = Arc::new(());
+        let observed = Arc::downgrade(&place);
+        let queued = move || {
+            drop(place);
+            job.start();
+        };
+
+        catch_unwind(AssertUnwindSafe(|| spawn_blocking(queued))).ok()?;
+        Some(observed)
+    }
+
+    /// Starts a thread for the job, in the context of the current runtime.
+    fn spawn_thread(&self) -> io::Result<()> {
+        let job = self.clone();
+        let runtime = Handle::current();
+        let in_context = move || {
+            let _entered = runtime.enter();
+            job.start();
+        };
+        std::thread::Builder::new().name("memberlist-call".to_owned()).spawn(in_context).map(drop)
+    }
+
+    /// Asks for a thread until the job has one. tokio does not ask again for its queued jobs.
+    async fn retry_thread(self) {
+        loop {
+            sleep(THREAD_RETRY_INTERVAL).await;
+            if self.has_started() || self.spawn_thread().is_ok() {
+                return;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_a_paused_clock_counts_as_paused() {
+        assert!((0..10_000).all(|_| !is_clock_paused()));
+        tokio::time::pause();
+        assert!(is_clock_paused());
+    }
+}
