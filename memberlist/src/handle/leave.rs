@@ -13,7 +13,7 @@ use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use memberlist_protocol::{NodeId, NodeState, Peer};
 use memberlist_transport::Transport;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::Memberlist;
 use crate::command::Command;
@@ -28,6 +28,17 @@ pub(super) async fn wait_while(deadline: Instant, is_busy: impl Fn() -> bool) {
 }
 
 impl<T: Transport> Memberlist<T> {
+    /// Waits until meta that this node has held back is sent, but at most for `limit`.
+    pub(super) async fn flush_meta(&self, limit: Duration) {
+        let flushing = async {
+            while self.commands().call(|machine, now| machine.flush_meta(now)).await == Ok(false) {
+                sleep(LEAVE_CHECK_INTERVAL).await;
+            }
+        };
+        // The node must leave even if no member receives the meta.
+        let _ = timeout(limit, flushing).await;
+    }
+
     /// Waits until the message of the leave that `began` at this time has arrived.
     pub(super) async fn confirm_leave(&self, began: Instant, was_alone: bool) {
         if was_alone {

@@ -115,7 +115,8 @@ impl<T: Transport> Memberlist<T> {
     /// or whose stream breaks is lost, and only its sender gets an error.
     ///
     /// After a recent change of its [member state](crate::guide::applications#member-state), the node first waits until
-    /// the members have that change, for at most half of the timeout.
+    /// the members have that change, for at most half of the timeout. The same applies to
+    /// [meta that it has held back](Self::update_meta).
     ///
     /// # Errors
     /// [`LeaveError`] names the part that was not sent within the timeout. The node has left in spite of that.
@@ -125,8 +126,8 @@ impl<T: Transport> Memberlist<T> {
         // `None` means that the sum is too large for an `Instant`. There is no deadline then.
         let deadline = began.checked_add(timeout);
         *lock(&self.inner.last_leave_timeout) = timeout;
-        let waited = self.deliver_last_change(timeout / 2).await;
-        let rest = timeout.saturating_sub(waited);
+        tokio::join!(biased; self.deliver_last_change(timeout / 2), self.flush_meta(timeout / 2));
+        let rest = timeout.saturating_sub(began.elapsed());
 
         let was_alone = self.member_count() == 1 && !self.inner.shared.has_left();
         let leaving = self.commands().ask(Command::Leave);

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use memberlist_protocol::{Member, MemberState, StateBatch, StateError};
 use memberlist_transport::Transport;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 use super::Memberlist;
 use super::leave::LEAVE_CHECK_INTERVAL;
@@ -63,14 +63,13 @@ impl<T: Transport> Memberlist<T> {
         updating.await.unwrap_or(Err(StateError::Closed))
     }
 
-    /// Waits until the members have this node's last change, but at most for `limit`. Returns the time of the wait.
-    pub(super) async fn deliver_last_change(&self, limit: Duration) -> Duration {
+    /// Waits until the members have this node's last change, but at most for `limit`.
+    pub(super) async fn deliver_last_change(&self, limit: Duration) {
         // This node has never published a state.
         if self.member_state(self.name()).version() == 0 {
-            return Duration::ZERO;
+            return;
         }
 
-        let began = Instant::now();
         let confirming = async {
             // After a shutdown, the next call fails too, and ends the loop.
             let _ =
@@ -83,7 +82,6 @@ impl<T: Transport> Memberlist<T> {
         };
         // The node must leave even if a member never gets the change.
         let _ = timeout(limit, confirming).await;
-        began.elapsed()
     }
 
     /// Returns the current state of a live member, or of this node.

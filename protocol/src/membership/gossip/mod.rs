@@ -112,6 +112,10 @@ impl Gossip {
         }
     }
 
+    pub(crate) fn has_update(&mut self, about: &NodeId) -> bool {
+        self.updates.tag_mut(about).is_some()
+    }
+
     /// Removes the update about a member, and returns the operation that waits for it.
     pub(crate) fn remove_update(&mut self, about: &NodeId) -> Option<OperationId> {
         self.updates.remove_named(about)?.done

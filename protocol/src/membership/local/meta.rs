@@ -1,0 +1,141 @@
+//! Changes of this node's meta.
+//!
+//! An announcement has a higher incarnation, and so ends each suspicion of this node. But a change
+//! of meta does not show that the node receives anything, so it must not replace a refutation:
+//!
+//! - While the node gets no answers, it *holds* new meta: it stores the meta, and keeps its
+//!   incarnation. A refutation, or the first probe tick after an answer, announces the meta.
+//! - The node still refutes, once, a suspicion or death that only changes of meta have overtaken.
+//!   The refutation counts towards the mark of `steady`.
+//!
+//! During a hold, two metas share one incarnation. So the node does not refute the older one.
+
+use std::time::Instant;
+
+use bytes::Bytes;
+
+use super::LocalNode;
+use crate::config::ALIVE_FIXED_BYTES;
+use crate::error::MetaError;
+use crate::membership::{Event, Membership, OperationId};
+use crate::node::Node;
+
+/// The state of the recent changes of meta.
+#[derive(Debug, Default)]
+pub(super) struct MetaChanges {
+    /// The number of the latest incarnations that have only changed the meta.
+    incarnations: u32,
+    hold: Hold,
+}
+
+/// Whether the current meta was held.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+enum Hold {
+    #[default]
+    Never,
+    /// The meta still needs an incarnation of its own.
+    Active,
+    /// The meta has its announcement now, but no caller has waited until that was sent.
+    Ended,
+}
+
+impl MetaChanges {
+    /// Records an announcement of this node. It carries the current meta.
+    pub(super) fn note_announcement(&mut self) {
+        self.incarnations = 0;
+        if self.hold == Hold::Active {
+            self.hold = Hold::Ended;
+        }
+    }
+}
+
+impl LocalNode {
+    /// Returns whether this node's record has a meta that it has not announced yet.
+    pub(crate) fn holds_meta(&self) -> bool {
+        self.meta_changes.hold == Hold::Active
+    }
+
+    /// Returns the lowest incarnation at which this node refutes a suspicion or a death.
+    pub(crate) fn lowest_to_refute(&self) -> u32 {
+        self.incarnation.saturating_sub(self.meta_changes.incarnations)
+    }
+}
+
+impl Membership {
+    /// Changes this node's meta and announces it.
+    ///
+    /// [`Event::BroadcastDone`] reports when the announcement has been sent. The event comes at
+    /// once if there is no other member. It also comes at once while this node gets no answers,
+    /// and the announcement then follows when members answer again.
+    ///
+    /// # Errors
+    /// Fails if the meta exceeds [`max_meta_bytes`](crate::Config::max_meta_bytes), or does not fit
+    /// a packet together with the outer layers.
+    pub fn update_meta(&mut self, meta: Bytes, now: Instant) -> Result<OperationId, MetaError> {
+        let room = self.io.room_beside(self.local.id.as_str().len() + ALIVE_FIXED_BYTES);
+        let len = meta.len();
+        let limit = self.config.max_meta_bytes.min(room);
+        if len > limit {
+            return Err(MetaError { len, limit });
+        }
+
+        let done = self.next_operation();
+        let node = Node { meta, ..Node::clone(&self.own_record().node) };
+        let mut waiting = None;
+        if self.local.has_left() {
+            // A node that has left announces nothing now. The meta applies to a later join.
+            self.set_own_node(node);
+        } else if self.gets_no_answers() {
+            self.hold_meta(node);
+        } else {
+            waiting = self.can_gossip().then_some(done);
+            let incarnations = self.local.meta_changes.incarnations + 1;
+            self.announce_self(node, waiting, now);
+            self.local.meta_changes = MetaChanges { incarnations, hold: Hold::Never };
+        }
+
+        if waiting.is_none() {
+            self.io.push_event(Event::BroadcastDone(done));
+        }
+        Ok(done)
+    }
+
+    fn hold_meta(&mut self, node: Node) {
+        if node != *self.own_record().node {
+            self.local.meta_changes.hold = Hold::Active;
+            self.set_own_node(node);
+            self.io.push_event(Event::Updated(self.own()));
+        }
+    }
+
+    /// Announces the held meta, if the reason for its hold has ended.
+    pub(crate) fn check_held_meta(&mut self, now: Instant) {
+        if self.local.holds_meta() && !self.gets_no_answers() {
+            self.announce_held_meta(now);
+        }
+    }
+
+    /// Announces meta that this node has held back, and returns whether it has been sent.
+    ///
+    /// Call it repeatedly before [`leave`](Self::leave), until it returns `true`. The leave message
+    /// has no meta, and replaces the announcement.
+    pub fn flush_meta(&mut self, now: Instant) -> bool {
+        if self.local.holds_meta() {
+            self.announce_held_meta(now);
+        }
+
+        let was_held = self.local.meta_changes.hold == Hold::Ended && !self.local.has_left();
+        let is_queued = self.can_gossip() && self.gossip.has_update(&self.local.id);
+        !(was_held && is_queued)
+    }
+
+    fn announce_held_meta(&mut self, now: Instant) {
+        if self.local.has_left() {
+            return;
+        }
+        // This announcement refutes nothing either.
+        let lowest = self.local.lowest_to_refute();
+        self.renew(self.local.incarnation, now);
+        self.local.meta_changes.incarnations = self.local.incarnation - lowest;
+    }
+}

@@ -1,0 +1,139 @@
+//! Faults of a member that publishes its load in its meta, in virtual time.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use memberlist::{Event, NodeState, Subscription};
+use memberlist_tests::cluster::{addr, state};
+use memberlist_tests::{Cluster, TestNode, agree};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+const SECOND: Duration = Duration::from_secs(1);
+const SICK: usize = 5;
+
+fn healthy() -> Vec<SocketAddr> {
+    (0..SICK).map(addr).collect()
+}
+
+async fn start(cluster: &Cluster) -> Vec<TestNode> {
+    let nodes = cluster.numbered(SICK + 1).await;
+    agree(&nodes.iter().collect::<Vec<_>>()).await;
+    sleep(10 * SECOND).await;
+    nodes
+}
+
+fn publish_load(node: TestNode, interval: Duration) {
+    tokio::spawn(async move {
+        for load in 0_u32.. {
+            let updating = timeout(interval, node.update_meta(load.to_string()));
+            let (_unsent, ()) = tokio::join!(updating, sleep(interval));
+        }
+    });
+}
+
+fn make_deaf(cluster: &Cluster) {
+    for other in healthy() {
+        cluster.network().block(other, addr(SICK));
+    }
+}
+
+/// Returns the times of the sick member's deaths within this period.
+async fn deaths(mut events: Subscription, period: Duration) -> Vec<Duration> {
+    let began = Instant::now();
+    let mut times = Vec::new();
+    while let Ok(Some(event)) = timeout_at(began + period, events.next()).await {
+        if matches!(event, Event::Left(member) if member.addr() == addr(SICK)) {
+            times.push(began.elapsed());
+        }
+    }
+    times
+}
+
+fn meta_at(reader: &TestNode) -> Vec<u8> {
+    reader.member("n5").unwrap().node.meta.to_vec()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_that_receives_nothing_dies_once_although_it_updates_its_meta() {
+    for interval in [2 * SECOND, 10 * SECOND] {
+        let cluster = Cluster::in_memory(1);
+        let nodes = start(&cluster).await;
+        publish_load(nodes[SICK].clone(), interval);
+        sleep(5 * SECOND).await;
+
+        make_deaf(&cluster);
+        let deaths = deaths(nodes[0].subscribe(), 120 * SECOND).await;
+        assert!(matches!(deaths[..], [first] if first <= 10 * SECOND), "{interval:?}: {deaths:?}");
+
+        cluster.network().heal();
+        agree(&nodes.iter().collect::<Vec<_>>()).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_flapping_member_gets_the_mark_although_it_updates_its_meta() {
+    let cluster = Cluster::in_memory(1);
+    let nodes = start(&cluster).await;
+    publish_load(nodes[SICK].clone(), 10 * SECOND);
+
+    for _ in 0..3 {
+        cluster.network().partition(&healthy(), &[addr(SICK)]);
+        sleep(15 * SECOND).await;
+        cluster.network().heal();
+        sleep(45 * SECOND).await;
+    }
+    let unsteady: Vec<_> = nodes[0].members().into_iter().filter(|it| !it.is_steady()).collect();
+    assert!(matches!(&unsteady[..], [only] if only.addr() == addr(SICK)), "{unsteady:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leave_sends_the_meta_that_was_held_back() {
+    for gap in [0, 300, 900, 1500].map(Duration::from_millis) {
+        let cluster = Cluster::in_memory(1);
+        let nodes = start(&cluster).await;
+        for other in healthy() {
+            cluster.network().freeze(other);
+        }
+        sleep(Duration::from_millis(2700)).await;
+
+        let leaving = async {
+            nodes[SICK].update_meta("last").await.unwrap();
+            sleep(gap).await;
+            nodes[SICK].leave(5 * SECOND).await.unwrap();
+        };
+        let thawing = async {
+            sleep(Duration::from_millis(300)).await;
+            for other in healthy() {
+                cluster.network().thaw(other);
+            }
+        };
+        tokio::join!(biased; leaving, thawing);
+
+        sleep(3 * SECOND).await;
+        for reader in &nodes[..SICK] {
+            assert_eq!(state(reader, "n5"), Some(NodeState::Left), "{gap:?}");
+            assert_eq!(meta_at(reader), b"last", "{gap:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_switches_its_probes_off_holds_no_meta_back() {
+    let cluster = Cluster::in_memory(1);
+    let nodes = start(&cluster).await;
+    let node = &nodes[SICK];
+    make_deaf(&cluster);
+    sleep(3 * SECOND).await;
+    node.update_meta("held").await.unwrap();
+    sleep(SECOND / 2).await;
+    assert_eq!(meta_at(&nodes[0]), b"");
+
+    let mut settings = node.settings().await.unwrap();
+    settings.probe_interval = Duration::ZERO;
+    node.reconfigure(settings).await.unwrap();
+    sleep(SECOND).await;
+    assert_eq!(meta_at(&nodes[0]), b"held");
+
+    node.update_meta("later").await.unwrap();
+    assert_eq!(meta_at(&nodes[0]), b"later");
+}
