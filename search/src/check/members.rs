@@ -1,6 +1,6 @@
 //! The promises about member lists.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -8,26 +8,39 @@ use memberlist::{Member, WireFormat};
 
 use super::limits::MINUTE;
 use super::sample::{Sample, View};
-use super::{Promise, health, report};
+use super::{Parties, Promise, health, report};
 use crate::scenario::Reach;
 use crate::world::Process;
 
 /// How long a stopped process may stay in member lists, if a last survivor lists it.
 const MAX_STALE_TIME: Duration = Duration::from_secs(240);
 
-/// The removals that nodes have reported since the last sample.
+/// The removals that nodes have reported, each with its observer and its time.
 #[derive(Default)]
-pub(crate) struct Removals(RefCell<Vec<(Rc<Process>, Member, Duration)>>);
+pub(crate) struct Removals {
+    all: RefCell<Vec<(Rc<Process>, Member, Duration)>>,
+    /// The number of removals that earlier samples have checked.
+    checked: Cell<usize>,
+}
 
 impl Removals {
     pub(crate) fn note_removal(&self, observer: &Rc<Process>, member: &Member, at: Duration) {
-        self.0.borrow_mut().push((Rc::clone(observer), member.clone(), at));
+        self.all.borrow_mut().push((Rc::clone(observer), member.clone(), at));
+    }
+
+    /// Returns how often the observer has removed the other process since this time.
+    pub(super) fn count_since(&self, (observer, removed): Parties<'_>, since: Duration) -> usize {
+        let all = self.all.borrow();
+        let recent = all.iter().filter(|(.., at)| *at >= since);
+        recent.filter(|(by, member, _)| by.id == observer.id && removed.matches(member)).count()
     }
 }
 
 pub(super) fn check(sample: &Sample<'_>) {
-    for (observer, member, at) in sample.world.checks.members.0.take() {
-        check_removal(sample, &observer, &member, at);
+    let removals = &sample.world.checks.members;
+    let all = removals.all.borrow();
+    for (observer, member, at) in &all[removals.checked.replace(all.len())..] {
+        check_removal(sample, observer, member, *at);
     }
     for observer in sample.views.iter().filter(|view| !view.has_twin) {
         let listed = sample.processes.iter().filter(|process| observer.listed[process.id]);

@@ -9,6 +9,7 @@
 mod broadcasts;
 pub(crate) mod calls;
 pub(crate) mod cost;
+mod cut_off;
 pub(crate) mod daily;
 pub(crate) mod exclusion;
 pub(crate) mod health;
@@ -54,6 +55,12 @@ pub(crate) enum Promise {
     /// A node removes a stopped member. Without other faults, that takes at most 2 s after a leave. With crash
     /// detection, it takes at most `crash_window` plus 2 s after a crash.
     StoppedIsRemoved,
+    /// In a calm cluster, a member that receives nothing is removed as soon as a lost host is,
+    /// even if it keeps updating its meta.
+    CutOffIsRemoved,
+    /// In a calm cluster of at least four members in the native format, a member is not steady
+    /// after its flapping link has caused three deaths, even if it keeps updating its meta.
+    FlappingIsMarked,
     /// A node lists a member that one of its members lists.
     NewIsListed,
     /// A node does not remove a member that was within its reach for the whole maximum suspicion timeout.
@@ -239,6 +246,7 @@ pub(crate) async fn watch(world: Rc<World>) {
         sleep(if is_late { SLOW_SAMPLE_INTERVAL } else { SAMPLE_INTERVAL }).await;
         let sample = Sample::take(&world);
         members::check(&sample);
+        cut_off::check(&sample);
         state::check(&sample);
         calls::check(&sample);
         broadcasts::check(&sample);

@@ -111,7 +111,7 @@ async fn work(world: Rc<World>, process: Rc<Process>, node: Node) {
     }
 }
 
-async fn update_meta(world: Rc<World>, process: Rc<Process>) {
+pub(super) async fn update_meta(world: Rc<World>, process: Rc<Process>) {
     let Some(node) = process.node() else { return };
     let result = node.update_meta(world.now().as_millis().to_string()).await;
     world.log_call(format_args!("{process} has updated its meta: {result:?}"));

@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use futures::future::join_all;
 
-use super::{application, broadcasts, calls, join_keys, keys};
+use super::{application, broadcasts, calls, daily, join_keys, keys};
 use crate::check::World;
 use crate::scenario::{Action, Effect, Ending, LinkFault, Restart, Settings, Step};
+use crate::world::Plant;
 
 pub(super) async fn perform(world: Rc<World>, step: Step) {
     world.sleep_until(step.at).await;
@@ -16,7 +17,9 @@ pub(super) async fn perform(world: Rc<World>, step: Step) {
         Action::Link(_) | Action::Throttle { .. } | Action::Pause { .. } => {
             for change in changes_of(&step) {
                 world.sleep_until(change).await;
-                world.apply_faults();
+                if world.plant != Some(Plant::IgnoredCut) {
+                    world.apply_faults();
+                }
             }
         }
         // The application checks the scenario for its stalls.
@@ -32,6 +35,14 @@ pub(super) async fn perform(world: Rc<World>, step: Step) {
         Action::Twin { slot, of } => twin(&world, slot, of, step.end()).await,
         Action::Write { slots, bytes, times } => {
             join_all(slots.iter().map(|slot| write(&world, &step, slot, bytes, times))).await;
+        }
+        Action::UpdateMeta { slots, times } => {
+            for time in evenly(&step, times) {
+                world.sleep_until(time).await;
+                for process in slots.iter().filter_map(|slot| world.in_slot(slot)) {
+                    process.spawn(daily::update_meta(Rc::clone(&world), Rc::clone(&process)));
+                }
+            }
         }
         Action::Calls(calls) => {
             for time in evenly(&step, calls.times) {

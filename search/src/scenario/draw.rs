@@ -15,6 +15,7 @@ use super::{
 
 const MAX_STEPS: usize = 24;
 const MAX_JOINERS: usize = 4;
+const MAX_META_UPDATERS: usize = 3;
 const LATEST_START: Duration = Duration::from_secs(180);
 /// An excluded host keeps running until a schedule has made the next key.
 const EXCLUSION_TIME: Duration = Duration::from_secs(200);
@@ -107,6 +108,12 @@ impl Scenario {
         }
         if settings.members > 2 && !settings.generates_keys && draw.rng.random_bool(0.3) {
             draw.add_slow_reader();
+        }
+        if !settings.generates_keys {
+            draw.add_meta_updates_during_faults();
+        }
+        if !settings.generates_keys && draw.rng.random_bool(0.25) {
+            draw.add_lone_cut();
         }
         let steps = draw.steps;
         Self::with_steps(seed, settings, steps)
@@ -230,6 +237,39 @@ impl Draw<'_> {
         for (lasts, action) in steps {
             self.steps.push(Step { number: 0, at, lasts, action });
         }
+    }
+
+    /// The victims of some faults update their meta meanwhile.
+    fn add_meta_updates_during_faults(&mut self) {
+        let faults: Vec<_> = self.steps.iter().filter(|step| step.is_fault()).cloned().collect();
+        for fault in faults {
+            if self.rng.random_bool(0.3) {
+                let slots = fault.victims(self.settings).iter().take(MAX_META_UPDATERS).collect();
+                self.add_meta_updates(slots, fault.at, fault.lasts);
+            }
+        }
+    }
+
+    fn add_meta_updates(&mut self, slots: Slots, at: Duration, lasts: Duration) {
+        let interval_secs = self.pick([2, 2, 10]);
+        let times = (lasts.as_secs() / interval_secs) as u32 + 1;
+        self.steps.push(Step { number: 0, at, lasts, action: Action::UpdateMeta { slots, times } });
+    }
+
+    /// After all other steps, one member receives nothing, or its link flaps. It updates its meta.
+    fn add_lone_cut(&mut self) {
+        let last_end = self.steps.iter().map(Step::end).max().unwrap_or_default();
+        let at = last_end + self.millis(125_000..=140_000);
+        let victim = Slots::one(self.rng.random_range(0..self.settings.members));
+
+        let down = self.settings.protocol().probe_interval * 20;
+        let (effect, both_ways, lasts) = self.pick([
+            (Effect::Cut, false, down * 3),
+            (Effect::Flap { down, up: down }, true, down * 6),
+        ]);
+        let fault = LinkFault { effect, from: victim.others(), to: victim, both_ways };
+        self.steps.push(Step { number: 0, at, lasts, action: Action::Link(fault) });
+        self.add_meta_updates(victim, at, lasts);
     }
 
     /// All members fail, and the last one returns only after a rotation. Only the files of the others list it then.

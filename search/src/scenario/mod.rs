@@ -90,6 +90,11 @@ pub(crate) enum Action {
         bytes: usize,
         times: u32,
     },
+    /// Each process updates its meta `times` times, evenly over the step.
+    UpdateMeta {
+        slots: Slots,
+        times: u32,
+    },
     Calls(Calls),
     /// Each sender broadcasts `times` times, evenly over the step.
     Broadcast {
@@ -202,12 +207,7 @@ impl Scenario {
 
     /// Returns the slots whose link or host has a fault in the period.
     pub(crate) fn victims(&self, period: &Period) -> Slots {
-        let victims = |step: &Step| match step.action {
-            Action::Link(fault) => fault.victims(&self.settings),
-            Action::Throttle { slot, .. } | Action::Pause { slot } => Slots::one(slot),
-            _ => Slots::NONE,
-        };
-        self.during(period).flat_map(|step| victims(step).iter()).collect()
+        self.during(period).flat_map(|step| step.victims(&self.settings).iter()).collect()
     }
 
     /// Returns the time of the first step after `since` that stops the process of a slot.
@@ -237,6 +237,20 @@ impl Scenario {
 impl Step {
     pub(crate) fn end(&self) -> Duration {
         self.at + self.lasts
+    }
+
+    /// Returns the slots whose link or host has a fault during the step.
+    fn victims(&self, settings: &Settings) -> Slots {
+        match self.action {
+            Action::Link(fault) => fault.victims(settings),
+            Action::Throttle { slot, .. } | Action::Pause { slot } => Slots::one(slot),
+            _ => Slots::NONE,
+        }
+    }
+
+    /// Returns whether the step is a fault of a link or a host.
+    pub(crate) fn is_fault(&self) -> bool {
+        matches!(self.action, Action::Link(_) | Action::Throttle { .. } | Action::Pause { .. })
     }
 
     /// Returns whether the step writes values that are not small, or writes at a high rate.

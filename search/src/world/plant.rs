@@ -6,6 +6,8 @@ pub(crate) enum Plant {
     Survival,
     /// A member loses all its links.
     Cut,
+    /// The faults of links have no effect, but the seed reports the deaths of a flapping member.
+    IgnoredCut,
     /// A member loses its streams.
     NoStreams,
     /// The links of a member are slower than the scenario says.
