@@ -9,6 +9,7 @@ mod join_key;
 mod joiners;
 mod keyring_file;
 mod messages;
+mod old_nodes;
 mod released_files;
 mod replacement;
 mod revocation;
