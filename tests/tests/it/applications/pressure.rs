@@ -266,3 +266,26 @@ async fn broadcasts_at_the_full_rate_survive_a_short_cut() {
         assert_eq!(delivered.load(Relaxed), 24_000, "{cut:?}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_full_queue_of_a_lone_node_drops_its_oldest_broadcasts() {
+    const CAPACITY: usize = 50;
+
+    let cluster = Cluster::in_memory(1);
+    let mut config = Config::lan("lone");
+    config.protocol.max_user_broadcasts = CAPACITY;
+    let lone = cluster.start_at(addr(0), Builder::new(config)).await;
+    // The newest broadcasts are the smallest ones.
+    for number in 0..2 * CAPACITY {
+        lone.broadcast(vec![number as u8; 200 - number]).await.unwrap();
+    }
+
+    let (builder, mut messages) = Builder::new(Config::lan("joiner")).messages();
+    let _joiner = cluster.start_and_join(1, builder).await;
+    let mut numbers = Vec::new();
+    while let Ok(Some(message)) = timeout(Duration::from_secs(30), messages.next()).await {
+        numbers.push(usize::from(message.payload[0]));
+    }
+    numbers.sort_unstable();
+    assert_eq!(numbers, Vec::from_iter(CAPACITY..2 * CAPACITY));
+}
