@@ -3,7 +3,7 @@
 //! A removed copy is *retired*. Its version stays, so that the map cannot return at an older version from a member that
 //! is behind. The copy of a dead member also keeps its entries for a while, since a partition may end.
 
-use std::collections::{BTreeMap, btree_map};
+use std::collections::BTreeMap;
 use std::hash::Hasher;
 use std::time::{Duration, Instant};
 
@@ -155,12 +155,7 @@ impl Store {
         now: Instant,
     ) {
         let Some(Replica { run, state, .. }) = self.remove(member) else { return };
-        if self.retired.len() >= max_retired {
-            let oldest = self.retired.iter().min_by_key(|(_, retired)| retired.at);
-            if let Some((member, run)) = oldest.map(|(key, _)| key.clone()) {
-                self.take_retired(&member, run);
-            }
-        }
+        self.free_retired_place(max_retired);
         let version = state.version();
         let state = keeps_entries.then_some(state);
         self.retired_bytes += state.as_ref().map_or(0, MemberState::size);
@@ -170,17 +165,27 @@ impl Store {
     /// Records the version of a map that this node cannot use, so that later pulls skip it.
     pub(super) fn skip(&mut self, head: Head<'_>, max_retired: usize, now: Instant) {
         let Ok(member) = NodeId::new(head.member) else { return };
-        let has_room = self.retired.len() < max_retired;
-        let retired = match self.retired.entry((member, head.run)) {
-            btree_map::Entry::Occupied(entry) => entry.into_mut(),
-            btree_map::Entry::Vacant(entry) if has_room => {
-                entry.insert(Retired { version: head.version, state: None, at: now })
-            }
-            btree_map::Entry::Vacant(_) => return,
-        };
+        let key = (member, head.run);
+        if !self.retired.contains_key(&key) {
+            self.free_retired_place(max_retired);
+        }
+
+        let new = Retired { version: head.version, state: None, at: now };
+        let retired = self.retired.entry(key).or_insert(new);
         retired.version = retired.version.max(head.version);
         if retired.state.is_none() {
             retired.at = now;
+        }
+    }
+
+    /// Removes the oldest retired copy, if there are `max_retired` of them.
+    fn free_retired_place(&mut self, max_retired: usize) {
+        if self.retired.len() < max_retired {
+            return;
+        }
+        let oldest = self.retired.iter().min_by_key(|(_, retired)| retired.at);
+        if let Some((member, run)) = oldest.map(|(key, _)| key.clone()) {
+            self.take_retired(&member, run);
         }
     }
 
@@ -265,6 +270,19 @@ mod tests {
         assert!(store.restore(&id("b"), RunId::new(9)).is_none());
         assert!(store.restore(&id("b"), RUN).is_some());
         assert_eq!((store.digest(), store.retired_bytes), (store_of(&["b", "a"]).digest(), 0));
+    }
+
+    #[test]
+    fn the_version_of_an_unusable_map_displaces_the_oldest_retired_copy() {
+        let now = Instant::now();
+        let mut store = store_of(&["a", "b"]);
+        store.retire(&id("a"), true, 2, now);
+        store.retire(&id("b"), true, 2, now + KEPT_FOR / 4);
+
+        store.skip(Head { member: "unusable", run: RUN, version: 9 }, 2, now + KEPT_FOR / 2);
+        let versions = ["a", "b", "unusable"].map(|member| store.last_version(member, RUN));
+        assert_eq!(versions, [0, 1, 8]);
+        assert_eq!(store.retired_bytes, 100);
     }
 
     #[test]
