@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use memberlist::memory::LinkConfig;
 use memberlist::security::Fingerprint;
-use memberlist::{Builder, Config, Encryption, NodeState};
-use memberlist_tests::cluster::{addr, until_state};
+use memberlist::{Builder, Bytes, Config, Delegate, Encryption, NodeState};
+use memberlist_tests::cluster::{addr, builder, until_state};
 use memberlist_tests::keys::{key, keyring};
 use memberlist_tests::{Cluster, Setup, TestNode, agree};
 use tokio::time::Instant;
@@ -460,4 +460,51 @@ async fn a_rejected_joiner_warns_at_once_whatever_its_other_seeds_do() {
         assert_eq!(join_warnings(&log).len(), 1, "{seeds:?}");
         assert!(!node.health().await.unwrap().is_healthy());
     }
+}
+
+/// An application state that the test can replace.
+#[derive(Clone, Default)]
+struct State(Arc<Mutex<Bytes>>);
+
+impl Delegate for State {
+    fn local_state(&self, _: bool) -> Bytes {
+        self.0.lock().unwrap().clone()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_application_state_above_the_limit_causes_a_warning_and_a_finding() {
+    const LIMIT: usize = 20 << 20;
+
+    let (log, _guard) = record_log();
+    let cluster = Cluster::in_memory(1);
+    let state = State::default();
+    let node = cluster.start_and_join(0, builder(0).delegate(state.clone())).await;
+    let _other = cluster.start_and_join(1, builder(1)).await;
+
+    *state.0.lock().unwrap() = vec![0; LIMIT + 1].into();
+    tokio::time::sleep(Duration::from_secs(120)).await;
+    let names_both =
+        |text: &str| [LIMIT, LIMIT + 1].iter().all(|it| text.contains(&it.to_string()));
+    let warnings = log.take(Level::WARN);
+    assert!(warnings.iter().any(|line| names_both(&line.fields.join(" "))), "{warnings:?}");
+    let health = node.health().await.unwrap();
+    assert!(health.is_healthy(), "{health}");
+    assert!(matches!(&health.findings[..], [only] if names_both(&only.to_string())), "{health}");
+
+    *state.0.lock().unwrap() = "small".into();
+    tokio::time::sleep(Duration::from_secs(120)).await;
+    assert_eq!(node.health().await.unwrap().findings, []);
+}
+
+#[test]
+fn a_delegate_without_notify_snapshot_warns_of_missed_events() {
+    let (log, _guard) = record_log();
+    let snapshot = |missed| memberlist::Event::Snapshot { members: Arc::new([]), missed };
+
+    State::default().notify_event(&snapshot(0));
+    assert!(log.take(Level::WARN).is_empty());
+    State::default().notify_event(&snapshot(7));
+    let warnings = log.take(Level::WARN);
+    assert!(matches!(&warnings[..], [only] if only.fields == ["missed=7"]), "{warnings:?}");
 }

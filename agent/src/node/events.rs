@@ -144,6 +144,9 @@ pub(crate) struct State {
 }
 
 impl Delegate for State {
+    /// The agent takes its events from a subscription, so this delegate misses none that it needs.
+    fn notify_event(&self, _: &Event) {}
+
     fn local_state(&self, _: bool) -> Bytes {
         self.own.clone()
     }

@@ -34,6 +34,7 @@ impl<T: Transport> Memberlist<T> {
             if is_outside && !is_expected { lockout } else { None }
         });
         replace_causes(&mut health.findings, cause);
+        self.explain_failed_streams(&mut health.findings);
 
         health.findings.extend(self.inner.shared.hub.join_failure());
         #[cfg(feature = "encryption")]
@@ -88,6 +89,9 @@ impl<T: Transport> Memberlist<T> {
                 let cause = self.lockout(Some(node.addr)).or_else(|| self.own_certificate());
                 replace_causes(findings, cause);
             }
+        }
+        if findings.iter().any(blames_streams) {
+            self.explain_failed_streams(findings);
         }
         Ok(Some(explanation))
     }
@@ -149,6 +153,14 @@ impl<T: Transport> Memberlist<T> {
         usize::MAX
     }
 
+    /// Adds an application state that is too large. It replaces the findings about blocked streams.
+    fn explain_failed_streams(&self, findings: &mut Vec<Finding>) {
+        if let Some(cause) = self.inner.shared.app_states.size_finding() {
+            findings.retain(|finding| !blames_streams(finding));
+            findings.push(cause);
+        }
+    }
+
     fn own_certificate(&self) -> Option<Finding> {
         self.transport().certificate_status()?.problem.map(|text| Finding::Certificate(text.into()))
     }
@@ -181,6 +193,10 @@ fn health_and_side(machine: &mut Membership, max_others: usize, now: Instant) ->
     let is_outside = count(NodeState::Alive) <= failed.clamp(1, max_others)
         || health.findings.iter().any(Finding::blames_network);
     (health, is_outside)
+}
+
+fn blames_streams(finding: &Finding) -> bool {
+    matches!(finding, Finding::StreamsBlocked(_) | Finding::PacketsOnly { .. })
 }
 
 /// Puts the cause first, instead of the findings that blame the network for its symptoms.

@@ -154,6 +154,14 @@ pub enum Finding {
     SeedsUnreachable(Box<str>),
     /// This node is alone, and none of its seeds can ever have an address. The text names the mistakes.
     InvalidSeeds(Box<str>),
+    /// The application's state is too large for a peer, so joins and push/pulls fail. The node
+    /// stays healthy, since all replicas of such a state would become unready together.
+    ApplicationStateTooLarge {
+        /// The size of the state in bytes.
+        len: usize,
+        /// The limit in bytes.
+        limit: usize,
+    },
 }
 
 impl Finding {
@@ -193,6 +201,11 @@ impl fmt::Display for Finding {
                      stay. To exclude the others, then run `keys activate FINGERPRINT --force` with the new join key",
                 )
             }
+            Self::ApplicationStateTooLarge { len, limit } => write!(
+                f,
+                "the application's state has {len} bytes, above the limit of {limit} bytes, so \
+                 joins and push/pulls fail: return less from `local_state`"
+            ),
             Self::JoinRejected(text) => {
                 write!(f, "a seed runs, but this node could not join it: {}", Shown(text))
             }

@@ -4,11 +4,10 @@ use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::Duration;
 
 use bytes::Bytes;
-use memberlist_protocol::NodeId;
 use memberlist_protocol::user_state::{Digest, MergedStates, Pending};
+use memberlist_protocol::{Finding, NodeId};
 use memberlist_transport::{RateLimit, lock};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
@@ -17,7 +16,8 @@ use crate::blocking::ApplicationCalls;
 use crate::delegate::Delegate;
 use crate::events::hub::Hub;
 use crate::events::{Notice, StateSource};
-use crate::log::macros::error;
+use crate::log::macros::{error, warn};
+use crate::stream::context::StreamContext;
 use crate::stream::error::ChannelError;
 
 /// The number of calls of `local_state` at the same time. Blocked calls must leave threads for other work.
@@ -34,6 +34,9 @@ pub(crate) struct AppStates {
     calls: ApplicationCalls,
     threads: Arc<Semaphore>,
     panics: RateLimit,
+    /// The finding about the application's last state, if that was too large.
+    size_finding: Mutex<Option<Finding>>,
+    size_warnings: RateLimit,
 }
 
 /// A request that is being answered.
@@ -67,11 +70,18 @@ impl AppStates {
             calls: ApplicationCalls::new(),
             threads: Arc::new(Semaphore::new(MAX_THREADS)),
             panics: RateLimit::default(),
+            size_finding: Mutex::default(),
+            size_warnings: RateLimit::default(),
         }
     }
 
-    /// Returns the state of this node's application, which may block for the time `limit`.
-    pub(crate) async fn own(&self, join: bool, limit: Duration) -> Result<Bytes, ChannelError> {
+    /// Returns the state of this node's application, which may block for the time limit of streams.
+    pub(crate) async fn own(
+        &self,
+        join: bool,
+        context: &StreamContext,
+    ) -> Result<Bytes, ChannelError> {
+        let limit = context.timeout;
         let Some(delegate) = self.delegate.clone() else { return Ok(Bytes::new()) };
         let calling = async {
             // The semaphore is never closed.
@@ -87,15 +97,33 @@ impl AppStates {
             return Err(io::Error::other(text).into());
         };
 
-        state.map_err(|_| {
+        let Ok(state) = state else {
             if let Some(more) = self.panics.allow() {
                 error!(
                     more,
                     "the application's delegate panicked in local_state; no states were exchanged"
                 );
             }
-            ChannelError::NoState
-        })
+            return Err(ChannelError::NoState);
+        };
+
+        self.note_size(state.len(), context.limits.max_user_bytes);
+        Ok(state)
+    }
+
+    fn note_size(&self, len: usize, limit: usize) {
+        let finding = (len > limit).then_some(Finding::ApplicationStateTooLarge { len, limit });
+        if let Some(error) = &finding {
+            if let Some(more) = self.size_warnings.allow() {
+                warn!(%error, more, "could not exchange the application's state");
+            }
+        }
+        *lock(&self.size_finding) = finding;
+    }
+
+    /// Returns a finding if the application's last state was too large.
+    pub(crate) fn size_finding(&self) -> Option<Finding> {
+        lock(&self.size_finding).clone()
     }
 
     /// Reserves a place to answer a request, unless too many are being answered.

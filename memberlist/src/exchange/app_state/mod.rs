@@ -25,7 +25,7 @@ mod tests;
 
 /// Returns the state of this node's application.
 async fn own_state(shared: &Shared) -> Result<Bytes, ChannelError> {
-    let state = shared.app_states.own(false, shared.context.timeout).await?;
+    let state = shared.app_states.own(false, &shared.context).await?;
     let len = state.len();
     let limit = shared.context.limits.max_user_bytes;
     if len > limit {
