@@ -159,9 +159,9 @@ impl<T: Transport> Memberlist<T> {
     /// differ for good. They count as equal after a comparison has changed neither, which takes a few seconds. While
     /// members keep updating their meta, only the names must be the same, and the wait also takes a few seconds.
     ///
-    /// A view counts as settled for a short time after its confirmation, also for a second wait:
-    /// about six gossip intervals, which are 3 s with the WAN preset. So a wait in that time can
-    /// end without a member that has just joined elsewhere.
+    /// A view counts as settled for a short time after its confirmation, also for a second wait.
+    /// With the WAN preset, that time is 3 s. So such a wait can end without a member that has just
+    /// joined elsewhere. After a longer pause, a wait starts anew, and needs several round trips.
     ///
     /// Running joins must end first, so a silent seed can delay the result by `stream_timeout`. In a cluster of up to four
     /// members, a member that hangs delays it until the member is declared dead.

@@ -73,6 +73,17 @@ async fn a_joiner_settles_while_members_keep_updating_their_meta() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_joiner_with_a_short_gossip_interval_settles_beside_updates_of_meta() {
+    let cluster = Cluster::in_memory(1);
+    let joiner = join_busy_members(&cluster, 10).await;
+    let mut settings = joiner.settings().await.unwrap();
+    settings.gossip_interval = Duration::from_millis(30);
+    joiner.reconfigure(settings).await.unwrap();
+
+    joiner.wait_until_settled(15 * SECOND).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
 async fn updates_of_meta_do_not_settle_a_node_that_is_cut_off() {
     let cluster = Cluster::in_memory(1);
     let joiner = join_busy_members(&cluster, 4).await;
