@@ -102,6 +102,12 @@ async fn the_last_node_is_healthy_although_its_seed_has_advertised_another_addre
     let cluster = Cluster::in_memory(1);
     let [node, other] = after_leave_behind_balancer(&cluster).await;
     cluster.network().vanish(addr(BALANCER));
+    // A failure that ends changes nothing.
+    cluster.network().partition(&[addr(0)], &[addr(2)]);
+    sleep(Duration::from_secs(150)).await;
+    cluster.network().heal();
+    agree(&[&node, &other]).await;
+    sleep(Duration::from_secs(60)).await;
     stop_and_wait(other).await;
 
     let health = node.health().await.unwrap();
