@@ -11,6 +11,7 @@ use memberlist_tests::keys::{key, keyring, keys};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::distance::{Distant, Over};
+use crate::scenarios::requests::noise;
 
 const SECOND: Duration = Duration::from_secs(1);
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -221,4 +222,20 @@ async fn a_shutdown_waits_for_a_recent_answer_that_travels_slowly() {
     let (answer, took) = tokio::join!(service.ask(), stopping);
     assert_eq!(answer.unwrap(), "done");
     assert!(took >= 3 * SECOND, "{took:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shutdown_waits_for_a_large_answer_that_outlasts_the_leave() {
+    const BYTES_PER_SECOND: usize = 100_000;
+
+    let (service, mut requests) = Service::start(Over::Memory).await;
+    service.distant.cluster.network().set_bandwidth(addr(2), Some(BYTES_PER_SECOND as u64));
+    let stopping = async {
+        requests.next().await.unwrap().respond(noise(1, 13 * BYTES_PER_SECOND));
+        service.server.leave(LEAVE_TIMEOUT).await.unwrap_err();
+        service.server.shutdown().await;
+    };
+
+    let (answer, ()) = tokio::join!(service.ask(), stopping);
+    assert_eq!(answer.unwrap().len(), 13 * BYTES_PER_SECOND);
 }
