@@ -405,6 +405,8 @@ impl<T: Transport> Serf<T> {
     }
 
     /// Stops this member without leaving. All subscriptions end.
+    ///
+    /// The call writes the snapshot, and so waits while the system refuses a new thread.
     pub async fn shutdown(&self) {
         self.inner.node.shutdown().await;
         self.inner.shared.stop();
