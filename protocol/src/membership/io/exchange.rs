@@ -335,7 +335,9 @@ impl Membership {
         }
 
         // A seed without a name may be this node itself.
-        if error.is_none() && peer.name.as_ref().is_some_and(|name| !self.is_self(name)) {
+        let is_other_node = peer.name.as_ref().is_some_and(|name| !self.is_self(name));
+        // A node without an application state ends that exchange without opening a stream.
+        if error.is_none() && is_other_node && purpose != Purpose::UserState {
             self.note_exchange(now);
         }
     }

@@ -198,7 +198,12 @@ impl Membership {
             record.state() == NodeState::Suspect && record.since + interval <= now
         };
         let missing = self.members.iter().filter(is_missing).count();
-        let side = reunion.side(self.members.live() - missing, missing, &self.config);
+        let side = if self.has_suspected_alone_since(reunion.missing_since) {
+            // The members that this node had not suspected yet were not on its side either.
+            Some(Side::Minority)
+        } else {
+            reunion.side(self.members.live() - missing, missing, &self.config)
+        };
 
         // A node that was cut off alone receives the suspicions of others together with its own. They explain nothing.
         let began = reunion.missing_since + interval;

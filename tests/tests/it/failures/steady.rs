@@ -45,3 +45,26 @@ async fn a_member_watch_shows_when_the_mark_is_set_and_cleared() {
     assert!(nodes.iter().all(|node| node.member("n3").unwrap().is_steady()));
     assert_eq!(is_steady_in_watches(), [Some(true); 4]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn cuts_that_just_outlast_the_isolation_mark_the_member() {
+    for beyond_isolation in [3, 5, 8, 12].map(Duration::from_secs) {
+        let cluster = Cluster::in_memory(1);
+        let mut nodes = Vec::new();
+        for i in 0..5 {
+            let config = Config::local(format!("n{i}"));
+            nodes.push(cluster.start_at(addr(i), Builder::new(config)).await);
+            nodes[usize::from(i)].join(addr(0)).await.unwrap();
+        }
+        let isolation = nodes[4].settings().await.unwrap().isolation_timeout;
+
+        for _ in 0..3 {
+            sleep(Duration::from_secs(20)).await;
+            cluster.network().partition(&[addr(4)], &[0, 1, 2, 3].map(addr));
+            sleep(isolation + beyond_isolation).await;
+            cluster.network().heal();
+        }
+        sleep(Duration::from_secs(20)).await;
+        assert!(!nodes[0].member("n4").unwrap().is_steady(), "{beyond_isolation:?}");
+    }
+}
