@@ -504,7 +504,9 @@ fn a_delegate_without_notify_snapshot_warns_of_missed_events() {
 
     State::default().notify_event(&snapshot(0));
     assert!(log.take(Level::WARN).is_empty());
-    State::default().notify_event(&snapshot(7));
+    for missed in [7, 8] {
+        State::default().notify_event(&snapshot(missed));
+    }
     let warnings = log.take(Level::WARN);
     assert!(matches!(&warnings[..], [only] if only.fields == ["missed=7"]), "{warnings:?}");
 }

@@ -154,8 +154,8 @@ pub enum Finding {
     SeedsUnreachable(Box<str>),
     /// This node is alone, and none of its seeds can ever have an address. The text names the mistakes.
     InvalidSeeds(Box<str>),
-    /// The application's state is too large for a peer, so joins and push/pulls fail. The node
-    /// stays healthy, since all replicas of such a state would become unready together.
+    /// The application's state is too large for a peer, so joins and push/pulls fail. This does
+    /// not make a member unhealthy, since all replicas of such a state would become unready together.
     ApplicationStateTooLarge {
         /// The size of the state in bytes.
         len: usize,
