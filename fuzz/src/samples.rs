@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
 use memberlist_protocol::message::{
-    Ack, Alive, Broadcast, CrashCheck, CrashStep, Dead, IndirectPing, Message, Nack, Ping,
+    Ack, Alive, Broadcast, CrashCheck, CrashStep, Dead, Early, IndirectPing, Message, Nack, Ping,
     PingSource, Suspect, View,
 };
 use memberlist_protocol::wire::stream::{RemoteRecord, SnapshotRecord};
@@ -58,6 +58,8 @@ pub fn messages() -> Vec<Message<'static>> {
         Message::View(View { digest: 5, node: "a", ask: true }),
         Message::Sync(&[4; 9]),
         Message::MemberState(b"abc\x03\x01a\x01a\0\0\0\x01\x02\0\0\x01k\x01\x01\x01v\0"),
+        Message::Early(Early { id: [6; 16], origin: "a", payload: b"hi" }),
+        Message::Early(Early { id: [6; 16], origin: "", payload: b"" }),
         Message::CrashCheck(CrashCheck { step: CrashStep::Refused, incarnation: 1, node: "a" }),
     ]
 }

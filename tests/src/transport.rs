@@ -66,6 +66,11 @@ pub trait Hooks: Send + Sync + 'static {
         Box::pin(async {})
     }
 
+    /// Returns the time after which a dial is refused, if it is.
+    fn dial_refusal(&self) -> Option<Duration> {
+        None
+    }
+
     /// Runs before each attempt to receive a packet or to accept a stream. An error fails the attempt.
     fn before_receive(&self, _traffic: Traffic) -> Result<(), RecvError> {
         Ok(())
@@ -209,6 +214,16 @@ impl Wrapper<Inner> for Hooked {
         to: &Destination,
         timeout: Duration,
     ) -> Result<InnerStream, OpenError> {
+        if let Some(delay) = self.hooks.dial_refusal() {
+            if !delay.is_zero() {
+                sleep(delay).await;
+            }
+            return Err(OpenError::Io {
+                to: to.addr,
+                source: io::ErrorKind::ConnectionRefused.into(),
+            });
+        }
+
         let timeout = self.delay_dial(inner, to, timeout).await?;
         inner.open_stream(to, timeout).await
     }

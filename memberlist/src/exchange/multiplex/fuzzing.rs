@@ -53,7 +53,7 @@ pub fn check_batch(bytes: &[u8]) -> bool {
 
 /// Returns a valid opening.
 pub fn sample_opening() -> Vec<u8> {
-    b"\x01\x01a\x02bc".to_vec()
+    b"\x03\x01a\x02bc\x0d\x0eAAAAABBBBB\0\0\0\x07".to_vec()
 }
 
 /// Returns a valid batch with entries of each kind.

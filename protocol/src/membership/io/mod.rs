@@ -10,11 +10,13 @@
 //! | `packet_size` | the space in a packet, also on paths that lose large packets |
 //! | `dialect` | the wire format for each peer |
 //! | `sessions` | replay protection for packets |
+//! | `early` | the early copies of reliable messages, and their receipts |
 //! | `exchange` | streams that this node requests, and their results |
 //! | `serve` | the answers on streams that peers open |
 //! | `events` | the queue of events |
 
 mod dialect;
+mod early;
 mod events;
 pub(crate) mod exchange;
 mod incoming;

@@ -2,6 +2,7 @@
 
 use crate::membership::Membership;
 use crate::node::{NodeId, Peer};
+use crate::replay::Stamp;
 use crate::stats::DropReason;
 use crate::wire::Dialect;
 
@@ -17,6 +18,8 @@ const MIN_ANSWERS: usize = 2;
 pub(crate) struct Received {
     /// The wire format of the packet and of the answers.
     pub(crate) dialect: Dialect,
+    /// The stamp of the packet. If this node checks stamps, it is fresh.
+    pub(crate) stamp: Option<Stamp>,
     pub(crate) left: usize,
     /// Whether an answer to this packet may still carry updates. Only one answer does. Otherwise many short pings could
     /// cause many full packets.
@@ -53,6 +56,7 @@ impl Membership {
         let paid = (packet_bytes / MIN_PING_BYTES).max(MIN_ANSWERS);
         Received {
             dialect,
+            stamp: None,
             left: paid.min(most),
             may_carry_updates: true,
             may_answer_old_update: true,

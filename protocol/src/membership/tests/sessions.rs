@@ -1,6 +1,7 @@
 //! Replay protection at one node.
 
 use super::*;
+use crate::message::Early;
 use crate::replay::{ReplayGuard, SessionId, Stamp};
 use crate::wire::{PacketReader, WireFormat};
 
@@ -165,4 +166,65 @@ fn a_running_process_replaces_its_closed_session_and_keeps_its_run() {
     assert_ne!(one.machine.io.own_session(), Some(own));
     assert_eq!(one.machine.own().node.extensions.session(), one.machine.io.own_session());
     assert_eq!(one.machine.own().node.run_id(), run);
+}
+
+fn early_copy<'a>() -> Message<'a> {
+    Message::Early(Early { id: [7; 16], origin: "n1", payload: b"hello" })
+}
+
+#[test]
+fn an_early_copy_needs_a_stamp_that_this_node_has_checked() {
+    let mut with_keys = SingleNode::with_app(quiet(), WithKeys);
+    with_keys.receive(1, &[early_copy()]);
+
+    let mut without_keys = SingleNode::new(quiet());
+    let stamp = ReplayGuard::new(SessionId::new(u64::MAX)).stamp(SessionId::new(1));
+    receive(&mut without_keys, stamp, &[early_copy()]);
+
+    for mut one in [with_keys, without_keys] {
+        assert_eq!((one.events().len(), one.drops(DropReason::UnknownKind)), (0, 1));
+    }
+}
+
+#[test]
+fn an_opening_voids_earlier_copies_but_no_other_packets() {
+    let mut one = SingleNode::with_app(quiet(), WithKeys);
+    let own = one.machine.io.own_session().unwrap();
+    let mut sender = ReplayGuard::new(SessionId::new(u64::MAX));
+    let [earlier, packet, opening, later] = [(); 4].map(|()| sender.stamp(own));
+
+    one.machine.note_opening(opening);
+    receive(&mut one, earlier, &[early_copy()]);
+    receive(&mut one, packet, &[Message::User(b"late")]);
+    receive(&mut one, later, &[early_copy()]);
+    assert_eq!(one.event_names(), ["user message", "early copy of n1"]);
+}
+
+#[test]
+fn a_forged_source_does_not_change_the_session_for_copies_and_openings() {
+    let mut one = SingleNode::with_app(quiet(), WithKeys);
+    let own = one.machine.io.own_session().unwrap();
+    let [member, mut other] = [1, 2].map(|n| ReplayGuard::new(SessionId::new(n << 32)));
+    one.add_members([2]);
+    announce(&mut one, &member, 1);
+    receive(&mut one, other.stamp(own), &[]);
+    while next_packet(&mut one).is_some() {}
+
+    let opening = one.machine.stamp_for_member(&id(1)).unwrap();
+    assert_eq!(opening.receiver, member.session());
+    assert!(one.machine.send_early_copy(Peer::named(addr(1), id(1)), [7; 16], "hello".into()));
+    assert_eq!(next_packet(&mut one), Some((Some(member.session()), vec![MessageKind::Early])));
+}
+
+#[test]
+fn a_member_of_an_earlier_release_gets_no_early_copy() {
+    let mut one = SingleNode::with_app(quiet(), WithKeys);
+    one.add_members([2]);
+    // The capabilities of 0.1.6, and a run id with a session.
+    let extensions = b"\x01\x02\x7f\x01\x04\x05AAAAA";
+    one.receive(2, &[Message::announcement(alive("n1", 1, 1), extensions)]);
+    assert!(one.machine.member("n1").unwrap().node.extensions.session().is_some());
+
+    assert!(!one.machine.send_early_copy(Peer::named(addr(1), id(1)), [7; 16], "hello".into()));
+    assert_eq!(one.machine.stamp_for_member(&id(1)), None);
 }

@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use super::hex;
 use crate::Extensions;
-use crate::message::{Alive, Message, Ping, PingSource};
+use crate::message::{Alive, Early, Message, Ping, PingSource};
 use crate::node::{Node, NodeId, NodeState, Versions};
+use crate::replay::{ReplayGuard, SessionId};
 use crate::wire::stream::{FrameNumber, MessageFrames, PushPullStart, SnapshotRecord, preamble};
 use crate::wire::{Dialect, PacketWriter, Room};
 
@@ -57,6 +58,18 @@ fn packet() -> Vec<u8> {
     buf
 }
 
+fn early_copy() -> Vec<u8> {
+    let mut buf = Vec::new();
+    let room = Room { head: 0, tail: 0, max_packet_bytes: 1400 };
+    let mut writer = PacketWriter::new(&mut buf, FORMAT, false, room);
+    let [sender, receiver] = [[0xaa; 5], [0xbb; 5]].map(SessionId::from_bytes);
+    assert!(writer.push_stamp(ReplayGuard::new(sender).stamp(receiver)));
+
+    assert!(writer.push(&Message::Early(Early { id: [7; 16], origin: "a", payload: b"hello" })));
+    writer.finish();
+    buf
+}
+
 fn stream() -> Vec<u8> {
     let a = NodeId::new("a").unwrap();
     let addr = source().addr;
@@ -77,7 +90,8 @@ fn stream() -> Vec<u8> {
 
 #[test]
 fn the_encoders_write_the_documented_examples() {
-    let written = BTreeMap::from([("packet", packet()), ("stream", stream())]);
+    let written =
+        BTreeMap::from([("packet", packet()), ("early", early_copy()), ("stream", stream())]);
     for (name, bytes) in &written {
         let documented = documented().remove(name).unwrap_or_default();
         assert_eq!(format!("{documented:02x?}"), format!("{bytes:02x?}"), "example {name}");

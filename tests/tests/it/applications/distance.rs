@@ -135,19 +135,31 @@ fn round_trips_since(began: Instant) -> u32 {
     began.elapsed().div_duration_f64(ROUND_TRIP).round() as u32
 }
 
-/// Over QUIC, the probes keep the connection open.
-#[tokio::test(start_paused = true)]
-async fn the_first_call_takes_three_round_trips_or_two_on_an_open_connection() {
-    for (over, kind) in CASES {
-        let distant = Distant::pair(over).await;
-        let expected = if over == Over::Quic { 2 } else { 3 };
-        assert_eq!(distant.call(kind, "first").await, expected, "{over:?} {kind:?}");
-        assert_eq!(distant.call(kind, "second").await, 1, "{over:?} {kind:?}");
+/// Returns the round trips of a small call without a stream. Over QUIC, probes keep the connection.
+fn first_round_trips(over: Over, kind: Kind) -> u32 {
+    match (over, kind) {
+        (_, Kind::Message) => 1,
+        (Over::Quic, Kind::Request) => 2,
+        (Over::Memory, Kind::Request) => 3,
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_first_call_over_quic_takes_four_round_trips_without_a_connection() {
+async fn only_a_first_request_waits_for_its_stream() {
+    for (over, kind) in CASES {
+        let distant = Distant::pair(over).await;
+        let first = distant.call(kind, "first").await;
+        assert_eq!(first, first_round_trips(over, kind), "{over:?} {kind:?}");
+
+        // A call right after a first message waits for the rest of the opening.
+        let expected = if matches!(kind, Kind::Message) { 2 } else { 1 };
+        assert_eq!(distant.call(kind, "second").await, expected, "{over:?} {kind:?}");
+        assert_eq!(distant.call(kind, "third").await, 1, "{over:?} {kind:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_first_call_over_quic_takes_two_more_round_trips_without_a_connection() {
     let quiet = |name: &str| {
         let mut config = Config::wan(name);
         config.protocol.probe_interval = Duration::ZERO;
@@ -158,7 +170,8 @@ async fn the_first_call_over_quic_takes_four_round_trips_without_a_connection() 
         let distant = Distant::start(Over::Quic, 2, quiet).await.reading();
         // The connection of the join closes meanwhile.
         sleep(300 * SECOND).await;
-        assert_eq!(distant.call(kind, "first").await, 4, "{kind:?}");
+        let expected = first_round_trips(Over::Quic, kind) + 2;
+        assert_eq!(distant.call(kind, "first").await, expected, "{kind:?}");
     }
 }
 
@@ -169,7 +182,12 @@ async fn a_call_after_a_pause_takes_one_round_trip() {
         distant.call(kind, "first").await;
         for pause in [30, 30, 30, 30, 50, 50, 11, 49, 1, 54] {
             sleep(pause * SECOND).await;
-            assert_eq!(distant.call(kind, "next").await, 1, "{over:?} {kind:?} after {pause} s");
+            // No early copy can hide a closed stream from a call of this size.
+            assert_eq!(
+                distant.call(kind, noise(0, 2000)).await,
+                1,
+                "{over:?} {kind:?} after {pause} s"
+            );
         }
     }
 }
@@ -183,7 +201,7 @@ async fn calls_take_as_many_round_trips_over_a_satellite_link() {
         distant.cluster.network().set_default_link(link);
         sleep(60 * SECOND).await;
 
-        for expected in [if over == Over::Quic { 2 } else { 3 }, 1, 1, 1] {
+        for expected in [first_round_trips(over, kind), 1, 1, 1] {
             let began = Instant::now();
             distant.call(kind, "far").await;
             let round_trips = began.elapsed().div_duration_f64(round_trip).round() as u32;
@@ -196,15 +214,15 @@ async fn calls_take_as_many_round_trips_over_a_satellite_link() {
 #[tokio::test(start_paused = true)]
 async fn an_unused_stream_closes_without_a_replacement() {
     let distant = Distant::pair(Over::Memory).await;
-    distant.call(Kind::Message, "first").await;
+    distant.call(Kind::Request, "first").await;
     sleep(56 * SECOND).await;
-    assert_eq!(distant.call(Kind::Message, "cold").await, 3);
+    assert_eq!(distant.call(Kind::Request, "cold").await, 3);
 
     // A replacement closes when its predecessor would have closed.
     sleep(30 * SECOND).await;
-    assert_eq!(distant.call(Kind::Message, "warm").await, 1);
+    assert_eq!(distant.call(Kind::Request, "warm").await, 1);
     sleep(56 * SECOND).await;
-    assert_eq!(distant.call(Kind::Message, "cold").await, 3);
+    assert_eq!(distant.call(Kind::Request, "cold").await, 3);
 }
 
 #[tokio::test(start_paused = true)]
@@ -216,7 +234,7 @@ async fn a_call_during_a_replacement_keeps_the_new_stream_open() {
     // The replacement opens from 60 s on, and takes three round trips.
     for at in [10 * SECOND, 60 * SECOND + ROUND_TRIP, 100 * SECOND] {
         tokio::time::sleep_until(began + at).await;
-        assert_eq!(distant.call(Kind::Message, "warm").await, 1, "{at:?}");
+        assert_eq!(distant.call(Kind::Request, "warm").await, 1, "{at:?}");
     }
 }
 
@@ -224,7 +242,7 @@ async fn a_call_during_a_replacement_keeps_the_new_stream_open() {
 async fn a_thousand_calls_at_once_share_their_round_trips() {
     for (over, kind) in CASES {
         let distant = Distant::pair(over).await;
-        distant.call(kind, "first").await;
+        distant.call(Kind::Request, "first").await;
         let began = Instant::now();
         join_all((0..1000).map(|_| distant.call(kind, "m"))).await;
         // The congestion window of a new QUIC connection needs two more round trips for these bytes.
@@ -363,5 +381,5 @@ async fn an_unused_stream_gives_its_place_to_a_new_one() {
     sleep(SECOND).await;
     distant.call(Kind::Message, "second").await;
     sleep(SECOND).await;
-    assert_eq!(distant.call(Kind::Message, "third").await, 1);
+    assert_eq!(distant.call(Kind::Request, "third").await, 1);
 }

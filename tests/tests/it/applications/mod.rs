@@ -2,6 +2,7 @@
 
 mod basics;
 pub(crate) mod distance;
+mod early_copies;
 mod forgotten_streams;
 mod member_state;
 mod member_state_load;

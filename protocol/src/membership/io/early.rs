@@ -1,0 +1,90 @@
+//! The packets of an *early copy*: a reliable message that also travels in one stamped packet.
+//!
+//! The caller sends the message on a stream as well, and removes duplicates by their identifier.
+//! This module keeps recorded or delayed copies out:
+//!
+//! - A copy needs a fresh stamp for the session in its receiver's record. So only that process
+//!   accepts it, and only once.
+//! - The opening of each later stream has a higher stamp, which voids all earlier copies. So no
+//!   copy can arrive after a stream has delivered its message and the identifier was evicted.
+
+use bytes::Bytes;
+
+use super::outgoing::Outgoing;
+use super::received::Received;
+use crate::extensions::Capability;
+use crate::membership::{Event, Membership};
+use crate::message::{Early, Message};
+use crate::node::{NodeId, Peer};
+use crate::replay::Stamp;
+use crate::stats::DropReason;
+use crate::wire::Dialect;
+
+impl Membership {
+    /// Sends the early copy of a message. Returns `false` if the member takes none of this size.
+    #[doc(hidden)]
+    pub fn send_early_copy(&mut self, to: Peer, id: [u8; 16], payload: Bytes) -> bool {
+        let copy = Early { id, origin: self.local.id().as_str(), payload: &payload };
+        let mut part = Vec::new();
+        Dialect::Native.encode(&Message::Early(copy), &mut part);
+        if part.len() > self.io.safe_part_bytes() {
+            return false;
+        }
+
+        // The copy gets its stamp now, so that each later opening has a higher one.
+        let Some(stamp) = to.name.as_ref().and_then(|name| self.stamp_for_member(name)) else {
+            return false;
+        };
+        self.send_later(Outgoing::Early { to, id, copy: Some((stamp, payload)) });
+        true
+    }
+
+    /// Confirms an [`Event::EarlyCopy`].
+    #[doc(hidden)]
+    pub fn send_early_receipt(&mut self, to: Peer, id: [u8; 16]) {
+        self.send_later(Outgoing::Early { to, id, copy: None });
+    }
+
+    /// Returns the next stamp for a copy or an opening, if the member accepts early copies.
+    ///
+    /// The session comes from the member's record. The one that was last seen at its address would
+    /// not do, since a packet with a forged source can change it.
+    #[doc(hidden)]
+    pub fn stamp_for_member(&mut self, name: &NodeId) -> Option<Stamp> {
+        let node = self.members.known(name.as_str())?.node;
+        if !node.supports(Capability::TakesEarlyCopies) {
+            return None;
+        }
+        let session = node.extensions.session()?;
+        Some(self.io.guard()?.stamp(session))
+    }
+
+    /// Voids the early copies that are older than the opening with this stamp.
+    #[doc(hidden)]
+    pub fn note_opening(&mut self, stamp: Stamp) {
+        if let Some(guard) = self.io.guard() {
+            guard.note_opening(stamp);
+        }
+    }
+
+    pub(super) fn handle_early(&mut self, from: &Peer, early: &Early<'_>, received: &mut Received) {
+        // A node without a guard has not checked the stamp.
+        let (Some(guard), Some(stamp)) = (self.io.guard(), received.stamp) else {
+            return self.count_drop(DropReason::UnknownKind);
+        };
+        let Early { id, origin, payload } = *early;
+        // The reader admits no invalid name but the empty one of a receipt.
+        let Ok(claimed) = NodeId::new(origin) else {
+            return self.io.push_event(Event::EarlyReceipt(id));
+        };
+
+        // The stream has overtaken such a copy, and brings the message itself.
+        if guard.precedes_opening(stamp) || !self.take_answer(received) {
+            return;
+        }
+
+        let origin = from.name.clone().unwrap_or(claimed);
+        let payload = Bytes::copy_from_slice(payload);
+        self.io.push_event(Event::EarlyCopy { id, from: from.clone(), origin, payload });
+    }
+}
