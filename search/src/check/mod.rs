@@ -90,7 +90,7 @@ pub(crate) enum Promise {
     /// third of `stream_timeout`, unless a member is declared dead.
     CallSucceeds,
     /// Without faults and other load, a small call takes one round trip if its sender has called that member within the
-    /// last 50 s. That includes key rotations. Over QUIC, the network must lose no packets.
+    /// last 50 s, and that call's stream has had time to open. That includes key rotations. Over QUIC, the network must lose no packets.
     WarmCallIsFast,
     /// Without faults and large payloads, a message to a slow reader waits for one message of each other sender at most.
     SendersTakeTurns,

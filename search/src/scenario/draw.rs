@@ -17,6 +17,8 @@ const MAX_STEPS: usize = 24;
 const MAX_JOINERS: usize = 4;
 const MAX_META_UPDATERS: usize = 3;
 const LATEST_START: Duration = Duration::from_secs(180);
+/// A pause after which a sender has no stream to a member.
+const STREAMLESS_PAUSE: Duration = Duration::from_secs(60);
 /// An excluded host keeps running until a schedule has made the next key.
 const EXCLUSION_TIME: Duration = Duration::from_secs(200);
 /// The limits of one step keep a run at about a second of CPU time. A write counts once for each member.
@@ -111,6 +113,9 @@ impl Scenario {
         }
         if !settings.generates_keys {
             draw.add_meta_updates_during_faults();
+        }
+        if draw.rng.random_bool(0.5) {
+            draw.add_first_messages();
         }
         if !settings.generates_keys && draw.rng.random_bool(0.25) {
             draw.add_lone_cut();
@@ -235,6 +240,54 @@ impl Draw<'_> {
         }
 
         for (lasts, action) in steps {
+            self.steps.push(Step { number: 0, at, lasts, action });
+        }
+    }
+
+    /// Some members send messages after pauses in which their streams close, and also around stops,
+    /// restarts and key steps. Links may duplicate and reorder the packets meanwhile.
+    fn add_first_messages(&mut self) {
+        let members = self.settings.members;
+        let from = (0..2).map(|_| self.rng.random_range(0..members)).collect();
+        let bytes = self.pick([16, 1_000]);
+        let calls = |to, times| {
+            Action::Calls(Calls {
+                kind: CallKind::Message,
+                from,
+                to,
+                times,
+                bytes,
+                dropped_after: None,
+            })
+        };
+
+        let mut steps = Vec::new();
+        for step in self.steps.clone() {
+            let to = match step.action {
+                Action::Stop { slots, .. } => slots,
+                Action::Keys { slot, .. } => Slots::one(slot),
+                _ => continue,
+            };
+            let near = self.pick([step.at, step.end()]) + self.millis(0..=400);
+            steps.push((
+                near.saturating_sub(Duration::from_millis(200)),
+                Duration::ZERO,
+                calls(to, 1),
+            ));
+        }
+
+        let at = self.millis(15_000..=60_000);
+        let rounds = 4;
+        let lasts = STREAMLESS_PAUSE * (rounds - 1);
+        steps.push((at, lasts, calls((0..members).collect(), rounds)));
+        if self.rng.random_bool(0.5) {
+            let all = Slots::ALL;
+            let fault =
+                LinkFault { effect: Effect::Duplicate, from: all, to: all, both_ways: true };
+            steps.push((at, lasts + Duration::from_secs(1), Action::Link(fault)));
+        }
+
+        for (at, lasts, action) in steps {
             self.steps.push(Step { number: 0, at, lasts, action });
         }
     }
