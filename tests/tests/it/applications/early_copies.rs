@@ -355,3 +355,27 @@ async fn a_refused_dial_waits_for_the_receipt_of_its_copy() {
     assert_eq!(first, trio.sender.node.settings().await.unwrap().probe_timeout);
     assert!(second < DELAY, "{second:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_member_whose_copy_and_dial_have_failed_gets_no_copy_until_a_dial_succeeds() {
+    let mut trio = Trio::start(|_| {}).await;
+    let dials_fail_after = &trio.sender.recorder.dials_fail_after;
+    *dials_fail_after.lock().unwrap() = Some(DELAY);
+    trio.receiver.recorder.holds_packets.store(true, Relaxed);
+    trio.send_marked().await.unwrap_err();
+
+    for _ in 0..3 {
+        let began = Instant::now();
+        trio.send_marked().await.unwrap_err();
+        assert_eq!(began.elapsed(), DELAY);
+    }
+    assert_eq!(trio.receiver.count_marked(), 1);
+
+    *dials_fail_after.lock().unwrap() = None;
+    trio.receiver.recorder.holds_packets.store(false, Relaxed);
+    trio.send_marked().await.unwrap();
+    sleep(60 * SECOND).await;
+    let began = Instant::now();
+    trio.send_marked().await.unwrap();
+    assert_eq!(began.elapsed(), DELAY * 2);
+}
