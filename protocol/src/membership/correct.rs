@@ -201,6 +201,29 @@ impl Membership {
         }
     }
 
+    /// Sends a member the death that this node has declared, if a change of meta overtakes it.
+    ///
+    /// The member may have queued that change before its link failed. It must still refute the
+    /// death, which counts towards its mark (see `local::meta`). Call this before the record changes.
+    pub(crate) fn show_overtaken_death(&mut self, announced: &Node, now: Instant) {
+        let name = announced.id.as_str();
+        let death = match self.members.get(name) {
+            Some(record) => record.death.as_ref(),
+            None => self.members.tombstones().get(name).and_then(|reaped| reaped.death.as_ref()),
+        };
+        let is_own_verdict = death.is_some_and(|it| !it.left && self.is_self(&it.declared_by));
+        if !is_own_verdict {
+            return;
+        }
+        let Some(known) = self.members.known(name) else { return };
+
+        let is_same_run = announced.run_id().is_some() && known.node.run_id() == announced.run_id();
+        let disputed = DisputedRecord::Gone(known.incarnation, Purpose::AskToRefute);
+        if is_same_run && known.node.meta != announced.meta && self.allows_answer(now) {
+            self.show_record(Peer::of(announced), disputed, now);
+        }
+    }
+
     /// Sends the process at an announced address the incarnation at which its name has left.
     pub(crate) fn ask_to_refute_leave(&mut self, alive: &Alive<'_>, left_at: u32, now: Instant) {
         let Ok(name) = NodeId::new(alive.node) else { return };
@@ -227,15 +250,18 @@ impl Membership {
     }
 
     /// Sends a live member its record, because a peer has a map of another run. Go's format can hide a restart.
-    pub(crate) fn show_other_run(&mut self, member: &str, now: Instant) {
+    ///
+    /// Returns whether the member is live.
+    pub(crate) fn show_other_run(&mut self, member: &str, now: Instant) -> bool {
         let is_live = |at: &usize| self.members.at(*at).state().is_live();
-        let Some(position) = self.members.position(member).filter(is_live) else { return };
+        let Some(position) = self.members.position(member).filter(is_live) else { return false };
         if self.allows_answer(now) {
             let record = self.members.at(position);
             let disputed =
                 DisputedRecord::Announcement(record.incarnation(), Arc::clone(&record.node));
             self.show_record(self.peer_at(position), disputed, now);
         }
+        true
     }
 
     /// Asks a member that reads the native format for its extensions, if its record has none.

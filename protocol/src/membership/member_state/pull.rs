@@ -474,8 +474,11 @@ impl Membership {
         let mut is_incomplete = false;
         for head in missing {
             if self.is_unwanted(head) {
-                self.show_other_run(head.member, now);
-                self.member_states.store.skip(head, MAX_RETIRED + self.members.len(), now);
+                // The packet with the record may be lost, as it is if its stamp names the former
+                // run. So the map of a live member is not skipped, and the next pull tries again.
+                if !self.show_other_run(head.member, now) {
+                    self.member_states.store.skip(head, MAX_RETIRED + self.members.len(), now);
+                }
                 continue;
             }
             is_incomplete |= self.running_member(head.member, head.run).is_none();

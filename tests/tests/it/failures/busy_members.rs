@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use memberlist::{Event, NodeState, Subscription};
-use memberlist_tests::cluster::{addr, state};
+use memberlist_tests::cluster::{addr, state, until_state};
 use memberlist_tests::{Cluster, TestNode, agree};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -136,4 +136,24 @@ async fn a_node_that_switches_its_probes_off_holds_no_meta_back() {
 
     node.update_meta("later").await.unwrap();
     assert_eq!(meta_at(&nodes[0]), b"later");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_refutes_a_death_that_its_meta_has_overtaken() {
+    let cluster = Cluster::in_memory(1);
+    let nodes = start(&cluster).await;
+    let node = &nodes[SICK];
+    // Without probes, the node holds no meta back, and gets its death with no ack.
+    let mut settings = node.settings().await.unwrap();
+    settings.probe_interval = Duration::ZERO;
+    node.reconfigure(settings).await.unwrap();
+
+    make_deaf(&cluster);
+    until_state(&[&nodes[0]], "n5", NodeState::Dead).await;
+    sleep(5 * SECOND).await;
+    cluster.network().heal();
+    node.update_meta("overtakes").await.unwrap();
+
+    sleep(5 * SECOND).await;
+    assert_eq!(node.stats().await.unwrap().refutations, 1);
 }
