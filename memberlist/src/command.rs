@@ -107,6 +107,14 @@ impl Commands {
         }
     }
 
+    /// Waits until the node shuts down. This returns before the node closes its transport.
+    #[cfg(feature = "encryption")]
+    pub(crate) async fn until_shutdown(&self) {
+        if let Some(sender) = self.0.upgrade() {
+            sender.closed().await;
+        }
+    }
+
     /// Queues a command, and returns its reply.
     pub(crate) async fn ask<R>(
         &self,
