@@ -125,7 +125,7 @@ impl Membership {
             // result.
             self.config.stream_timeout * 2
         };
-        self.sync.delta.running = Some(running);
+        self.sync.delta.running.push(running);
         self.sync.delta.arm(now + wait, &mut self.timers);
     }
 
@@ -148,7 +148,7 @@ impl Membership {
         answer: Result<SyncBody, ExchangeError>,
         now: Instant,
     ) {
-        let Some(running) = self.sync.delta.running.take_if(|running| running.stream == Some(id))
+        let Some(running) = self.sync.delta.take_running(|running| running.stream == Some(id))
         else {
             // The sync that requested this stream has already ended.
             return;
@@ -259,16 +259,15 @@ impl Membership {
         };
 
         // The step may be the answer that this node's own sync waits for.
-        let expected = |salt: u64, listed: bool| {
-            move |running: &mut Running| running.expects(salt, &name, listed)
-        };
+        let expected =
+            |salt: u64, listed: bool| move |running: &Running| running.expects(salt, &name, listed);
         let running = match &step {
             SyncStep::Listing(listing) => {
-                self.sync.delta.running.take_if(expected(listing.partitioning.salt, false))
+                self.sync.delta.take_running(expected(listing.partitioning.salt, false))
             }
-            SyncStep::TooLarge { salt } => self.sync.delta.running.take_if(expected(*salt, false)),
+            SyncStep::TooLarge { salt } => self.sync.delta.take_running(expected(*salt, false)),
             SyncStep::Records(records) => {
-                self.sync.delta.running.take_if(expected(records.partitioning.salt, true))
+                self.sync.delta.take_running(expected(records.partitioning.salt, true))
             }
             SyncStep::Digests(_) => None,
         };

@@ -77,9 +77,9 @@ impl StateSync {
         self.delta.differs_since
     }
 
-    /// Ends the running delta sync. A later answer is ignored.
+    /// Ends the running delta syncs. Later answers are ignored.
     pub(crate) fn abort_delta(&mut self) {
-        self.delta.running = None;
+        self.delta.running.clear();
     }
 
     /// Returns the number of push/pulls that are being served or merged.

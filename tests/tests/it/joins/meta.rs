@@ -110,3 +110,20 @@ async fn a_second_wait_does_not_settle_without_a_member_that_has_joined_since_th
         assert!(observer.member("late").is_some(), "seed {seed}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn short_waits_with_long_pauses_settle_beside_updates_of_meta() {
+    let cluster = Cluster::in_memory(1);
+    let observer = join_busy_members(&cluster, 27).await;
+    let link = LinkConfig { delay: Duration::from_millis(75), ..LinkConfig::default() };
+    cluster.network().set_default_link(link);
+    observer.wait_until_settled(60 * SECOND).await.unwrap();
+
+    // A sync takes four round trips, so three syncs fit into a wait only if they run at once.
+    let mut settled = 0;
+    for _ in 0..12 {
+        sleep(5 * SECOND).await;
+        settled += usize::from(observer.wait_until_settled(SECOND).await.is_ok());
+    }
+    assert_eq!(settled, 12);
+}
