@@ -1,8 +1,8 @@
 //! Compares membership libraries in the same scenario, on the same machine, in one run.
 //!
 //! ```text
-//! cargo run --release -p memberlist-bench -- cluster --nodes 50,200 --runs 3
-//! cargo run --release -p memberlist-bench -- cluster --nodes 50 --runs 50 --parts none
+//! cargo run --profile bench -p memberlist-bench -- cluster --nodes 50,200 --runs 3
+//! cargo run --profile bench -p memberlist-bench -- cluster --nodes 50 --runs 50 --parts none
 //! ```
 
 use std::io::Write;

@@ -57,8 +57,8 @@ impl Page {
     /// # Errors
     /// Fails if a program cannot be built or started, or if the limits of the host are too low.
     pub fn measure(&self, slices: &[Slice]) -> Result<(), String> {
-        if cfg!(debug_assertions) && !self.settings.is_trial {
-            return Err("a debug build gives wrong figures; use `cargo run --release`".into());
+        if env!("OPT_LEVEL") != "3" && !self.settings.is_trial {
+            return Err("this profile gives wrong figures; use `cargo run --profile bench`".into());
         }
         fs::create_dir_all(&self.store).map_err(|error| file_error(&self.store, error))?;
         for &slice in slices {
