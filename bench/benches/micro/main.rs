@@ -1,6 +1,7 @@
 //! Measures the parts of a node separately: codec, layers, state machine, member table, queue, published view, driver.
 //!
-//! Name a group to run only that: `cargo bench -p memberlist-bench --bench micro -- table`.
+//! Name a group to run only that:
+//! `cargo bench -p memberlist-bench --features micro --bench micro -- table`.
 #![allow(missing_docs)]
 
 mod codec;

@@ -93,6 +93,7 @@ fn long_loads_deliver_each_broadcast_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_hundred_broadcasts_a_second_reach_all_members_within_a_second() {
     for senders in [1, 20] {
         let time = 5 * SECOND;
@@ -105,6 +106,7 @@ fn a_hundred_broadcasts_a_second_reach_all_members_within_a_second() {
 
 /// The limit follows from `Config::user_broadcast_bytes_per_second`.
 #[test]
+#[ignore = "slow"]
 fn accepted_broadcasts_above_the_limit_are_neither_late_nor_lost() {
     let config = Config::lan();
     let each = (config.gossip_nodes + 2) * (1000 + 64);

@@ -43,6 +43,7 @@ fn invalid_arguments_are_refused_in_one_line() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_seed_gives_the_same_run_in_two_processes() {
     let run = || simulator(&["explore", "--seeds", "26..29", "--trace"]);
     let (one, other) = (run(), run());

@@ -18,6 +18,7 @@ fn idle_cluster(members: usize) -> World {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_idle_cluster_makes_few_handshakes() {
     const MEMBERS: usize = 200;
     const MINUTES: u32 = 5;

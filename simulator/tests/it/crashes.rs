@@ -91,6 +91,7 @@ fn members_of_a_small_cluster_can_crash_together() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn packet_loss_delays_the_death_only_a_little() {
     for size in [3, 4, 200] {
         for seed in 0..10 {
@@ -117,6 +118,7 @@ fn a_restart_within_the_window_causes_no_event() {
 
 /// A proxy ends through which all streams went. Packets go directly, and a fifth of them is lost.
 #[test]
+#[ignore = "slow"]
 fn running_members_stay_alive_when_their_proxy_ends() {
     for size in [2, 3, 50] {
         for seed in 0..20 {

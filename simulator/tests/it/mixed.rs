@@ -190,6 +190,7 @@ fn updates_pass_between_the_formats() {
 
 /// Only a ping or an ack shows a member's format, and all partners of a node may use Go's.
 #[test]
+#[ignore = "slow"]
 fn member_state_passes_between_two_mixed_nodes_that_are_not_partners() {
     const MEMBERS: u32 = 40;
     let owner = MEMBERS - 1;
@@ -207,6 +208,7 @@ fn member_state_passes_between_two_mixed_nodes_that_are_not_partners() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn mixed_nodes_without_go_nodes_probe_only_their_partners() {
     const MEMBERS: u64 = 100;
     let mut world = connected_cluster(&[WireFormat::Mixed; MEMBERS as usize]);

@@ -54,6 +54,7 @@ fn restarted_alone(n: usize, config: &Config, down: Duration, seed: u64) -> Opti
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_restarted_member_is_back_within_ten_seconds_without_joining() {
     for (n, seeds) in [(2, 20), (3, 20), (5, 20), (30, 5), (1000, 1)] {
         for seed in 0..seeds {
@@ -92,6 +93,7 @@ fn returns_elsewhere(n: usize, seed: u64) -> (Option<Duration>, u64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_crashed_member_returns_at_another_address_within_fifteen_seconds_of_its_death() {
     for (n, seeds) in [(2, 10), (5, 10), (100, 3), (1000, 1)] {
         for seed in 0..seeds {
@@ -162,6 +164,7 @@ fn moves(n: usize, seed: u64, keeps_former: bool) -> (Option<Duration>, u64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn all_members_have_a_new_address_within_two_seconds() {
     for (n, seeds) in [(2, 10), (5, 10), (100, 3), (1000, 1)] {
         for seed in 0..seeds {

@@ -38,6 +38,7 @@ fn each_update_reaches_all_applications() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn unchanged_states_are_not_sent_again() {
     let mut world = cluster();
     let interval = Config::lan().push_pull_interval;

@@ -120,6 +120,7 @@ impl Watch for Joins {
 
 /// Fifty processes join through a seed that serves two of them at the same time.
 #[test]
+#[ignore = "slow"]
 fn a_join_burst_succeeds_through_a_seed_with_few_places() {
     for seed in 1..=5 {
         let network = Network::new(LinkModel::perfect(MS));

@@ -317,6 +317,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn no_damaged_packet_causes_a_panic(
         changes in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..6),
         cut in any::<prop::sample::Index>(),

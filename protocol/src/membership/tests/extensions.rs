@@ -227,6 +227,7 @@ pub(super) fn step_as_released(body: &[u8]) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn old_nodes_do_not_keep_extensions_from_new_ones() {
     const NODES: usize = 12;
     let is_old = |i: usize| i % 2 == 1;

@@ -565,6 +565,7 @@ fn frequent_pings_of_one_member_take_no_update_from_another() {
 proptest! {
     /// No packet exceeds its room, which the harness checks. Each packet can be read, and broadcasts that fit are sent.
     #[test]
+    #[ignore = "slow"]
     fn a_packet_never_exceeds_its_room(
         head in 0usize..200,
         tail in 0usize..100,

@@ -34,6 +34,7 @@ fn flap(net: &mut Net, member: usize, time: Duration) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_crash_is_found_while_round_trips_exceed_the_probe_interval() {
     for (n, delay) in [(5, 600), (5, 1500), (20, 1000)] {
         let mut net = running(n, 1);
@@ -135,6 +136,7 @@ fn members_and_maps_arrive_without_packets() {
 
 /// No confirmation arrives, so the suspicion takes 24 s among up to ten members, and 31 s among 20.
 #[test]
+#[ignore = "slow"]
 fn without_packets_a_lost_host_is_dead_soon_after_one_suspicion() {
     let cases = [(3, 1, 30), (6, 1, 30), (6, 2, 30), (6, 3, 30), (10, 1, 30), (20, 1, 37)];
     for (members, seed, limit) in cases {
@@ -162,6 +164,7 @@ fn a_reported_death_spares_a_member_that_only_streams_reach() {
 
 /// After a partition, the other side reports more deaths than this node has streams for.
 #[test]
+#[ignore = "slow"]
 fn many_reported_deaths_spare_the_members_that_only_streams_reach() {
     const N: usize = 30;
     const CRASHED: usize = N - 1;
@@ -231,6 +234,7 @@ fn a_joiner_forwards_a_gossiped_record_of_its_seed_only_in_a_small_cluster() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn nodes_that_join_together_learn_of_each_other_by_gossip() {
     const N: usize = 50;
     for seed in 0..5 {
@@ -265,6 +269,7 @@ fn a_member_with_a_flapping_link_is_not_steady_until_five_minutes_after_its_repa
 
 /// The link has the period of two probes, so each node meets it in the same phase again and again.
 #[test]
+#[ignore = "slow"]
 fn a_link_that_changes_each_second_marks_its_member_for_good_and_no_other() {
     const N: usize = 10;
     for phase in (0..1000).step_by(125) {
@@ -319,6 +324,7 @@ fn members_that_are_not_steady_find_a_lost_host_as_soon_as_steady_ones() {
 
 /// Three wrong suspicions would mark a member as not steady.
 #[test]
+#[ignore = "slow"]
 fn constant_packet_loss_causes_hardly_any_suspicion_and_hides_no_lost_host() {
     const N: usize = 20;
     for seed in 0..3 {

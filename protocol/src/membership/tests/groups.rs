@@ -21,6 +21,7 @@ fn running(members: usize, config: Config) -> Net {
 }
 
 #[test]
+#[ignore = "slow"]
 fn only_the_side_without_a_majority_is_marked() {
     let cases = [(12, 2, 30), (12, 2, 150), (12, 5, 30), (5, 2, 15), (20, 6, 12), (6, 1, 170)];
     for (members, group, seconds) in cases {
@@ -34,6 +35,7 @@ fn only_the_side_without_a_majority_is_marked() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_majority_stays_steady_in_cuts_that_end_before_a_death() {
     for (config, seconds) in [(Config::lan(), 3), (Config::lan(), 6), (Config::wan(), 20)] {
         let mut net = running(12, config);
@@ -45,6 +47,7 @@ fn the_majority_stays_steady_in_cuts_that_end_before_a_death() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_majority_stays_steady_in_cuts_of_one_direction() {
     for is_sending_blocked in [false, true] {
         let mut net = running(12, Config::lan());

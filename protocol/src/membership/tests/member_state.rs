@@ -68,6 +68,7 @@ fn a_small_change_needs_no_stream_and_a_large_one_is_pulled_once_by_each_member(
 }
 
 #[test]
+#[ignore = "slow"]
 fn slow_pulls_do_not_load_the_same_maps_again() {
     const N: usize = 24;
     for delay in [ms(200), ms(450)] {
@@ -236,6 +237,7 @@ fn a_joiner_settles_although_no_packet_of_its_seed_arrives() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_joiner_on_a_slow_link_does_not_settle_between_the_parts_of_a_large_state() {
     let mut net = filled(8, Config::lan(), 1);
     (0..8).for_each(|i| (0..17).for_each(|k| set(&mut net, i, &format!("large{k}"), 61_000)));

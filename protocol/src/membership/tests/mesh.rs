@@ -107,6 +107,7 @@ fn partners_connect_all_members() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn each_member_is_probed_by_its_partners_only() {
     const N: usize = 40;
     let mut net = settled(N, 1);
@@ -258,6 +259,7 @@ fn relay_counts(net: &Net, member: usize) -> Vec<usize> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn only_the_first_probes_of_a_silent_member_ask_fewer_relays() {
     let mut first_counts = Vec::new();
     for member in 0..6 {

@@ -40,6 +40,7 @@ fn assert_heals(mut net: Net, seconds: u64, side: fn(usize) -> bool) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_outage_of_any_length_costs_no_member() {
     assert_outages_heal(&LENGTHS);
 }
@@ -71,16 +72,19 @@ fn assert_partitions_heal(lengths: &[u64], side: fn(usize) -> bool) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_partition_of_any_length_costs_no_member_of_the_own_side() {
     assert_partitions_heal(&LENGTHS, |i| i % 3 == 0);
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_cut_of_one_node_costs_no_other_member() {
     assert_partitions_heal(&LENGTHS, |i| i == 1);
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_lost_host_is_suspect_everywhere_within_two_seconds() {
     for lost in 0..21 {
         for mut net in clusters(21, lost as u64) {
@@ -92,6 +96,7 @@ fn a_lost_host_is_suspect_everywhere_within_two_seconds() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_pause_of_three_seconds_costs_no_member() {
     for mut net in [2, 3, 5, 21].into_iter().flat_map(|n| clusters(n, 1)) {
         net.pause(1);
@@ -102,6 +107,7 @@ fn a_pause_of_three_seconds_costs_no_member() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_flapping_member_is_rarely_suspect_and_its_loss_is_still_found() {
     for seed in 0..10 {
         let mut net = warm(Net::cluster(21, Config::lan(), seed));

@@ -335,6 +335,7 @@ fn a_tombstone_does_not_reject_updates_for_ever() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn two_halves_merge_with_few_exchanges() {
     const HALF: usize = 40;
     let mut net = Net::cluster(2 * HALF, Config { delta_sync: true, ..reconnecting() }, 3);

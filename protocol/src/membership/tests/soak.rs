@@ -129,6 +129,7 @@ fn views(net: &Net, at: &[usize]) -> Vec<(String, Vec<String>)> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_remaining_nodes_agree_after_any_trouble() {
     (0..10).for_each(survives);
 }

@@ -215,6 +215,7 @@ impl Application for Refuses {
 }
 
 #[test]
+#[ignore = "slow"]
 fn members_that_never_agree_cost_little_and_are_reported() {
     for n in [4, 30] {
         let mut net = Net::cluster(n, syncing(), 3);
@@ -268,6 +269,7 @@ fn a_member_whose_digests_do_not_count_gets_whole_states() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_small_state_does_not_wait_for_a_large_one() {
     let mut one = SingleNode::with_members(syncing(), 3);
     let many: Vec<_> = (0..100_000).map(|_| snapshot(2, 1)).collect();

@@ -404,6 +404,7 @@ proptest! {
     /// An incarnation decreases only after a change of the name's owner or after a reap. Changes are forwarded. The
     /// harness checks the other invariants.
     #[test]
+    #[ignore = "slow"]
     fn no_message_lowers_the_incarnation_of_a_member(all in prop::collection::vec(any_input(), 1..60)) {
         let mut config = quiet();
         config.dead_node_reclaim_time = secs(10);

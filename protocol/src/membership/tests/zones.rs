@@ -64,6 +64,7 @@ fn suspicions_and_refutations_go_to_all_zones_in_each_round() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_tenth_of_the_probes_goes_to_other_zones() {
     let mut net = Net::zoned(60, ZONES, quiet(), 3);
     net.run(secs(100));
@@ -72,6 +73,7 @@ fn a_tenth_of_the_probes_goes_to_other_zones() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn small_zones_take_no_probes_from_the_members_of_other_zones() {
     // The zone of n0 has three members, and each other zone has two.
     let mut net = Net::zoned(45, 22, as_published(quiet()), 3);

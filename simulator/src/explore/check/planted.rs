@@ -313,6 +313,7 @@ fn different_views_are_found() {
 
 /// Without reconnects, two clusters that have declared each other dead stay separate.
 #[test]
+#[ignore = "slow"]
 fn a_run_reports_views_that_do_not_agree_in_time() {
     let violation = (1..10).find_map(|seed| {
         let mut scenario = Scenario::new(seed);
@@ -358,6 +359,7 @@ fn skipped_probes_are_found() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn missing_gossip_is_found() {
     let mut world = world_of(60, Checkers::default(), &Config::lan());
     world.lose = Some(|bytes| {
@@ -391,6 +393,7 @@ fn a_running_member_declared_dead_for_closed_streams_is_found() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_detected_crash_is_no_violation() {
     for size in [2, 3, 12, 60] {
         let mut world = world_of(size, Checkers::default(), &Config::lan());

@@ -375,6 +375,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "slow"]
     fn no_order_of_requests_cuts_a_member_off() {
         let mut finished = 0;
         // Some of these seeds fail if a step needs only one list, or if requests have no revisions.

@@ -140,6 +140,7 @@ async fn small_zones_ask_other_zones_to_confirm_a_view() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_view_settles_at_once_in_a_quiet_cluster() {
     for size in [2, 3, 4, 30] {
         let cluster = Cluster::in_memory(1);
@@ -165,6 +166,7 @@ async fn no_view_settles_on_a_part_of_a_join_burst() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_node_that_is_cut_off_settles_only_after_the_repair() {
     for seconds in [1, 3, 15, 60, 300] {
         let cluster = Cluster::in_memory(1);

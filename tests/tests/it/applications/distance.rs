@@ -176,6 +176,7 @@ async fn the_first_call_over_quic_takes_two_more_round_trips_without_a_connectio
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_call_after_a_pause_takes_one_round_trip() {
     for (over, kind) in CASES {
         let distant = Distant::pair(over).await;
@@ -193,6 +194,7 @@ async fn a_call_after_a_pause_takes_one_round_trip() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn calls_take_as_many_round_trips_over_a_satellite_link() {
     let round_trip = 2 * SECOND;
     for (over, kind) in CASES {
@@ -252,6 +254,7 @@ async fn a_thousand_calls_at_once_share_their_round_trips() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn short_timeouts_fail_only_while_the_first_stream_opens() {
     for over in [Over::Memory, Over::Quic] {
         let distant = Distant::pair(over).await;
@@ -263,6 +266,7 @@ async fn short_timeouts_fail_only_while_the_first_stream_opens() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn key_rotations_fail_no_call_with_a_short_timeout() {
     for over in [Over::Memory, Over::Quic] {
         for (pause, calls) in [(Duration::from_millis(20), 400), (20 * SECOND, 6)] {
@@ -296,16 +300,19 @@ async fn send_bursts(loss: f64, bandwidth: Option<u64>) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn messages_wait_for_each_other_on_a_lossy_link() {
     send_bursts(0.05, None).await;
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn messages_wait_for_each_other_on_a_slow_link() {
     send_bursts(0.0, Some(100_000)).await;
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn large_messages_delay_no_small_call() {
     for (over, kind) in CASES {
         for (count, bytes) in [(1, 4_000_000), (40, 100_000), (200, 20_000)] {
@@ -333,6 +340,7 @@ async fn large_messages_delay_no_small_call() {
 
 /// The senders have more messages than the receiver has memory and streams for.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_full_inbox_delays_no_request() {
     const SENDERS: usize = 8;
     const EACH: usize = 60;

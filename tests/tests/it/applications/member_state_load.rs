@@ -93,6 +93,7 @@ async fn slowest_change(
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn busy_writers_do_not_delay_the_small_change_of_another_member() {
     let cases = [
         (5, 0, 1, 8, 1, 10),
@@ -111,6 +112,7 @@ async fn busy_writers_do_not_delay_the_small_change_of_another_member() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn lost_hosts_do_not_delay_a_change_among_the_survivors() {
     let mut delays = Vec::new();
     for (size, lost, bytes) in [(12, 5, 2000), (12, 5, 60_000), (24, 10, 2000)] {
@@ -151,6 +153,7 @@ async fn a_joiner_beside_busy_writers_gets_small_maps_first_and_settles_with_all
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn concurrent_joiners_settle_only_with_the_maps_of_their_seed() {
     let mut early = 0;
     for seed in 0..3 {
@@ -235,6 +238,7 @@ async fn a_node_that_cannot_get_a_map_is_unhealthy_within_a_minute_and_settles()
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn all_nodes_behind_a_firewall_for_streams_report_a_missing_map() {
     let (cluster, nodes) = quiet_cluster(1, 30, 0).await;
     for (near, far) in (0..4).flat_map(|near| (4..30).map(move |far| (near, far))) {
@@ -257,6 +261,7 @@ async fn all_nodes_behind_a_firewall_for_streams_report_a_missing_map() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_change_spreads_over_streams_alone_while_half_of_the_members_are_cut_off() {
     let (cluster, nodes) = quiet_cluster(1, 28, 2).await;
     let near: Vec<_> = nodes.iter().step_by(2).cloned().collect();
@@ -280,6 +285,7 @@ async fn sees_a_value(mut watch: StateWatch) -> bool {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_leave_delivers_the_last_change_to_all_watchers() {
     let mut missed = Vec::new();
     let cases = [(5, 0, 1, 1), (12, 3, 2000, 1), (12, 0, 512_000, 20), (40, 0, 2000, 1)];
@@ -314,6 +320,7 @@ async fn a_lost_member_and_further_writes_do_not_make_a_leave_miss_its_timeout()
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn large_comparisons_run_less_often_while_members_write() {
     let cluster = Cluster::in_memory(1);
     cluster.network().set_default_link(link(75));

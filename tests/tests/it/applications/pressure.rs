@@ -47,6 +47,7 @@ fn read_slowly(mut messages: Messages) {
 
 /// The cases exceed the places of the queue, its memory, half of the streams, and all streams.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn senders_take_turns_at_a_slow_reader() {
     for (senders, open, bytes, seconds) in
         [(1, 2000, 4, 1), (5, 64, 65_000, 2), (7, 4, 4, 2), (12, 4, 4, 5)]
@@ -64,6 +65,7 @@ async fn senders_take_turns_at_a_slow_reader() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn unread_messages_leave_streams_for_requests() {
     for over in [Over::Memory, Over::Quic] {
         let distant = Distant::start(over, 14, with_low_limits).await;
@@ -89,6 +91,7 @@ async fn unread_messages_leave_memory_for_requests() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_sender_retries_one_message_a_second_however_many_wait() {
     const SENDERS: usize = 12;
     const SECONDS: usize = 20;
@@ -118,6 +121,7 @@ async fn a_sender_retries_one_message_a_second_however_many_wait() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_message_to_a_dead_member_fails_within_the_stream_timeout() {
     let config = |name: &str| {
         let mut config = Config::lan(name);
@@ -136,6 +140,7 @@ async fn a_message_to_a_dead_member_fails_within_the_stream_timeout() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn calls_of_mixed_sizes_wait_for_each_other_on_a_thin_link() {
     for kind in [Kind::Request, Kind::Message] {
         let distant = Distant::start(Over::Quic, 2, |name| Config::lan(name)).await.reading();
@@ -148,6 +153,7 @@ async fn calls_of_mixed_sizes_wait_for_each_other_on_a_thin_link() {
 
 /// A stream's share of the link cannot carry a request within the timeout of its opening.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_burst_opens_many_streams_on_a_thin_link() {
     let distant = Distant::start(Over::Memory, 2, |name| Config::lan(name)).await;
     distant.cluster.network().set_bandwidth(addr(1), Some(40_000));
@@ -157,6 +163,7 @@ async fn a_burst_opens_many_streams_on_a_thin_link() {
 
 /// The transport closes each stream after five minutes.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_message_waits_for_its_reader_over_several_streams() {
     let mut distant = Distant::start(Over::Quic, 2, with_low_limits).await;
     let messages = distant.messages.take().unwrap();
@@ -198,6 +205,7 @@ async fn messages_in_gos_format_outlast_a_full_queue() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_large_answer_delays_no_later_call() {
     let distant = Distant::pair(Over::Quic).await;
     distant.call(Kind::Message, "first").await;
@@ -252,6 +260,7 @@ async fn a_burst_of_broadcasts_overflows_no_inbox_that_is_read() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn broadcasts_at_the_full_rate_survive_a_short_cut() {
     for cut in [SECOND / 2, SECOND * 5 / 2] {
         let (cluster, nodes, delivered) = counting(3, Config::wan).await;

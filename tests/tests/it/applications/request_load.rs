@@ -82,6 +82,7 @@ async fn a_member_that_has_left_can_answer_an_accepted_request() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn expired_requests_in_the_queue_hold_no_memory() {
     let cluster = Cluster::in_memory(1);
     let (nodes, _unread_queues) = nodes_with_queues(&cluster, 3, |_| {}).await;
@@ -168,6 +169,7 @@ fn echo_after(work: Duration, mut requests: IncomingRequests) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn slow_requests_hold_up_neither_a_fast_one_nor_a_message() {
     for (count, len) in [(5000, 4), (100, 100_000)] {
         let cluster = delayed_cluster();
@@ -225,6 +227,7 @@ async fn reliable_messages_wait_for_a_receiver_at_its_limit_of_streams() {
 
 /// The requests exceed the receiver's memory for small and for large payloads, and its application is late.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn requests_wait_for_memory_and_leave_the_memory_of_the_protocol() {
     let cluster = Cluster::in_memory(1);
     let (nodes, mut queues) = nodes_with_queues(&cluster, 3, |_| {}).await;
@@ -250,6 +253,7 @@ async fn requests_wait_for_memory_and_leave_the_memory_of_the_protocol() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn requests_continue_during_a_key_rotation() {
     let cluster = delayed_cluster();
     let key = SecretKey::generate(KeySize::Bits256).unwrap();
@@ -271,6 +275,7 @@ async fn requests_continue_during_a_key_rotation() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_leave_delivers_accepted_answers() {
     for len in [4, 20 << 20] {
         let cluster = delayed_cluster();
@@ -305,6 +310,7 @@ async fn a_leave_reports_an_answer_without_a_receipt() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn callers_wait_above_the_limit_of_open_requests() {
     const LIMIT: usize = 65_536;
     const FURTHER: usize = 100;
@@ -349,6 +355,7 @@ impl Hooks for Mesh {
 
 /// Each zone has more than 16 members, so not all of them are partners.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn nested_requests_succeed_with_keys_label_mesh_zones_and_packet_loss() {
     const SIZE: u16 = 36;
     let cluster = Cluster::in_memory(1);

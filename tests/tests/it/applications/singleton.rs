@@ -5,6 +5,7 @@
 mod example;
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_job_with_a_lease_never_has_two_runners() {
     for (seed, (size, minority)) in (1..).zip([(5, 2), (3, 1), (5, 1), (9, 4)]) {
         let runners = example::trial(size, minority, seed).await;

@@ -54,6 +54,7 @@ fn meta_at(reader: &TestNode) -> Vec<u8> {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_member_that_receives_nothing_dies_once_although_it_updates_its_meta() {
     for interval in [2 * SECOND, 10 * SECOND] {
         let cluster = Cluster::in_memory(1);

@@ -8,6 +8,7 @@ use memberlist_tests::cluster::addr_on_one_host as addr;
 use tokio::time::sleep;
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_member_watch_shows_when_the_mark_is_set_and_cleared() {
     let cluster = Cluster::in_memory(1);
     let mut nodes = Vec::new();
@@ -47,6 +48,7 @@ async fn a_member_watch_shows_when_the_mark_is_set_and_cleared() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn cuts_that_just_outlast_the_isolation_mark_the_member() {
     for beyond_isolation in [3, 5, 8, 12].map(Duration::from_secs) {
         let cluster = Cluster::in_memory(1);

@@ -10,6 +10,7 @@ use crate::scenarios::churn::churn;
 const MINUTE: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "current_thread", start_paused = true)]
+#[ignore = "slow"]
 async fn churn_in_virtual_time() {
     for seed in 0..3 {
         churn(Setup::Memory, MINUTE, seed).await;

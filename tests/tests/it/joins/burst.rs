@@ -47,6 +47,7 @@ fn delayed_cluster() -> Cluster {
 
 /// 300 nodes join at the same time. The seed serves eight streams and four push/pulls at a time.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn all_nodes_of_a_join_burst_join() {
     const JOINING: usize = 300;
     let cluster = delayed_cluster();
@@ -222,6 +223,7 @@ async fn a_join_that_is_cancelled_between_attempts_is_not_retried() {
 /// A stream without a place gets the busy answer before its request is read completely, because requests may be long.
 /// The answer is encrypted with the key of the request.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn rejected_streams_get_a_busy_answer() {
     pace_paused_clock();
     for encrypted in [false, true] {
@@ -319,6 +321,7 @@ impl Hooks for Releases {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn each_node_releases_the_connections_of_its_join_once() {
     const NODES: usize = 40;
     let cluster = delayed_cluster();

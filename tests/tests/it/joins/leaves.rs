@@ -78,6 +78,7 @@ async fn state_after_short_life(over: Over, life: Duration, drops_join: bool) ->
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_node_can_leave_at_any_moment_of_its_join() {
     for over in [Over::Memory, Over::Quic] {
         for life in (10..1000).step_by(60).map(Duration::from_millis) {

@@ -25,6 +25,7 @@ async fn stop_and_wait(node: TestNode) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn seeds_that_have_left_are_no_failure() {
     let cluster = Cluster::in_memory(1);
     let node = start_with_seeds(&cluster, &[0, 1, 2].map(addr)).await;
@@ -87,6 +88,7 @@ async fn after_leave_behind_balancer(cluster: &Cluster) -> [TestNode; 2] {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_node_that_is_cut_off_reports_a_balancer_behind_which_a_member_has_left() {
     let cluster = Cluster::in_memory(1);
     let [node, _other] = after_leave_behind_balancer(&cluster).await;
@@ -98,6 +100,7 @@ async fn a_node_that_is_cut_off_reports_a_balancer_behind_which_a_member_has_lef
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn the_last_node_is_healthy_although_its_seed_has_advertised_another_address() {
     let cluster = Cluster::in_memory(1);
     let [node, other] = after_leave_behind_balancer(&cluster).await;

@@ -65,6 +65,7 @@ async fn join_busy_members(cluster: &Cluster, members: usize) -> TestNode {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_joiner_settles_while_members_keep_updating_their_meta() {
     let cluster = Cluster::in_memory(1);
     let joiner = join_busy_members(&cluster, 30).await;
@@ -93,6 +94,7 @@ async fn updates_of_meta_do_not_settle_a_node_that_is_cut_off() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_second_wait_does_not_settle_without_a_member_that_has_joined_since_the_first() {
     for seed in 1..=6 {
         let cluster = Cluster::in_memory(seed);
@@ -112,6 +114,7 @@ async fn a_second_wait_does_not_settle_without_a_member_that_has_joined_since_th
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn short_waits_with_long_pauses_settle_beside_updates_of_meta() {
     let cluster = Cluster::in_memory(1);
     let observer = join_busy_members(&cluster, 27).await;

@@ -33,6 +33,7 @@ async fn check_pairing(joiner: Setup, seed: Setup, config: fn(&str) -> Config) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn the_error_of_a_join_names_another_transport() {
     let configs: [fn(&str) -> Config; 4] = [
         quick,

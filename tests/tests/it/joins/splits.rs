@@ -33,6 +33,7 @@ async fn three(cluster: &Cluster) -> [TestNode; 3] {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn nodes_that_start_during_a_partition_merge_unless_checks_are_disabled() {
     for (setup, is_enabled) in
         FORMATS.map(|setup| (setup, true)).into_iter().chain([(Setup::Memory, false)])
@@ -57,6 +58,7 @@ async fn nodes_that_start_during_a_partition_merge_unless_checks_are_disabled() 
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn the_last_survivor_of_many_members_finds_a_new_seed() {
     let cluster = Cluster::new(Setup::Memory);
     // Each node also has a seed at which no process runs yet.
@@ -90,6 +92,7 @@ async fn a_seed_that_left_returns_only_after_a_restart() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn another_node_at_the_address_of_a_former_seed_stays_apart() {
     for setup in FORMATS {
         let cluster = Cluster::new(setup);

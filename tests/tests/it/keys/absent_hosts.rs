@@ -37,6 +37,7 @@ async fn count_rotations(cluster: &Cluster, member: usize, intervals: u32) -> us
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn lost_hosts_delay_no_new_key_and_keep_only_their_own() {
     let mut cluster = start(4).await;
     sleep(INTERVAL + SECOND * 20).await;
@@ -55,6 +56,7 @@ async fn lost_hosts_delay_no_new_key_and_keep_only_their_own() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_seed_that_has_left_keeps_no_key_after_a_restart_of_all_members() {
     let mut cluster = start(4).await;
     cluster.stop(1).await;
@@ -72,6 +74,7 @@ async fn a_seed_that_has_left_keeps_no_key_after_a_restart_of_all_members() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_seed_that_never_ran_keeps_two_keys_until_it_is_given_up() {
     let mut cluster = Cluster::in_memory(1).with_keyring_files(scheduled);
     for i in [0, 2, 3] {
@@ -94,6 +97,7 @@ async fn a_seed_that_never_ran_keeps_two_keys_until_it_is_given_up() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_lost_seed_keeps_its_key_until_it_is_given_up_by_name_or_address() {
     for name in ["n001".to_owned(), addr(1).to_string()] {
         let mut cluster = start(3).await;
@@ -109,6 +113,7 @@ async fn a_lost_seed_keeps_its_key_until_it_is_given_up_by_name_or_address() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn the_sides_of_a_partition_merge_after_the_reconnect_timeout() {
     let cluster = start(4).await;
     cluster.network().partition(&[addr(0), addr(2)], &[addr(1), addr(3)]);

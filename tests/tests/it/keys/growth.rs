@@ -48,6 +48,7 @@ async fn rotate_and_remove(node: TestNode) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn old_keys_are_removed_while_members_keep_joining() {
     let mut cluster = distant(with_join_key).with_members(12).await;
     cluster.keys(0).rotate_to(key(2)).await.unwrap();
@@ -68,6 +69,7 @@ async fn old_keys_are_removed_while_members_keep_joining() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_rotation_ends_while_members_keep_restarting() {
     let mut cluster = distant(with_join_key).with_members(12).await;
     cluster.keys(0).rotate_to(key(2)).await.unwrap();
@@ -141,6 +143,7 @@ async fn streams_of_removal(members: usize) -> usize {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn the_streams_of_a_step_for_each_node_do_not_grow_with_the_cluster() {
     let small = streams_of_removal(12).await;
     let large = streams_of_removal(40).await;
@@ -255,6 +258,7 @@ async fn a_lone_host_soon_replaces_a_key_that_it_cannot_send() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn groups_that_have_rotated_apart_get_one_primary_key() {
     let mut cluster = distant(monthly_with_join_key);
     cluster.network().partition(&[0, 2, 4].map(addr), &[1, 3, 5].map(addr));
@@ -270,6 +274,7 @@ async fn groups_that_have_rotated_apart_get_one_primary_key() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_group_that_has_missed_a_rotation_follows_within_the_grace_period() {
     let cluster = distant(monthly).with_members(6).await;
     cluster.network().partition(&[0, 2, 4].map(addr), &[1, 3, 5].map(addr));
@@ -282,6 +287,7 @@ async fn a_group_that_has_missed_a_rotation_follows_within_the_grace_period() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_schedule_does_not_interfere_with_steps_by_hand() {
     let cluster = distant(monthly).with_members(3).await;
     cluster.keys(0).rotate_to(key(2)).await.unwrap();

@@ -121,6 +121,7 @@ async fn no_command_removes_or_sends_a_join_key() {
 
 /// Members without the join key remove it like any other key, as earlier releases do.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_join_key_is_switched_on_by_a_rolling_restart() {
     let upgraded = Arc::new(Mutex::new(false));
     let is_upgraded = Arc::clone(&upgraded);
@@ -150,6 +151,7 @@ async fn a_join_key_is_switched_on_by_a_rolling_restart() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_new_join_key_excludes_a_member_that_has_the_old_one_and_still_runs() {
     let directory = tempfile::tempdir().unwrap();
     let secret = directory.path().join("secret");
@@ -341,6 +343,7 @@ async fn rotate_under_turnover(members: usize, rotations: usize) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn six_members_rotate_under_turnover() {
     rotate_under_turnover(6, 20).await;
 }

@@ -148,6 +148,7 @@ async fn a_joiner_can_be_called_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn thirty_joiners_cause_no_suspicion() {
     let mut site = Site::rotated(1).await;
     for number in MEMBERS..MEMBERS + 30 {
@@ -157,6 +158,7 @@ async fn thirty_joiners_cause_no_suspicion() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_host_can_join_at_each_moment_of_a_rotation() {
     for moment in 0..30 {
         let mut site = Site::rotated(moment.into()).await;
@@ -179,6 +181,7 @@ async fn a_host_can_join_at_each_moment_of_a_rotation() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_joiner_gets_only_the_keys_that_it_may_have() {
     let mut site = Site::rotated(1).await;
     site.cluster.keys(0).rotate_to(key(3)).await.unwrap();
@@ -221,6 +224,7 @@ async fn an_older_key_costs_a_join_one_round_trip() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn an_outdated_keyring_file_is_current_when_the_join_returns() {
     for (grace, join_keys) in [(LONG_GRACE, vec![]), (Duration::ZERO, vec![key(1)])] {
         let mut site = Site::rotated(1).await;

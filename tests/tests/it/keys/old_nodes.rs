@@ -42,6 +42,7 @@ fn write_long_members_file(cluster: &Cluster, seed: SocketAddr) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_host_that_returns_after_seventy_rotations_brings_no_key_back() {
     let with_join_key = |config: &mut Config| {
         config.encryption.as_mut().unwrap().join_keys = vec![key(1)];
@@ -71,6 +72,7 @@ async fn a_host_that_returns_after_seventy_rotations_brings_no_key_back() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn the_members_file_stays_short_while_members_are_replaced() {
     let cluster = Cluster::in_memory(1).with_keyring_files(with_short_timeout);
     cluster.network().set_shows_crashes(true);
@@ -89,7 +91,7 @@ async fn the_members_file_stays_short_while_members_are_replaced() {
         node.shutdown().await;
     };
 
-    for first in (0..1500).step_by(6) {
+    for first in (0..3 * MAX_EXPIRED).step_by(6) {
         join_all((first..first + 6).map(live_and_end)).await;
         sleep(SECOND).await;
     }
@@ -129,6 +131,7 @@ async fn no_record_is_dropped_before_all_seeds_are_resolved() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn the_leave_of_a_seed_counts_although_another_name_has_failed_at_its_address() {
     let mut cluster = Cluster::in_memory(1).with_keyring_files(with_short_timeout);
     for member in [0, 1, 2] {

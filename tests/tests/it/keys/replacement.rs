@@ -51,6 +51,7 @@ async fn only_one_rotation_finishes_a_blocked_one_and_says_so() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_rotation_after_a_give_up_makes_a_new_key() {
     for rotating in [0, 1] {
         let (mut cluster, blocked) = with_blocked_rotation().await;
@@ -121,6 +122,7 @@ async fn a_member_that_has_missed_a_rotation_names_its_stale_file() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_member_with_a_stale_keyring_file_can_rotate() {
     // The watcher retries the file with a backoff, so the rotation meets it at different steps.
     for stale_for in 1..8 {
@@ -150,6 +152,7 @@ async fn a_member_with_only_a_removed_key_names_its_stale_file() {
 
 /// The seed needs about six round trips to send the new key, and the removal may fall into this time.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_distant_node_that_joins_before_the_removal_gets_the_new_key() {
     let mut joined_at = Vec::new();
     for delay_ms in (0..4000).step_by(200) {

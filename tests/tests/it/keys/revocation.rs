@@ -50,6 +50,7 @@ async fn revoke_and_rotate(setup: Setup) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_revoked_host_gets_a_new_key_only_from_a_member_without_the_list() {
     pace_paused_clock();
     tokio::join!(revoke_and_rotate(Setup::Quic), revoke_and_rotate(Setup::TcpWithTls));

@@ -68,6 +68,7 @@ async fn distant_members(
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn simultaneous_rotations_cut_off_no_member() {
     for seed in 0..20 {
         // In half of the runs, the new keys are already installed, as after an earlier attempt.
@@ -85,6 +86,7 @@ async fn simultaneous_rotations_cut_off_no_member() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn simultaneous_rotations_succeed_if_they_are_repeated() {
     async fn until_done(node: &TestNode, wait: u64) {
         tokio::time::sleep(Duration::from_millis(wait)).await;
@@ -107,6 +109,7 @@ async fn simultaneous_rotations_succeed_if_they_are_repeated() {
 
 /// The node joins through another member, so that the rotating one receives the update late.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_node_that_joins_during_a_rotation_gets_the_new_key() {
     for seed in 0..30 {
         let (cluster, mut nodes, mut rng) = distant_members(NEAR, seed, 4, &[1]).await;

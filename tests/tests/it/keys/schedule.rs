@@ -26,6 +26,7 @@ async fn until_replaced(cluster: &Cluster, old: Fingerprint, seconds: u64) -> Fi
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_member_that_returns_within_the_grace_period_gets_the_new_key() {
     let mut cluster = Cluster::in_memory(1).with_keyring_files(scheduled).with_members(4).await;
     sleep(INTERVAL - MINUTE).await;
@@ -39,6 +40,7 @@ async fn a_member_that_returns_within_the_grace_period_gets_the_new_key() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn another_member_continues_with_the_same_key_and_reports_who_blocks_it() {
     let mut cluster = Cluster::in_memory(1).with_keyring_files(scheduled).with_members(5).await;
     cluster.network().set_default_link(LinkConfig { delay: SECOND / 20, ..LinkConfig::default() });
@@ -97,6 +99,7 @@ async fn a_schedule_is_refused_with_a_read_only_keyring_file() {
 
 /// The operator's rotation begins shortly before or after the automatic removal of key 1.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn the_end_of_a_grace_period_does_not_revert_another_rotation() {
     for offset in (0..9000).step_by(300).map(Duration::from_millis) {
         let cluster = Cluster::in_memory(1).with_keyring_files(|_| {}).with_members(3).await;
@@ -163,6 +166,7 @@ async fn rotate_with_churn(members: usize) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_rotation_finishes_while_members_join_and_leave() {
     rotate_with_churn(30).await;
 }

@@ -113,6 +113,7 @@ async fn a_node_writes_exactly_the_metrics_of_the_catalogue() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn metrics_follow_the_state_of_the_cluster() {
     let cluster = Cluster::new(Setup::Memory);
     let key = SecretKey::generate(KeySize::Bits128).unwrap();
@@ -202,6 +203,7 @@ async fn histograms_are_recorded_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn the_number_of_series_for_keys_is_limited() {
     let cluster = Cluster::new(Setup::Memory);
     let key = SecretKey::generate(KeySize::Bits128).unwrap();

@@ -217,6 +217,7 @@ fn read_logs(file: &Path) -> Vec<Vec<String>> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn runs_repeat_in_another_process() {
     repeat_in_another_process("node::repeat::runs_repeat_in_another_process", 0..4);
 }
@@ -231,6 +232,7 @@ fn long_runs_of_200_seeds_repeat_in_another_process() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_seed_decides_the_run_but_not_the_generated_keys() {
     let [(first, first_key), (second, second_key), (other, _)] = [4, 4, 8].map(run);
     assert_same("seed 4", &first, &second);

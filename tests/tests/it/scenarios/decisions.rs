@@ -61,12 +61,17 @@ pub(crate) async fn application_states_are_exchanged(setup: Setup) {
     }
 }
 
+/// Skips the panic hook, whose backtrace can take seconds on a busy machine.
+fn panic_without_backtrace() -> ! {
+    std::panic::resume_unwind(Box::new("this panic is part of the test"))
+}
+
 /// Panics instead of returning its state.
 struct PanicsAtState;
 
 impl Delegate for PanicsAtState {
     fn local_state(&self, _: bool) -> Bytes {
-        panic!("no state (this panic is part of the test)")
+        panic_without_backtrace()
     }
 }
 
@@ -98,12 +103,12 @@ pub(crate) async fn a_delegate_that_panics_at_its_state_fails_the_exchange(setup
 struct PanicsAtAdmission;
 
 impl Delegate for PanicsAtAdmission {
-    fn admit_alive(&self, node: &Node) -> Result<(), Refusal> {
-        panic!("no decision on {} (this panic is part of the test)", node.id)
+    fn admit_alive(&self, _: &Node) -> Result<(), Refusal> {
+        panic_without_backtrace()
     }
 
     fn ack_payload(&self) -> Bytes {
-        panic!("no payload (this panic is part of the test)")
+        panic_without_backtrace()
     }
 }
 

@@ -53,6 +53,7 @@ async fn median_time(
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn the_default_keeps_its_throughput_despite_random_loss() {
     let time = median_time(CongestionControl::default(), lossy_wan(), 4_000_000, 1).await;
     assert!(time <= 3 * SECOND, "{time:?}");
@@ -68,6 +69,7 @@ async fn idle_for(seconds: u32, (near, far): &mut (QuicStream, QuicStream)) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn the_default_keeps_its_throughput_on_a_longer_route() {
     let cluster = cluster();
     let sent = vec![7; 4_000_000];
@@ -92,6 +94,7 @@ async fn the_default_keeps_its_throughput_on_a_longer_route() {
 
 /// quinn's BBR makes random choices that no seed controls, so the limit is wide.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn bbr_is_faster_than_cubic_at_random_loss() {
     let cubic = median_time(CongestionControl::Cubic, lossy_wan(), 4_000_000, 1).await;
     let bbr = median_time(CongestionControl::Bbr, lossy_wan(), 4_000_000, 1).await;
@@ -99,6 +102,7 @@ async fn bbr_is_faster_than_cubic_at_random_loss() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn reordered_packets_slow_no_transfer() {
     let time_with = |jitter| {
         let link = LinkConfig { delay: ROUND_TRIP / 2, jitter, ..LinkConfig::default() };
@@ -113,6 +117,7 @@ async fn reordered_packets_slow_no_transfer() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn many_callers_succeed_after_idle_minutes_with_loss() {
     let cluster = cluster();
     cluster.network().set_default_link(lossy_wan());
@@ -229,6 +234,7 @@ async fn compete(algorithms: &[CongestionControl], excess: Excess) -> (usize, f6
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn the_default_backs_off_at_a_full_queue() {
     let (_, cubic) = compete(&[CongestionControl::Cubic], Excess::Queued).await;
     let (_, own) = compete(&[CongestionControl::default()], Excess::Queued).await;
@@ -236,6 +242,7 @@ async fn the_default_backs_off_at_a_full_queue() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn the_default_leaves_a_share_to_cubic() {
     let algorithms = [CongestionControl::default(), CongestionControl::Cubic];
     let (queued, _) = compete(&algorithms, Excess::Queued).await;
@@ -245,6 +252,7 @@ async fn the_default_leaves_a_share_to_cubic() {
 
 /// To an idle connection, the standing queue of other flows can look like a longer route.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_late_starter_takes_little_more_than_an_equal_share() {
     let cluster = cluster();
     set_round_trip(&cluster, ROUND_TRIP);

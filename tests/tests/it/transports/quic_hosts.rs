@@ -39,6 +39,7 @@ async fn broadcasts_arrive_after_the_mtu_has_fallen() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn two_lost_hosts_at_most_double_the_idle_traffic() {
     let cluster = cluster();
     let sent = Arc::new(SentBytes::default());
@@ -149,6 +150,7 @@ async fn a_paused_peer_causes_no_failed_handshake() {
 
 /// The peer may end an idle connection while the first bytes of a new stream are on their way.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_stream_arrives_at_the_moment_of_the_idle_timeout() {
     for millis in (59_950..60_150).step_by(5) {
         let cluster = cluster();

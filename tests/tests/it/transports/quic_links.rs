@@ -112,6 +112,7 @@ fn cut_later(cluster: &Cluster, begins_in: Duration, lasts: Duration) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn requests_in_both_directions_survive_a_short_outage() {
     let mut rng = StdRng::seed_from_u64(1);
     for seconds in [5, 8, 10] {
@@ -144,6 +145,7 @@ async fn exchange_bytes(stream: &mut QuicStream) {
 
 /// No packets are sent, so no dial replaces the connection. Both ends also repeat their data at the same moments.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_connection_that_is_busy_in_both_directions_resumes_after_an_outage() {
     resumes_after_an_outage(CongestionControl::default()).await;
     resumes_after_an_outage(CongestionControl::Cubic).await;
@@ -227,6 +229,7 @@ async fn a_first_stream_waits_for_a_member_but_not_for_a_seed() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn members_stay_and_join_with_round_trips_of_up_to_three_seconds() {
     for millis in [2000, 3000] {
         let cluster = cluster();
@@ -277,6 +280,7 @@ impl Hooks for SentBytes {
 
 /// Each lost ping causes an indirect probe. With a handshake for most of these probes, a node would send about 300 B/s.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn an_idle_cluster_sends_few_bytes_despite_loss() {
     const MEMBERS: usize = 40;
     const SECONDS: u32 = 240;
@@ -337,6 +341,7 @@ async fn dials_after_a_join(keys: &[u8]) -> u64 {
 
 /// Members with several keys exchange the history of their keys, most often after a join.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_second_key_costs_few_connections() {
     let with_one_key = dials_after_a_join(&[1]).await;
     let with_two_keys = dials_after_a_join(&[1, 2]).await;

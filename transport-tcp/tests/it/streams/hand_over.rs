@@ -96,7 +96,8 @@ async fn a_refused_dial_shows_a_crash_only_with_the_setting() {
 
 #[tokio::test(start_paused = true)]
 async fn a_dial_that_panics_counts_as_failed() {
-    let dial = |_| -> Ready<io::Result<Connection>> { panic!("on purpose") };
+    let dial =
+        |_| -> Ready<io::Result<Connection>> { std::panic::resume_unwind(Box::new("on purpose")) };
     let transport = StreamTransport::new(config(1), dial).unwrap();
     for dials in 1..=2 {
         transport.send_packet(&addr(2).into(), b"x").await.unwrap();

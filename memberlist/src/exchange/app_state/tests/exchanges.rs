@@ -119,7 +119,7 @@ async fn an_application_that_panics_fails_the_exchange_on_both_sides() {
     struct Panicking;
     impl Delegate for Panicking {
         fn local_state(&self, _: bool) -> Bytes {
-            panic!("no state (the test expects this panic)")
+            std::panic::resume_unwind(Box::new("no state"))
         }
     }
     let (a, mut b) = (Side::new("a", "of a"), Side::new("b", ""));

@@ -121,7 +121,7 @@ struct Panics;
 
 impl Delegate for Panics {
     fn merge_remote_state(&self, _: Bytes, _: bool) {
-        panic!("while merging a state (the test expects this panic)");
+        std::panic::resume_unwind(Box::new("while merging a state"));
     }
 }
 

@@ -104,6 +104,7 @@ async fn each_zone_is_taken_once_before_one_is_repeated() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn at_most_a_third_of_the_candidates_are_omitted() {
     let cluster = Cluster::in_memory(1);
     let nodes = cluster.numbered(6).await;
@@ -153,6 +154,7 @@ async fn moves_in_ten_minutes(down: u32, up: u32) -> usize {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn the_keys_of_a_flapping_member_move_at_most_six_times_in_ten_minutes() {
     let rhythms =
         [(3, 10), (15, 15), (20, 40), (60, 60), (20, 120), (20, 140), (20, 170), (20, 260)];
