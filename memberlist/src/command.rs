@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use memberlist_protocol::wire::Dialect;
 use memberlist_protocol::{
     DropReason, ExchangeError, Membership, MetaError, NodeId, OperationId, Peer, StateBatch,
@@ -101,10 +102,12 @@ pub(crate) struct Commands(pub(crate) mpsc::WeakSender<Box<Command>>);
 
 impl Commands {
     /// Queues a command. After a shutdown, the command is dropped.
-    pub(crate) async fn tell(&self, command: Command) {
-        if let Some(sender) = self.0.upgrade() {
-            let _ = sender.send(Box::new(command)).await;
-        }
+    pub(crate) fn tell(&self, command: Command) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if let Some(sender) = self.0.upgrade() {
+                let _ = sender.send(Box::new(command)).await;
+            }
+        })
     }
 
     /// Waits until the node shuts down. This returns before the node closes its transport.

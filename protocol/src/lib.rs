@@ -58,6 +58,8 @@ mod rejection;
 #[doc(hidden)]
 pub mod replay;
 mod run_id;
+#[doc(hidden)]
+pub mod sorted;
 mod stats;
 pub mod user_state;
 pub mod wire;

@@ -44,27 +44,41 @@ pub fn is_clock_paused() -> bool {
 /// The call waits while the system refuses new threads. Returns `None` if the call panics or the
 /// runtime shuts down.
 pub async fn run<R: Send + 'static>(call: impl FnOnce() -> R + Send + 'static) -> Option<R> {
-    if is_clock_paused() {
-        // Only tokio's own threads keep such a clock from advancing during the call.
-        return spawn_blocking(call).await.ok();
-    }
-
     let (sender, mut result) = oneshot::channel();
     // An error means that the caller has stopped waiting.
-    let job = Job::new(move || drop(sender.send(call())));
+    run_boxed(Box::new(move || drop(sender.send(call())))).await;
+    result.try_recv().ok()
+}
+
+/// Waits until the call has ended or was discarded.
+async fn run_boxed(call: Call) {
+    if is_clock_paused() {
+        // Only tokio's own threads keep such a clock from advancing during the call. After a panic,
+        // the caller finds no result.
+        let _ = spawn_blocking(call).await;
+        return;
+    }
+
+    // Nothing is sent. The channel closes with the job, also after a panic.
+    let (running, mut ended) = oneshot::channel::<()>();
+    let job = Job::new(move || {
+        let _running = running;
+        call();
+    });
 
     let is_queue_stuck = lock(&ABANDONED_PLACE).strong_count() > 0;
     let place = if is_queue_stuck { None } else { job.enqueue() };
     if let Some(place) = place {
-        if let Ok(ended) = timeout(MAX_QUEUE_TIME, &mut result).await {
-            return ended.ok();
+        if timeout(MAX_QUEUE_TIME, &mut ended).await.is_ok() {
+            return;
         }
         let has_left_queue = place.strong_count() == 0;
         if has_left_queue {
             // A runtime that shuts down discards its queue. The wait then ends with the last clone
             // of the job.
             drop(job);
-            return result.await.ok();
+            let _ = ended.await;
+            return;
         }
         *lock(&ABANDONED_PLACE) = place;
     }
@@ -78,7 +92,7 @@ pub async fn run<R: Send + 'static>(call: impl FnOnce() -> R + Send + 'static) -
         tokio::spawn(job.clone().retry_thread());
     }
     drop(job);
-    result.await.ok()
+    let _ = ended.await;
 }
 
 type Call = Box<dyn FnOnce() + Send>;

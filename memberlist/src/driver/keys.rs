@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures_util::FutureExt;
 use memberlist_protocol::{ExchangeError, NodeState, StreamResponse};
 use tracing::Instrument;
 
@@ -22,7 +23,7 @@ impl Driver {
             let Some(local) = &shared.keys else { return };
             keys::maintain(&*transport, &shared.context, local).await;
         };
-        self.streams.spawn(task.in_current_span());
+        self.streams.spawn(task.boxed().in_current_span());
     }
 
     /// Starts a comparison of keys if no key of the peer has opened a stream of this node.
@@ -57,6 +58,6 @@ impl Driver {
                 shared.commands.check_seeds(vec![peer]).await;
             }
         };
-        self.streams.spawn(task.in_current_span());
+        self.streams.spawn(task.boxed().in_current_span());
     }
 }

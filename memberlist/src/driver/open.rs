@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures_util::FutureExt;
 use futures_util::future::OptionFuture;
 use memberlist_protocol::{ExchangeError, StreamRequest, StreamRequestKind, StreamResponse};
 use tokio::sync::mpsc::Sender;
@@ -29,7 +30,7 @@ impl Driver {
                 let response = result.unwrap_or_else(StreamResponse::Failed);
                 shared.commands.tell(Command::StreamDone(id, response)).await;
             };
-            self.streams.spawn(task.in_current_span());
+            self.streams.spawn(task.boxed().in_current_span());
             return;
         }
 
@@ -53,7 +54,7 @@ impl Driver {
         };
         // If the log level disables `span`, the task would lose the parent spans as well. So the task also gets the
         // current span.
-        self.streams.spawn(task.instrument(span).in_current_span());
+        self.streams.spawn(task.boxed().instrument(span).in_current_span());
     }
 }
 

@@ -24,6 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use memberlist_protocol::membership::BUSY_TEXT;
 use memberlist_protocol::wire::stream::{Busy, MessageFrames, StreamItem};
 use memberlist_protocol::wire::{Dialect, topics};
@@ -193,7 +194,7 @@ pub(crate) async fn accept_streams(
         };
 
         let task = serve(stream, source, treatment, Arc::clone(&server), Arc::clone(&transport));
-        tasks.spawn(task.instrument(span).in_current_span());
+        tasks.spawn(task.boxed().instrument(span).in_current_span());
     }
 }
 

@@ -95,10 +95,11 @@ pub(super) async fn accept(
     };
 
     let commands = shared.commands.clone();
-    lock(&shared.idle_streams.tasks).spawn(async move {
+    let task = async move {
         let end = keep_open(stream, Side::Acceptor, closing).await;
         commands.queue(move |machine, now| machine.handle_watcher_end(&opener, end, now)).await;
-    });
+    };
+    lock(&shared.idle_streams.tasks).spawn(task.boxed());
 }
 
 /// Opens an idle stream to a peer, and waits for its end. When the sender of `stop` is dropped, it closes the stream with a goodbye.

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use memberlist_protocol::keys::{self, KeyTable};
+use memberlist_protocol::sorted::{SortedMap, SortedSet, collect_btree};
 use memberlist_protocol::{ExchangeError, NodeId, RunId, Shown};
 use memberlist_security::{Fingerprint, KeyInfo, KeySize, RandomnessError};
 
@@ -180,13 +181,17 @@ impl KeyReport {
         keys
     }
 
-    pub(crate) fn members_where(&self, wanted: impl Fn(&KeyAnswer) -> bool) -> BTreeSet<NodeId> {
+    pub(crate) fn members(&self) -> Vec<NodeId> {
+        self.answers.keys().cloned().collect()
+    }
+
+    pub(crate) fn members_where(&self, wanted: impl Fn(&KeyAnswer) -> bool) -> SortedSet<NodeId> {
         let wanted = self.answers.iter().filter(|(_, answer)| wanted(answer));
         wanted.map(|(id, _)| id.clone()).collect()
     }
 
     /// Returns the revision of a key at each member that answered, and `None` where the key is missing.
-    pub(crate) fn revisions(&self, key: &Fingerprint) -> BTreeMap<NodeId, Option<u64>> {
+    pub(crate) fn revisions(&self, key: &Fingerprint) -> SortedMap<NodeId, Option<u64>> {
         let revision = |answer: &KeyAnswer| answer.held(key).map(|held| held.revision);
         self.answers.iter().map(|(id, answer)| (id.clone(), revision(answer))).collect()
     }
@@ -196,7 +201,7 @@ impl KeyReport {
         let keys = |answer: &KeyAnswer| {
             answer.result.iter().flatten().map(|held| held.to_reported()).collect()
         };
-        self.answers.iter().map(|(id, answer)| (id.clone(), keys(answer))).collect()
+        collect_btree(self.answers.iter().map(|(id, answer)| (id.clone(), keys(answer))))
     }
 
     /// Checks that all members answered and fulfil the condition for a step.
@@ -211,6 +216,7 @@ impl KeyReport {
         if members.is_empty() {
             return Ok(self);
         }
+        let members = members.into_iter().collect();
         Err(KeysError::WouldCutOff { step, key, members, report: Box::new(self) })
     }
 
@@ -353,7 +359,7 @@ fn stale_file(file: Option<&Path>) -> String {
 
 /// Lists the members that would be cut off, grouped by reason.
 fn reasons(key: &Fingerprint, members: &BTreeSet<NodeId>, report: &KeyReport) -> String {
-    let mut groups: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+    let mut groups: SortedMap<String, Vec<&str>> = SortedMap::new();
     for id in members {
         let reason = match report.answers.get(id).map(|answer| (answer, answer.held(key))) {
             Some((KeyAnswer { result: Err(failure), .. }, _)) => failure.to_string(),
@@ -363,7 +369,7 @@ fn reasons(key: &Fingerprint, members: &BTreeSet<NodeId>, report: &KeyReport) ->
             Some((_, None)) => "does not have it".to_owned(),
             None => "did not answer".to_owned(),
         };
-        groups.entry(reason).or_default().push(id.as_str());
+        groups.get_or_insert(reason, Vec::new()).push(id.as_str());
     }
     let group = |(reason, names): (String, Vec<&str>)| format!("{} ({reason})", names.join(", "));
     groups.into_iter().map(group).collect::<Vec<_>>().join("; ")

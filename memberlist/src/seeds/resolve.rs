@@ -5,6 +5,8 @@
 
 use std::net::SocketAddr;
 
+use futures_util::future::BoxFuture;
+use memberlist_protocol::sorted::sort_by;
 use rand::rngs::{StdRng, SysRng};
 use rand::{RngExt, SeedableRng};
 
@@ -52,23 +54,28 @@ impl Resolver {
     ///
     /// # Errors
     /// Returns a string with the reason if there are none.
-    pub(crate) async fn addresses(&self, group: &[Target]) -> Result<Vec<SocketAddr>, String> {
-        let literals: Option<Vec<Weighted>> = group.iter().map(Target::literal).collect();
-        let mut found = match literals {
-            Some(literals) => literals,
-            None => self.look_up(group).await?,
-        };
-        for (addr, _) in &mut found {
-            *addr = memberlist_protocol::canonical(*addr);
-        }
-        // The order is descending, so that the highest weight of an address is kept.
-        found.sort_by(|a, b| b.cmp(a));
-        found.dedup_by_key(|(addr, _)| *addr);
-        if found.is_empty() {
-            Err("the name has no addresses".to_owned())
-        } else {
-            Ok(shuffled(found, &mut rng()?))
-        }
+    pub(crate) fn addresses<'a>(
+        &'a self,
+        group: &'a [Target],
+    ) -> BoxFuture<'a, Result<Vec<SocketAddr>, String>> {
+        Box::pin(async move {
+            let literals: Option<Vec<Weighted>> = group.iter().map(Target::literal).collect();
+            let mut found = match literals {
+                Some(literals) => literals,
+                None => self.look_up(group).await?,
+            };
+            for (addr, _) in &mut found {
+                *addr = memberlist_protocol::canonical(*addr);
+            }
+            // The order is descending, so that the highest weight of an address is kept.
+            sort_by(&mut found, |a, b| b.cmp(a));
+            found.dedup_by_key(|(addr, _)| *addr);
+            if found.is_empty() {
+                Err("the name has no addresses".to_owned())
+            } else {
+                Ok(shuffled(found, &mut rng()?))
+            }
+        })
     }
 
     #[cfg(not(feature = "dns"))]
@@ -99,7 +106,7 @@ fn shuffled(found: Vec<Weighted>, rng: &mut StdRng) -> Vec<SocketAddr> {
         let uniform: f64 = rng.random();
         drawn.push((-(1.0 - uniform).ln() / weight, addr));
     }
-    drawn.sort_by(|(a, _), (b, _)| a.total_cmp(b));
+    sort_by(&mut drawn, |(a, _), (b, _)| a.total_cmp(b));
     drawn.truncate(MAX_ADDRESSES);
     drawn.into_iter().map(|(_, addr)| addr).collect()
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use memberlist_protocol::wire::Dialect;
 use memberlist_protocol::wire::stream::{MessageFrames, StreamItem};
 use memberlist_protocol::{ExchangeError, NodeId, Peer};
@@ -33,20 +34,22 @@ impl StreamContext {
     }
 
     /// Opens a stream to a peer. `key` replaces the primary key for encryption.
-    pub(crate) async fn open_with(
-        &self,
-        transport: &dyn DynTransport,
-        peer: &Peer,
+    pub(crate) fn open_with<'a>(
+        &'a self,
+        transport: &'a dyn DynTransport,
+        peer: &'a Peer,
         dialect: Dialect,
         within: Duration,
         key: Option<KeyName>,
-    ) -> Result<Channel, ExchangeError> {
-        let to = destination(peer);
-        let opened = self.on_own_runtime(pin!(transport.open_stream(&to, within))).await;
-        let stream = opened.map_err(|error| open_failed(peer, &error))?;
-        let mut channel = Channel::dialled(stream, self.clone(), dialect, key);
-        channel.dialled_at = Some(peer.addr);
-        Ok(channel)
+    ) -> BoxFuture<'a, Result<Channel, ExchangeError>> {
+        Box::pin(async move {
+            let to = destination(peer);
+            let opened = self.on_own_runtime(pin!(transport.open_stream(&to, within))).await;
+            let stream = opened.map_err(|error| open_failed(peer, &error))?;
+            let mut channel = Channel::dialled(stream, self.clone(), dialect, key);
+            channel.dialled_at = Some(peer.addr);
+            Ok(channel)
+        })
     }
 }
 

@@ -8,10 +8,9 @@
 //! 3. The request repeats the challenge and names its receiver.
 //! 4. The answer repeats the greeting.
 
-use std::collections::BTreeSet;
-
 use super::{HeldKey, KeyId, MAX_KEYS};
 use crate::node::NodeId;
+use crate::sorted::SortedSet;
 pub use crate::wire::topics::KEYS as TOPIC;
 
 /// The status of an answer: the request was carried out. The body has the member's keys.
@@ -266,7 +265,7 @@ pub(super) fn read_keys(body: &[u8]) -> Option<Vec<HeldKey>> {
     // Every keyring has one primary key. An answer without one would look like a member that encrypts with none of its
     // keys.
     let primaries = keys.iter().filter(|key| key.primary).count();
-    let different: BTreeSet<_> = keys.iter().map(|key| key.id).collect();
+    let different: SortedSet<_> = keys.iter().map(|key| key.id).collect();
     let is_valid = primaries == 1 && keys.len() <= MAX_KEYS && different.len() == keys.len();
     is_valid.then_some(keys)
 }

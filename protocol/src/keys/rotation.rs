@@ -17,11 +17,12 @@
 //! - If `r` was after `a`, the first member had retired Y at `r`. Either it did not encrypt with Y any more, or it
 //!   rejected the activation, since retiring had changed the revision.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use super::message::KeyRequest;
 use super::{HeldKey, KeyId};
 use crate::node::NodeId;
+use crate::sorted::{SortedMap, SortedSet, collect_btree};
 
 /// The keys of all members, as they have reported them.
 pub type KeyTable = BTreeMap<NodeId, Vec<HeldKey>>;
@@ -59,14 +60,14 @@ pub struct Rotation<K> {
     key: K,
     id: KeyId,
     /// Keys that existed at the beginning. Later ones belong to another rotation.
-    old: Option<BTreeSet<KeyId>>,
+    old: Option<SortedSet<KeyId>>,
     /// The keys in the last list, with their revisions.
-    seen: BTreeMap<Place, u64>,
+    seen: SortedMap<Place, u64>,
     /// Keys that were retired before this rotation began.
-    found_retired: Option<BTreeMap<Place, u64>>,
-    installed: BTreeSet<NodeId>,
-    activated: BTreeSet<NodeId>,
-    retired: BTreeSet<Place>,
+    found_retired: Option<SortedMap<Place, u64>>,
+    installed: SortedSet<NodeId>,
+    activated: SortedSet<NodeId>,
+    retired: SortedSet<Place>,
     /// Whether messages that use old keys have had time to arrive.
     paused: bool,
 }
@@ -78,11 +79,11 @@ impl<K: Clone> Rotation<K> {
             id,
             key,
             old: None,
-            seen: BTreeMap::new(),
+            seen: SortedMap::new(),
             found_retired: None,
-            installed: BTreeSet::new(),
-            activated: BTreeSet::new(),
-            retired: BTreeSet::new(),
+            installed: SortedSet::new(),
+            activated: SortedSet::new(),
+            retired: SortedSet::new(),
             paused: false,
         }
     }
@@ -102,14 +103,14 @@ impl<K: Clone> Rotation<K> {
     pub fn next(&mut self, table: &KeyTable) -> Result<Step<K>, Unsettled> {
         let before = std::mem::replace(&mut self.seen, places(table, |_| true));
         let all = table.values().flatten().map(|held| held.id);
-        let others: BTreeSet<_> = all.filter(|key| *key != self.id).collect();
+        let others: SortedSet<_> = all.filter(|key| *key != self.id).collect();
         if self.old.is_none() {
             if !self.others_are_done(table)? {
                 return Ok(Step::Pause(2));
             }
             self.old = Some(others.clone());
         }
-        let old: BTreeSet<_> = self.old.iter().flatten().copied().collect();
+        let old: SortedSet<_> = self.old.iter().flatten().copied().collect();
         // Until its own key is in use, this rotation gives way to others.
         if self.activated.is_empty() && !others.is_subset(&old) {
             return Err(Unsettled);
@@ -160,12 +161,12 @@ impl<K: Clone> Rotation<K> {
     fn introduce_key(
         &mut self,
         table: &KeyTable,
-        before: &BTreeMap<Place, u64>,
+        before: &SortedMap<Place, u64>,
     ) -> Result<Option<Step<K>>, Unsettled> {
         let missing = members_where(table, |keys| !may_activate(keys, &self.id));
         if !missing.is_empty() {
             let install = |id: &NodeId| (id.clone(), KeyRequest::Install(self.key.clone()));
-            let requests = missing.iter().map(install).collect();
+            let requests = collect_btree(missing.iter().map(install));
             return record_requests(&mut self.installed, missing)
                 .map(|()| Some(Step::Ask(requests)));
         }
@@ -186,36 +187,36 @@ impl<K: Clone> Rotation<K> {
         if holders.is_empty() {
             return Ok(None);
         }
-        let requests = holders.iter().map(|id| (id.clone(), KeyRequest::Retire(key))).collect();
+        let requests =
+            collect_btree(holders.iter().map(|id| (id.clone(), KeyRequest::Retire(key))));
         let places = holders.into_iter().map(|id| (id, key)).collect();
         record_requests(&mut self.retired, places).map(|()| Some(Step::Ask(requests)))
     }
 
     /// Returns whether the last two lists have the key at the same members with the same revisions.
-    fn is_unchanged(&self, key: &KeyId, table: &KeyTable, before: &BTreeMap<Place, u64>) -> bool {
+    fn is_unchanged(&self, key: &KeyId, table: &KeyTable, before: &SortedMap<Place, u64>) -> bool {
+        let listed: SortedSet<&NodeId> = before.keys().map(|(member, _)| member).collect();
         let same = |id: &NodeId| {
             let place = (id.clone(), *key);
             // If the previous list does not have this member, the member may have the key.
-            let known =
-                before.range((id.clone(), [0; 8])..=(id.clone(), [u8::MAX; 8])).next().is_some();
-            known && before.get(&place) == self.seen.get(&place)
+            listed.contains(&id) && before.get(&place) == self.seen.get(&place)
         };
         table.keys().all(same)
     }
 }
 
 /// Returns the keys with their revisions, if `wanted` accepts their `retired` flag.
-fn places(table: &KeyTable, wanted: impl Fn(bool) -> bool) -> BTreeMap<Place, u64> {
-    let mut places = BTreeMap::new();
+fn places(table: &KeyTable, wanted: impl Fn(bool) -> bool) -> SortedMap<Place, u64> {
+    let mut places = Vec::new();
     for (member, keys) in table {
         let held = keys.iter().filter(|held| wanted(held.retired));
         places.extend(held.map(|held| ((member.clone(), held.id), held.revision)));
     }
-    places
+    places.into()
 }
 
 /// Records that these requests are sent. Fails if one of them was sent before, since another rotation has reverted it.
-fn record_requests<T: Ord>(asked: &mut BTreeSet<T>, now: BTreeSet<T>) -> Result<(), Unsettled> {
+fn record_requests<T: Ord>(asked: &mut SortedSet<T>, now: SortedSet<T>) -> Result<(), Unsettled> {
     if !asked.is_disjoint(&now) {
         return Err(Unsettled);
     }
@@ -223,7 +224,7 @@ fn record_requests<T: Ord>(asked: &mut BTreeSet<T>, now: BTreeSet<T>) -> Result<
     Ok(())
 }
 
-fn members_where(table: &KeyTable, wanted: impl Fn(&[HeldKey]) -> bool) -> BTreeSet<NodeId> {
+fn members_where(table: &KeyTable, wanted: impl Fn(&[HeldKey]) -> bool) -> SortedSet<NodeId> {
     let wanted = table.iter().filter(|(_, keys)| wanted(keys));
     wanted.map(|(member, _)| member.clone()).collect()
 }
@@ -258,5 +259,5 @@ fn with_revisions<K>(
         |keys: &[HeldKey]| keys.iter().find(|held| held.id == *key).map_or(0, |held| held.revision);
     let requests =
         table.iter().map(|(member, keys)| (member.clone(), request(*key, Some(revision(keys)))));
-    requests.collect()
+    collect_btree(requests)
 }

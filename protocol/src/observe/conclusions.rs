@@ -13,7 +13,6 @@
 //! | The member answers only over a stream. | Packets are lost on the way. |
 //! | Probes fail, and no packet arrives from any member. | This node is cut off. |
 
-use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use super::address_fault::AddressFault;
@@ -22,6 +21,7 @@ use super::finding::Finding;
 use super::history::{ProbeOutcome, ProbeRecord, Stall};
 use crate::membership::{Death, FailedProbe, Member, Membership, StreamOutcome};
 use crate::node::{NodeId, NodeState};
+use crate::sorted::SortedSet;
 
 /// A stall counts as a cause of this node's health for this long after its end.
 const STALL_MATTERS: Duration = Duration::from_secs(60);
@@ -51,7 +51,7 @@ impl Membership {
         let is_alive = |name: &&NodeId| {
             self.members.get(name).is_some_and(|it| it.state() == NodeState::Alive)
         };
-        let probed: BTreeSet<&NodeId> = history
+        let probed: SortedSet<&NodeId> = history
             .probes()
             .filter(|(_, probe)| is_stream_only(probe))
             .map(|(name, _)| name)
@@ -133,7 +133,7 @@ impl Membership {
         if self.is_refused(node, newest) {
             return None;
         }
-        let mut silent = BTreeSet::from([node.as_str()]);
+        let mut silent = SortedSet::from_iter([node.as_str()]);
         for (other, probe) in
             self.diagnostics.history.probes().take_while(|(_, probe)| unanswered(probe))
         {

@@ -1,9 +1,10 @@
 //! Stores which state this node has merged last from each peer.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 
 use super::Digest;
 use crate::node::NodeId;
+use crate::sorted::SortedMap;
 
 /// The maximum number of peers whose digest is stored. A peer whose digest was removed sends its state again.
 const MAX_PEERS: usize = 4096;
@@ -13,7 +14,7 @@ const MAX_PEERS: usize = 4096;
 pub struct MergedStates {
     digests: HashMap<NodeId, Held>,
     /// The peers, sorted by the arrival of their last state.
-    order: BTreeMap<u64, NodeId>,
+    order: SortedMap<u64, NodeId>,
     /// Counts all states, to order them.
     count: u64,
 }

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use memberlist_protocol::user_state::{Digest, MergedStates, Pending};
 use memberlist_protocol::{Finding, NodeId};
 use memberlist_transport::{RateLimit, lock};
@@ -76,39 +77,42 @@ impl AppStates {
     }
 
     /// Returns the state of this node's application, which may block for the time limit of streams.
-    pub(crate) async fn own(
-        &self,
+    pub(crate) fn own<'a>(
+        &'a self,
         join: bool,
-        context: &StreamContext,
-    ) -> Result<Bytes, ChannelError> {
-        let limit = context.timeout;
-        let Some(delegate) = self.delegate.clone() else { return Ok(Bytes::new()) };
-        let calling = async {
-            // The semaphore is never closed.
-            let thread = Arc::clone(&self.threads).acquire_owned().await;
-            let call = move || {
-                let _thread = thread;
-                catch_unwind(AssertUnwindSafe(|| delegate.local_state(join)))
+        context: &'a StreamContext,
+    ) -> BoxFuture<'a, Result<Bytes, ChannelError>> {
+        Box::pin(async move {
+            let limit = context.timeout;
+            let Some(delegate) = self.delegate.clone() else { return Ok(Bytes::new()) };
+            let calling = async {
+                // The semaphore is never closed.
+                let thread = Arc::clone(&self.threads).acquire_owned().await;
+                let call = move || {
+                    let _thread = thread;
+                    catch_unwind(AssertUnwindSafe(|| delegate.local_state(join)))
+                };
+                self.calls.run(call).await
             };
-            self.calls.run(call).await
-        };
-        let Ok(Some(state)) = timeout(limit, calling).await else {
-            let text = format!("the application's `local_state` has not returned within {limit:?}");
-            return Err(io::Error::other(text).into());
-        };
+            let Ok(Some(state)) = timeout(limit, calling).await else {
+                let text =
+                    format!("the application's `local_state` has not returned within {limit:?}");
+                return Err(io::Error::other(text).into());
+            };
 
-        let Ok(state) = state else {
-            if let Some(more) = self.panics.allow() {
-                error!(
-                    more,
-                    "the application's delegate panicked in local_state; no states were exchanged"
-                );
-            }
-            return Err(ChannelError::NoState);
-        };
+            let Ok(state) = state else {
+                if let Some(more) = self.panics.allow() {
+                    error!(
+                        more,
+                        "the application's delegate panicked in local_state; no states were exchanged"
+                    );
+                }
+                return Err(ChannelError::NoState);
+            };
 
-        self.note_size(state.len(), context.limits.max_user_bytes);
-        Ok(state)
+            self.note_size(state.len(), context.limits.max_user_bytes);
+            Ok(state)
+        })
     }
 
     fn note_size(&self, len: usize, limit: usize) {

@@ -207,7 +207,7 @@ impl Builder {
             let follow = async { tokio::join!(follow, schedule) };
             tokio::join!(accept, follow);
         };
-        let accepting = tokio::spawn(accepting.instrument(span.clone()));
+        let accepting = tokio::spawn(accepting.boxed().instrument(span.clone()));
 
         let mut driver = Driver::new(
             machine,
@@ -280,12 +280,12 @@ fn start_notifying(
         let (sender, receiver) = mpsc::channel(queue_capacity(config));
         let observer = if is_observed { Some(Arc::clone(&delegate)) } else { None };
         let notifying = notify_messages(Messages(receiver), observer);
-        tokio::spawn(notifying.in_current_span());
+        tokio::spawn(notifying.boxed().in_current_span());
         sender
     });
     if is_observed {
         let notices = shared.hub.subscribe(notice_capacity(config));
-        tokio::spawn(notify_rest(notices, delegate, Arc::clone(shared)).in_current_span());
+        tokio::spawn(notify_rest(notices, delegate, Arc::clone(shared)).boxed().in_current_span());
     }
     inbox
 }

@@ -15,6 +15,8 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use memberlist_protocol::{NodeState, Peer, SeedSchedule, Shown};
 use memberlist_transport::{Backoff, lock};
 use rand::rngs::StdRng;
@@ -121,23 +123,29 @@ async fn resolve_all(
 }
 
 /// Returns the addresses of a seed. Of a service, only the preferred targets that resolve count.
-async fn resolve(
-    resolver: &Resolver,
-    hub: &Hub,
-    seed: &str,
+fn resolve<'a>(
+    resolver: &'a Resolver,
+    hub: &'a Hub,
+    seed: &'a str,
     default_port: u16,
-) -> Result<Vec<Peer>, SeedError> {
-    let Seed { name, host, groups } = read_seed(resolver, seed, default_port).await?;
-    let failed = |message| SeedError::Resolve { host, message };
-    let mut addrs = Ok(Vec::new());
-    for (position, group) in groups.into_iter().enumerate() {
-        addrs = resolver.addresses(&group).await;
-        if let Ok(addrs) = &addrs {
-            hub.note_seed_lookup(seed, position, addrs);
-            break;
+) -> BoxFuture<'a, Result<Vec<Peer>, SeedError>> {
+    Box::pin(async move {
+        let Seed { name, host, groups } = read_seed(resolver, seed, default_port).await?;
+        let failed = |message| SeedError::Resolve { host, message };
+        let mut addrs = Ok(Vec::new());
+        for (position, group) in groups.into_iter().enumerate() {
+            addrs = resolver.addresses(&group).await;
+            if let Ok(addrs) = &addrs {
+                hub.note_seed_lookup(seed, position, addrs);
+                break;
+            }
         }
-    }
-    Ok(addrs.map_err(failed)?.into_iter().map(|addr| Peer { addr, name: name.clone() }).collect())
+        Ok(addrs
+            .map_err(failed)?
+            .into_iter()
+            .map(|addr| Peer { addr, name: name.clone() })
+            .collect())
+    })
 }
 
 /// Joins the seeds whenever the node is alone.
@@ -309,12 +317,12 @@ impl Inner {
         if !self.config.seed_check_interval.is_zero() {
             let schedule = SeedSchedule::new(self.config.seed_check_interval, rng.random());
             let task = check_periodically(Arc::downgrade(self), seeds.clone(), schedule);
-            tasks.spawn_on(task.instrument(span.clone()), runtime);
+            tasks.spawn_on(task.boxed().instrument(span.clone()), runtime);
         }
 
         let rng = StdRng::seed_from_u64(rng.random());
         let task =
             join_while_alone(Arc::downgrade(self), seeds, self.config.seed_retry_interval, rng);
-        tasks.spawn_on(task.instrument(span), runtime);
+        tasks.spawn_on(task.boxed().instrument(span), runtime);
     }
 }

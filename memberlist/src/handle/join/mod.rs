@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use memberlist_protocol::sorted::sort_by_key;
 use memberlist_protocol::{Member, NodeId, Peer};
 use memberlist_transport::lock;
 use tokio::sync::oneshot;
@@ -66,53 +67,58 @@ impl Inner {
         &self,
         seeds: &[String],
     ) -> BoxFuture<'_, Result<Vec<SeedResult>, JoinError>> {
-        Box::pin(self.join_all(split_lists(seeds), false))
+        self.join_all(split_lists(seeds), false)
     }
 
     /// Joins the seeds. If `automatic` is set, the join does not undo a leave.
-    async fn join_all(
+    fn join_all(
         &self,
         seeds: Vec<String>,
         automatic: bool,
-    ) -> Result<Vec<SeedResult>, JoinError> {
-        self.check_open()?;
-        // The join must announce the current address, which may have just changed.
-        check_address(&*self.transport, &self.shared.commands).await?;
+    ) -> BoxFuture<'_, Result<Vec<SeedResult>, JoinError>> {
+        Box::pin(async move {
+            self.check_open()?;
+            // The join must announce the current address, which may have just changed.
+            check_address(&*self.transport, &self.shared.commands).await?;
 
-        let mut running: FuturesUnordered<_> = (seeds.into_iter())
-            .enumerate()
-            .map(|(at, seed)| async move { (at, self.join_seed(seed, automatic).await) })
-            .collect();
-        if running.is_empty() {
-            return Err(JoinError::NoSeeds);
-        }
+            let mut running: FuturesUnordered<_> = (seeds.into_iter())
+                .enumerate()
+                .map(|(at, seed)| async move { (at, self.join_seed(seed, automatic).await) })
+                .collect();
+            if running.is_empty() {
+                return Err(JoinError::NoSeeds);
+            }
 
-        let mut results = Vec::new();
-        loop {
-            // A name lookup may still run when the node is shut down.
-            let next = tokio::select! {
-                biased;
-                next = running.next() => next,
-                () = self.alive.closed() => return Err(Closed.into()),
+            let mut results = Vec::new();
+            loop {
+                // A name lookup may still run when the node is shut down.
+                let next = tokio::select! {
+                    biased;
+                    next = running.next() => next,
+                    () = self.alive.closed() => return Err(Closed.into()),
+                };
+                let Some((at, result)) = next else { break };
+                results.push((at, result?));
+            }
+            // The caller gets the results in the order of its seeds.
+            sort_by_key(&mut results, |(at, _)| *at);
+            let results: Vec<SeedResult> = results.into_iter().map(|(_, result)| result).collect();
+
+            // `health` reports the rejection, unless another seed has admitted this node.
+            let attempts = || results.iter().flat_map(|seed| &seed.attempts);
+            let rejection = if attempts().any(reached_a_member) {
+                None
+            } else {
+                failure::rejection(attempts())
             };
-            let Some((at, result)) = next else { break };
-            results.push((at, result?));
-        }
-        // The caller gets the results in the order of its seeds.
-        results.sort_by_key(|(at, _)| *at);
-        let results: Vec<SeedResult> = results.into_iter().map(|(_, result)| result).collect();
+            self.shared.hub.note_join_failure(|failure| failure.rejection = rejection);
 
-        // `health` reports the rejection, unless another seed has admitted this node.
-        let attempts = || results.iter().flat_map(|seed| &seed.attempts);
-        let rejection =
-            if attempts().any(reached_a_member) { None } else { failure::rejection(attempts()) };
-        self.shared.hub.note_join_failure(|failure| failure.rejection = rejection);
-
-        if results.iter().any(SeedResult::is_joined) {
-            Ok(results)
-        } else {
-            Err(JoinError::NoneReached(results))
-        }
+            if results.iter().any(SeedResult::is_joined) {
+                Ok(results)
+            } else {
+                Err(JoinError::NoneReached(results))
+            }
+        })
     }
 
     async fn join_seed(&self, seed: String, automatic: bool) -> Result<SeedResult, Closed> {
@@ -148,7 +154,7 @@ impl Inner {
         }
 
         // The contacts start and end in random order, but the result has a fixed one.
-        attempts.sort_by_key(|attempt| attempt.addr);
+        sort_by_key(&mut attempts, |attempt| attempt.addr);
         // A failed lookup matters only if no other group had an address.
         let error = if attempts.is_empty() { error } else { None };
         Ok(SeedResult { seed, attempts, error })

@@ -4,9 +4,11 @@
 //! about that may arrive after the error of the request, so a request is retried for a while. In a large cluster, a suspicion
 //! lasts longer than that, so the request also waits for its end.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
+use futures_util::future::BoxFuture;
 use futures_util::stream::{self, StreamExt};
+use memberlist_protocol::sorted::{SortedMap, SortedSet};
 use memberlist_protocol::{ExchangeError, Member, NodeId, NodeState, Peer, RunId, keys};
 use memberlist_security::SecretKey;
 use tokio::time::{Instant, sleep};
@@ -35,49 +37,58 @@ impl KeyManager<'_> {
     }
 
     /// Sends each request to its member, and the `default` request to all other live members.
-    pub(super) async fn ask_each(&self, mut requests: Requests, default: &KeyRequest) -> KeyReport {
-        let mut report = KeyReport::default();
-        for _ in 0..ROUNDS {
-            let mut round = Requests::new();
-            for name in self.live().into_keys() {
-                if !report.answers.contains_key(&name) {
-                    let request = requests.remove(&name).unwrap_or_else(|| default.clone());
-                    round.insert(name, request);
+    pub(super) fn ask_each<'a>(
+        &'a self,
+        mut requests: Requests,
+        default: &'a KeyRequest,
+    ) -> BoxFuture<'a, KeyReport> {
+        Box::pin(async move {
+            let mut report = KeyReport::default();
+            for _ in 0..ROUNDS {
+                let mut round = Requests::new();
+                for name in self.live().into_keys() {
+                    if !report.answers.contains_key(&name) {
+                        let request = requests.remove(&name).unwrap_or_else(|| default.clone());
+                        round.insert(name, request);
+                    }
                 }
-            }
-            if round.is_empty() {
-                break;
-            }
+                if round.is_empty() {
+                    break;
+                }
 
-            // The latest report has the current absent members, so it takes the earlier answers.
-            let mut answered = self.ask(round).await;
-            answered.answers.append(&mut report.answers);
-            report = answered;
-        }
-        report
+                // The latest report has the current absent members, so it takes the earlier answers.
+                let mut answered = self.ask(round).await;
+                answered.answers.append(&mut report.answers);
+                report = answered;
+            }
+            report
+        })
     }
 
     /// Sends each request to its member. This node carries out its own request last, so that it can decrypt the
     /// messages of all others until then.
-    pub(super) async fn ask(&self, requests: Requests) -> KeyReport {
-        let context = &self.shared.context;
-        let requests = &requests;
-        let ask_one = |name: NodeId, peer: Peer| async move {
-            requests::ask(self.transport, context, &peer, None, &requests[&name]).await
-        };
-        let live = self.live();
-        let mut answers = BTreeMap::new();
-        for (name, (peer, result)) in self.ask_others(requests.keys(), ask_one).await {
-            let run = live.get(&name).and_then(Member::run_id);
-            answers.insert(name, KeyAnswer { addr: peer.addr, result, run });
-        }
+    pub(super) fn ask(&self, requests: Requests) -> BoxFuture<'_, KeyReport> {
+        Box::pin(async move {
+            let context = &self.shared.context;
+            let requests = &requests;
+            let ask_one = |name: NodeId, peer: Peer| async move {
+                requests::ask(self.transport, context, &peer, None, &requests[&name]).await
+            };
+            let members = Vec::from_iter(requests.keys().cloned());
+            let live = self.live();
+            let mut answers = BTreeMap::new();
+            for (name, (peer, result)) in self.ask_others(&members, ask_one).await {
+                let run = live.get(&name).and_then(Member::run_id);
+                answers.insert(name, KeyAnswer { addr: peer.addr, result, run });
+            }
 
-        if let Some(request) = requests.get(&context.own) {
-            let result = self.local.apply(request, Origin::Network).await;
-            let addr = self.transport.advertise_addr();
-            answers.insert(context.own.clone(), KeyAnswer { addr, result, run: None });
-        }
-        KeyReport { answers, absent: self.absent().await, ..KeyReport::default() }
+            if let Some(request) = requests.get(&context.own) {
+                let result = self.local.apply(request, Origin::Network).await;
+                let addr = self.transport.advertise_addr();
+                answers.insert(context.own.clone(), KeyAnswer { addr, result, run: None });
+            }
+            KeyReport { answers, absent: self.absent().await, ..KeyReport::default() }
+        })
     }
 
     /// Drops the requests to members that have restarted since the list from which the requests derive.
@@ -100,35 +111,37 @@ impl KeyManager<'_> {
     /// Exchanges histories with these members, and returns the summaries of those that have answered, and this node's.
     pub(super) async fn exchange_histories(
         &self,
-        members: impl Iterator<Item = &NodeId>,
-    ) -> BTreeMap<NodeId, Summary> {
-        self.exchange_extended_histories(members, |_| {}).await
+        members: &[NodeId],
+    ) -> SortedMap<NodeId, Summary> {
+        self.exchange_extended_histories(members, &|_| {}).await
     }
 
     /// Exchanges histories, and lets `extend` add to each request.
-    pub(super) async fn exchange_extended_histories(
-        &self,
-        members: impl Iterator<Item = &NodeId>,
-        extend: impl Fn(&mut Summary),
-    ) -> BTreeMap<NodeId, Summary> {
-        let context = &self.shared.context;
-        let exchange = |_, peer: Peer| {
-            let mut own = self.local.state().summary();
-            extend(&mut own);
-            async move { history::ask(self.transport, context, self.local, &peer, None, own).await }
-        };
-        let answers = self.ask_others(members, exchange).await.into_iter();
-        let others = answers.filter_map(|(name, (_, answer))| Some((name, answer.ok()??)));
-        others.chain([(context.own.clone(), self.local.state().summary())]).collect()
+    pub(super) fn exchange_extended_histories<'a>(
+        &'a self,
+        members: &'a [NodeId],
+        extend: &'a (dyn Fn(&mut Summary) + Sync),
+    ) -> BoxFuture<'a, SortedMap<NodeId, Summary>> {
+        Box::pin(async move {
+            let context = &self.shared.context;
+            let exchange = |_, peer: Peer| {
+                let mut own = self.local.state().summary();
+                extend(&mut own);
+                async move { history::ask(self.transport, context, self.local, &peer, None, own).await }
+            };
+            let answers = self.ask_others(members, exchange).await.into_iter();
+            let others = answers.filter_map(|(name, (_, answer))| Some((name, answer.ok()??)));
+            others.chain([(context.own.clone(), self.local.state().summary())]).collect()
+        })
     }
 
     /// Runs a request with each of these members but this node. Omits the members that are no longer live.
     pub(super) async fn ask_others<R, F: Future<Output = Result<R, KeyFailure>>>(
         &self,
-        members: impl Iterator<Item = &NodeId>,
+        members: &[NodeId],
         request: impl Fn(NodeId, Peer) -> F,
-    ) -> BTreeMap<NodeId, (Peer, Result<R, KeyFailure>)> {
-        let others = members.filter(|name| **name != self.shared.context.own);
+    ) -> SortedMap<NodeId, (Peer, Result<R, KeyFailure>)> {
+        let others = members.iter().filter(|name| **name != self.shared.context.own);
         let with_run = |name: &NodeId| Some((name.clone(), self.shared.hub.member(name)?.run_id()));
         let members: Vec<_> = others.filter_map(with_run).collect();
         let request = &request;
@@ -140,7 +153,8 @@ impl KeyManager<'_> {
             };
             Some((name, answer?))
         });
-        asking.buffer_unordered(CONCURRENCY).filter_map(std::future::ready).collect().await
+        let answers: Vec<_> = asking.buffer_unordered(CONCURRENCY).collect().await;
+        answers.into_iter().flatten().collect()
     }
 
     async fn ask_with_retries<R, F: Future<Output = Result<R, KeyFailure>>>(
@@ -216,7 +230,7 @@ impl KeyManager<'_> {
         (!has_restarted).then(|| Peer::of(&member.node))
     }
 
-    pub(super) fn live(&self) -> BTreeMap<NodeId, Member> {
+    pub(super) fn live(&self) -> SortedMap<NodeId, Member> {
         let live = self.shared.hub.live_members().into_iter();
         live.map(|member| (member.id().clone(), member)).collect()
     }
@@ -227,6 +241,6 @@ impl KeyManager<'_> {
     /// keys.
     async fn absent(&self) -> Vec<NodeId> {
         let gone = self.local.roster.all().await.into_iter().filter(|known| !known.state.is_live());
-        gone.map(|known| known.name).collect::<BTreeSet<_>>().into_iter().collect()
+        gone.map(|known| known.name).collect::<SortedSet<_>>().into_iter().collect()
     }
 }

@@ -4,15 +4,7 @@ use futures_util::future::BoxFuture;
 use memberlist_security::{Fingerprint, SecretKey};
 
 use super::manager::KeyManager;
-use crate::keys::state::Origin;
-use crate::keys::{HeldKey, KeyFailure, KeyReport, KeyRequest, KeysError};
-
-pub(super) fn apply_here<'a>(
-    keys: &'a KeyManager<'_>,
-    request: KeyRequest,
-) -> BoxFuture<'a, Result<Vec<HeldKey>, KeyFailure>> {
-    Box::pin(async move { keys.local.apply(&request, Origin::Operator).await })
-}
+use crate::keys::{KeyReport, KeysError};
 
 pub(super) fn list<'a>(keys: &'a KeyManager<'_>) -> BoxFuture<'a, KeyReport> {
     Box::pin(keys.list())

@@ -4,10 +4,9 @@
 //! [`Rotation`](memberlist_protocol::keys::Rotation) sees only the members of its first list, and the others follow its
 //! steps. They delay a removal only while they encrypt with an old key.
 
-use std::collections::BTreeSet;
-
 use memberlist_protocol::NodeId;
 use memberlist_protocol::keys::{HeldKey, KeyId, KeyTable};
+use memberlist_protocol::sorted::{SortedSet, collect_btree};
 use memberlist_security::SecretKey;
 
 use super::ask::Requests;
@@ -16,16 +15,16 @@ use crate::keys::KeyRequest;
 pub(super) struct Joiners {
     new: SecretKey,
     /// The members that the rotation sees, and the keys of its first list.
-    members: BTreeSet<NodeId>,
-    keys: BTreeSet<KeyId>,
+    members: SortedSet<NodeId>,
+    keys: SortedSet<KeyId>,
     /// The keys of the other members in the last list.
     table: KeyTable,
 }
 
 impl Joiners {
     pub(super) fn new(new: SecretKey) -> Self {
-        let keys = [new.fingerprint().to_bytes()].into();
-        Self { new, members: BTreeSet::new(), keys, table: KeyTable::new() }
+        let keys = SortedSet::from_iter([new.fingerprint().to_bytes()]);
+        Self { new, members: SortedSet::new(), keys, table: KeyTable::new() }
     }
 
     /// Takes the joiners out of a list. One with an unknown key stays, since the rotation must handle that key.
@@ -62,7 +61,7 @@ impl Joiners {
     /// Returns the requests that remove a key from the joiners that have it.
     pub(super) fn removals(&self, old: KeyId) -> Requests {
         let holders = self.table.iter().filter(|(_, keys)| keys.iter().any(|held| held.id == old));
-        holders.map(|(member, _)| (member.clone(), KeyRequest::Remove(old, None))).collect()
+        collect_btree(holders.map(|(member, _)| (member.clone(), KeyRequest::Remove(old, None))))
     }
 
     /// Returns the joiners' requests for a step of the others. `is_activated` says whether this node uses the new key.
@@ -81,9 +80,7 @@ impl Joiners {
                 _ => None,
             }
         };
-        self.table
-            .iter()
-            .filter_map(|(member, keys)| Some((member.clone(), request(keys)?)))
-            .collect()
+        let members = self.table.iter();
+        collect_btree(members.filter_map(|(member, keys)| Some((member.clone(), request(keys)?))))
     }
 }

@@ -1,9 +1,9 @@
 //! The part of [`Keys`](super::Keys) without a type parameter, and its single steps.
 
-use std::collections::BTreeMap;
 use std::sync::Weak;
 use std::time::Duration;
 
+use memberlist_protocol::sorted::{SortedMap, sort_by};
 use memberlist_protocol::{NodeState, keys};
 use memberlist_security::{Fingerprint, SecretKey};
 
@@ -101,7 +101,7 @@ impl<'m> KeyManager<'m> {
             // Each absent member matters for an exclusion, and a new node lacks some of them.
             let failed = self.surveyed(report.clone()).await.failed;
             report.absent.extend(failed);
-            report.absent.sort();
+            sort_by(&mut report.absent, Ord::cmp);
             report.absent.dedup();
         }
         report
@@ -152,7 +152,7 @@ impl<'m> KeyManager<'m> {
         key: &Fingerprint,
         fits: impl Fn(&KeyAnswer) -> bool,
     ) -> Result<KeyReport, KeysError> {
-        let mut seen = BTreeMap::new();
+        let mut seen = SortedMap::new();
         for _ in 0..MAX_LISTS {
             let report = self.list_saved().await.check(step, *key, &fits)?;
             let revisions = report.revisions(key);

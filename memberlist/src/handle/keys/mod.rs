@@ -20,6 +20,7 @@ use memberlist_transport::Transport;
 
 use self::manager::KeyManager;
 use super::{Inner, Memberlist};
+use crate::keys::state::Origin;
 use crate::keys::{HeldKey, KeyFailure, KeyReport, KeyRequest, KeysError};
 use crate::log::macros::warn;
 use crate::metrics::sample::KeyringStatus;
@@ -156,7 +157,7 @@ impl<T: Transport> Keys<'_, T> {
     /// Returns [`KeyFailure::Refused`] if the keyring is full, and [`KeyFailure::NotSaved`] if its file could not be
     /// written.
     pub async fn install_here(&self, key: SecretKey) -> Result<Vec<HeldKey>, KeyFailure> {
-        boxed::apply_here(&self.manager, KeyRequest::Install(key)).await
+        self.manager.local.apply(&KeyRequest::Install(key), Origin::Operator).await
     }
 
     /// Makes an installed key the primary key of this node only: see [`install_here`](Self::install_here).
@@ -167,7 +168,10 @@ impl<T: Transport> Keys<'_, T> {
     /// Returns [`KeyFailure::Refused`] if the key is not installed on this node, and [`KeyFailure::NotSaved`] if the
     /// keyring file could not be written.
     pub async fn activate_here(&self, key: Fingerprint) -> Result<Vec<HeldKey>, KeyFailure> {
-        boxed::apply_here(&self.manager, KeyRequest::Activate(key.to_bytes(), None)).await
+        self.manager
+            .local
+            .apply(&KeyRequest::Activate(key.to_bytes(), None), Origin::Operator)
+            .await
     }
 
     /// Removes a key from the keyring of this node only: see [`install_here`](Self::install_here).
@@ -181,7 +185,7 @@ impl<T: Transport> Keys<'_, T> {
         self.manager
             .reject_join_key(key)
             .map_err(|error| KeyFailure::Refused(error.to_string()))?;
-        boxed::apply_here(&self.manager, KeyRequest::Remove(key.to_bytes(), None)).await
+        self.manager.local.apply(&KeyRequest::Remove(key.to_bytes(), None), Origin::Operator).await
     }
 
     /// Returns the keys of every live member, also of those that [cannot save](KeyReport::unsaved) them.

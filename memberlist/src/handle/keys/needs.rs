@@ -4,10 +4,11 @@
 //! A new node, or one without a keyring file, lacks the failed members. So all members report
 //! theirs, and seeds must answer too.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
+use futures_util::future::BoxFuture;
 use futures_util::stream::{self, StreamExt};
+use memberlist_protocol::sorted::{SortedMap, SortedSet};
 use memberlist_protocol::{Member, NodeId, Peer};
 use memberlist_security::Fingerprint;
 
@@ -20,12 +21,12 @@ use crate::keys::{CONCURRENCY, KeyReport, KeysError};
 /// could not reach it have started with a primary key, and perhaps one in its grace period.
 const KEYS_OF_UNKNOWN_SEED: usize = 2;
 
-type KeySet = BTreeSet<Fingerprint>;
+type KeySet = SortedSet<Fingerprint>;
 
 /// The hosts that keep keys from being removed.
 #[derive(Default)]
 pub(super) struct Needs {
-    members: BTreeMap<NodeId, KeySet>,
+    members: SortedMap<NodeId, KeySet>,
     seeds: Vec<SilentSeed>,
 }
 
@@ -34,7 +35,7 @@ struct SilentSeed {
     /// The address, or a host name that does not resolve.
     label: String,
     /// The absent members at this address.
-    members: BTreeSet<NodeId>,
+    members: SortedSet<NodeId>,
     keys: KeySet,
 }
 
@@ -85,7 +86,7 @@ impl KeyManager<'_> {
         let statuses = self.survey(&mut report).await;
         let needs = self.needs(&report, &statuses).await;
 
-        let mut members = BTreeSet::new();
+        let mut members = SortedSet::new();
         let mut seeds = Vec::new();
         for &name in names {
             let member = report.failed.iter().find(|failed| failed.as_str() == name);
@@ -114,12 +115,12 @@ impl KeyManager<'_> {
         let members = Vec::from_iter(members);
         // Without members, the loop below sends nothing, but the retired seeds must still spread.
         if members.is_empty() {
-            self.exchange_histories(answered.iter()).await;
+            self.exchange_histories(&answered).await;
         }
         // One summary has room for `MAX_NAMES` members.
         for gone in members.chunks(MAX_NAMES) {
             let extend = |own: &mut Summary| own.gone = gone.to_vec();
-            self.exchange_extended_histories(answered.iter(), extend).await;
+            self.exchange_extended_histories(&answered, &extend).await;
             self.local.absent_members(gone).await;
             self.local.note_given_up(gone).await;
         }
@@ -163,8 +164,8 @@ impl KeyManager<'_> {
     ) -> bool {
         let extend = |own: &mut Summary| own.asks_for_absent = true;
         let (statuses, summaries) = tokio::join!(
-            self.statuses_of(newcomers.iter()),
-            self.exchange_extended_histories(newcomers.iter(), extend)
+            self.statuses_of(newcomers),
+            self.exchange_extended_histories(newcomers, &extend)
         );
 
         let primary = self.local.keyring.primary();
@@ -188,54 +189,61 @@ impl KeyManager<'_> {
     }
 
     /// Surveys the members of a report, all of which must answer.
-    pub(super) async fn survey_needs(
-        &self,
+    pub(super) fn survey_needs<'a>(
+        &'a self,
         mut report: KeyReport,
         step: &'static str,
-    ) -> Result<(KeyReport, Needs), KeysError> {
-        let statuses = self.survey(&mut report).await;
-        for (name, status) in &statuses {
-            if let (Some(answer), Err(failure)) = (report.answers.get_mut(name), status) {
-                answer.result = Err(failure.clone());
+    ) -> BoxFuture<'a, Result<(KeyReport, Needs), KeysError>> {
+        Box::pin(async move {
+            let statuses = self.survey(&mut report).await;
+            for (name, status) in &statuses {
+                if let (Some(answer), Err(failure)) = (report.answers.get_mut(name), status) {
+                    answer.result = Err(failure.clone());
+                }
             }
-        }
 
-        let report = report.complete(step)?;
-        let needs = self.needs(&report, &statuses).await;
-        Ok((report, needs))
+            let report = report.complete(step)?;
+            let needs = self.needs(&report, &statuses).await;
+            Ok((report, needs))
+        })
     }
 
-    async fn needs(&self, report: &KeyReport, statuses: &Statuses) -> Needs {
-        // With a common join key, each absent host can get the primary key when it returns. But a
-        // node that has not reached its cluster must find out that hosts are absent.
-        if report.has_common_join_key && self.has_reached_cluster(report) {
-            return Needs::default();
-        }
-
-        let (seeds, unresolved) = self.seeds_without_member().await;
-        if report.failed.is_empty() && seeds.is_empty() && unresolved.is_empty() {
-            return Needs::default();
-        }
-
-        let answered = report.members_where(has_answered);
-        // A new member has no records of absent hosts, so those of all members are collected.
-        let extend = |own: &mut Summary| own.asks_for_absent = true;
-        let mut summaries = self.exchange_extended_histories(answered.iter(), extend).await;
-        let own = self.local.absent_members(&[]).await;
-        summaries.entry(self.shared.context.own.clone()).or_default().absent = own.needs;
-
-        let mut records: Vec<_> = summaries.values().flat_map(|it| &it.absent).collect();
-        records.retain(|it| !own.gone.contains(&it.name) && !answered.contains(&it.name));
-        let mut silent = self.silent_seeds(seeds, &records, report).await;
-        silent.extend(unresolved.into_iter().filter_map(|name| self.unknown_seed(name, report)));
-
-        // Failed members may have displaced the record of a seed, which may then need any key.
-        if statuses.values().flatten().flatten().any(|status| status.failed.len() >= MAX_NAMES) {
-            for seed in silent.iter_mut().filter(|seed| seed.members.is_empty()) {
-                seed.keys.extend(report.keys().into_keys());
+    fn needs<'a>(&'a self, report: &'a KeyReport, statuses: &'a Statuses) -> BoxFuture<'a, Needs> {
+        Box::pin(async move {
+            // With a common join key, each absent host can get the primary key when it returns. But a
+            // node that has not reached its cluster must find out that hosts are absent.
+            if report.has_common_join_key && self.has_reached_cluster(report) {
+                return Needs::default();
             }
-        }
-        Needs { members: keys_of_failed(report, statuses, &summaries), seeds: silent }
+
+            let (seeds, unresolved) = self.seeds_without_member().await;
+            if report.failed.is_empty() && seeds.is_empty() && unresolved.is_empty() {
+                return Needs::default();
+            }
+
+            let answered = report.members_where(has_answered);
+            // A new member has no records of absent hosts, so those of all members are collected.
+            let extend = |own: &mut Summary| own.asks_for_absent = true;
+            let mut summaries = self.exchange_extended_histories(&answered, &extend).await;
+            let own = self.local.absent_members(&[]).await;
+            summaries.get_or_insert(self.shared.context.own.clone(), Summary::default()).absent =
+                own.needs;
+
+            let mut records: Vec<_> = summaries.values().flat_map(|it| &it.absent).collect();
+            records.retain(|it| !own.gone.contains(&it.name) && !answered.contains(&it.name));
+            let mut silent = self.silent_seeds(seeds, &records, report).await;
+            silent
+                .extend(unresolved.into_iter().filter_map(|name| self.unknown_seed(name, report)));
+
+            // Failed members may have displaced the record of a seed, which may then need any key.
+            if statuses.values().flatten().flatten().any(|status| status.failed.len() >= MAX_NAMES)
+            {
+                for seed in silent.iter_mut().filter(|seed| seed.members.is_empty()) {
+                    seed.keys.extend(report.keys().into_keys());
+                }
+            }
+            Needs { members: keys_of_failed(report, statuses, &summaries), seeds: silent }
+        })
     }
 
     pub(super) fn has_reached_cluster(&self, report: &KeyReport) -> bool {
@@ -306,7 +314,7 @@ impl KeyManager<'_> {
             Some(oldest) => oldest.iter().copied().collect(),
             None => report.keys().into_keys().collect(),
         };
-        Some(SilentSeed { label, members: BTreeSet::new(), keys })
+        Some(SilentSeed { label, members: SortedSet::new(), keys })
     }
 }
 
@@ -314,17 +322,18 @@ impl KeyManager<'_> {
 fn keys_of_failed(
     report: &KeyReport,
     statuses: &Statuses,
-    summaries: &BTreeMap<NodeId, Summary>,
-) -> BTreeMap<NodeId, KeySet> {
+    summaries: &SortedMap<NodeId, Summary>,
+) -> SortedMap<NodeId, KeySet> {
     let all_keys: KeySet = report.keys().into_keys().collect();
-    let mut needs = BTreeMap::<_, KeySet>::new();
+    let mut needs = SortedMap::<_, KeySet>::new();
     for status in statuses.values().flatten().flatten() {
         let summary = summaries.get(&status.name);
         // The members of a full list stand for further ones, so they count even after their return.
         let is_full = status.failed.len() == MAX_NAMES;
         for name in status.failed.iter().filter(|name| is_full || report.failed.contains(name)) {
             let keys = summary.and_then(|summary| recorded_keys(summary, name));
-            needs.entry(name.clone()).or_default().extend(keys.as_ref().unwrap_or(&all_keys));
+            let keys = keys.unwrap_or_else(|| all_keys.clone());
+            needs.get_or_insert(name.clone(), KeySet::new()).extend(keys);
         }
     }
     needs

@@ -1,11 +1,12 @@
 //! Rotations: the choice of the new key, and the rounds that carry out the steps of a [`Rotation`].
 
-use std::collections::BTreeMap;
 use std::pin::pin;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use memberlist_protocol::Shown;
 use memberlist_protocol::keys::{Rotation, Step};
+use memberlist_protocol::sorted::SortedMap;
 use memberlist_security::{Fingerprint, SecretKey};
 
 use super::ask::Requests;
@@ -25,7 +26,7 @@ impl KeyManager<'_> {
     pub(super) async fn rotate(&self) -> Result<(Fingerprint, KeyReport), KeysError> {
         // Only a node with several keys can resume a rotation, and it may have missed that a member was given up.
         if self.local.state().traffic_keys().len() > 1 {
-            self.exchange_histories(self.live().keys()).await;
+            self.exchange_histories(&Vec::from_iter(self.live().into_keys())).await;
         }
 
         let key = self.local.state().rotation_key(self.forced)?;
@@ -55,7 +56,8 @@ impl KeyManager<'_> {
             return Err(KeysError::StaleKeyring { key: primary, file });
         }
 
-        let steps = pin!(self.take_steps(key, None, |_| self.grace.is_zero()));
+        let removes = |_: &Fingerprint| self.grace.is_zero();
+        let steps = pin!(self.take_steps(key, None, &removes));
         let Some(ended) = self.until_exclusion(steps).await else {
             self.local.state().note_cancelled(name);
             return Err(KeysError::Cancelled);
@@ -98,78 +100,85 @@ impl KeyManager<'_> {
     ///
     /// Each round asks every member once. A member without a step lists its keys, so the answers are the next list.
     /// `listed` is the list from which the caller has chosen the key.
-    pub(super) async fn take_steps(
-        &self,
+    pub(super) fn take_steps<'a>(
+        &'a self,
         key: SecretKey,
         mut listed: Option<KeyReport>,
-        removes: impl Fn(&Fingerprint) -> bool,
-    ) -> Result<KeyReport, KeysError> {
-        let name = key.fingerprint();
-        let join_keys = self.join_keys();
-        let is_kept = |key: &Fingerprint| *key != name && !removes(key) && !join_keys.contains(key);
-        let mut rotation = Rotation::new(key.clone(), name.to_bytes());
-        let mut joiners = Joiners::new(key);
-        let mut runs = BTreeMap::new();
-        let mut requests = Requests::new();
-        let mut step = "list";
+        removes: &'a (dyn Fn(&Fingerprint) -> bool + Sync),
+    ) -> BoxFuture<'a, Result<KeyReport, KeysError>> {
+        Box::pin(async move {
+            let name = key.fingerprint();
+            let join_keys = self.join_keys();
+            let is_kept =
+                |key: &Fingerprint| *key != name && !removes(key) && !join_keys.contains(key);
+            let mut rotation = Rotation::new(key.clone(), name.to_bytes());
+            let mut joiners = Joiners::new(key);
+            let mut runs = SortedMap::new();
+            let mut requests = Requests::new();
+            let mut step = "list";
 
-        for _ in 0..ROTATION_STEPS {
-            self.check_present()?;
-            let report = self.ask_each(requests, &KeyRequest::List).await.complete(step)?;
-            for (member, answer) in &report.answers {
-                let former_run = runs.insert(member.clone(), answer.run);
-                if former_run.is_some_and(|run| run != answer.run) {
-                    rotation.note_restart(member);
-                    joiners.note_restart(member);
+            for _ in 0..ROTATION_STEPS {
+                self.check_present()?;
+                let report = self.ask_each(requests, &KeyRequest::List).await.complete(step)?;
+                for (member, answer) in &report.answers {
+                    let former_run = runs.insert(member.clone(), answer.run);
+                    if former_run.is_some_and(|run| run != answer.run) {
+                        rotation.note_restart(member);
+                        joiners.note_restart(member);
+                    }
                 }
-            }
 
-            // A kept key that is new or newly activated shows that another rotation runs.
-            // `rotation` cannot detect that, since the kept keys are hidden from it below.
-            let before = listed.replace(report.clone());
-            if before
-                .is_some_and(|before| introduced_keys(&before, &report).any(|key| is_kept(&key)))
-            {
-                return Err(KeysError::Unsettled);
-            }
-
-            // The rotation removes each old key that it sees, so the keys that stay are hidden.
-            let mut table = report.table();
-            for keys in table.values_mut() {
-                keys.retain(|held| {
-                    let key = Fingerprint::from_bytes(held.id);
-                    !is_kept(&key) && !join_keys.contains(&key)
-                });
-            }
-            joiners.take_from(&mut table);
-
-            requests = Requests::new();
-            match rotation.next(&table).map_err(|_| KeysError::Unsettled)? {
-                // The rotation does not see the joiners, so it may be done before they are.
-                Step::Done if joiners.use_new_key() => return self.finish(report, &joiners).await,
-                Step::Done | Step::Look => {}
-                Step::Pause(times) => tokio::time::sleep(self.pause.saturating_mul(times)).await,
-                Step::Ask(step) => requests = step,
-            }
-
-            // A removal waits for the next list if a joiner still encrypts with an old key, or if a
-            // member that has appeared since this list may need the key.
-            if let Some(KeyRequest::Remove(key, _)) = requests.values().next() {
-                if !joiners.use_new_key()
-                    || !self.may_remove(Fingerprint::from_bytes(*key), &report).await?
-                {
-                    requests.clear();
+                // A kept key that is new or newly activated shows that another rotation runs.
+                // `rotation` cannot detect that, since the kept keys are hidden from it below.
+                let before = listed.replace(report.clone());
+                if before.is_some_and(|before| {
+                    introduced_keys(&before, &report).any(|key| is_kept(&key))
+                }) {
+                    return Err(KeysError::Unsettled);
                 }
-            }
 
-            step = requests.values().next().map_or("list", KeyRequest::name);
-            // These requests come first, so that a joiner has the new key before the others encrypt with it.
-            let is_activated = self.local.keyring.primary() == name;
-            let for_joiners = joiners.requests(requests.values().next(), is_activated);
-            self.ask(self.unless_restarted(for_joiners, &report)).await.complete(step)?;
-            requests = self.unless_restarted(requests, &report);
-        }
-        Err(KeysError::Unsettled)
+                // The rotation removes each old key that it sees, so the keys that stay are hidden.
+                let mut table = report.table();
+                for keys in table.values_mut() {
+                    keys.retain(|held| {
+                        let key = Fingerprint::from_bytes(held.id);
+                        !is_kept(&key) && !join_keys.contains(&key)
+                    });
+                }
+                joiners.take_from(&mut table);
+
+                requests = Requests::new();
+                match rotation.next(&table).map_err(|_| KeysError::Unsettled)? {
+                    // The rotation does not see the joiners, so it may be done before they are.
+                    Step::Done if joiners.use_new_key() => {
+                        return self.finish(report, &joiners).await;
+                    }
+                    Step::Done | Step::Look => {}
+                    Step::Pause(times) => {
+                        tokio::time::sleep(self.pause.saturating_mul(times)).await
+                    }
+                    Step::Ask(step) => requests = step,
+                }
+
+                // A removal waits for the next list if a joiner still encrypts with an old key, or if a
+                // member that has appeared since this list may need the key.
+                if let Some(KeyRequest::Remove(key, _)) = requests.values().next() {
+                    if !joiners.use_new_key()
+                        || !self.may_remove(Fingerprint::from_bytes(*key), &report).await?
+                    {
+                        requests.clear();
+                    }
+                }
+
+                step = requests.values().next().map_or("list", KeyRequest::name);
+                // These requests come first, so that a joiner has the new key before the others encrypt with it.
+                let is_activated = self.local.keyring.primary() == name;
+                let for_joiners = joiners.requests(requests.values().next(), is_activated);
+                self.ask(self.unless_restarted(for_joiners, &report)).await.complete(step)?;
+                requests = self.unless_restarted(requests, &report);
+            }
+            Err(KeysError::Unsettled)
+        })
     }
 
     /// Removes the old keys of the joiners that have missed a removal. Release 0.1.2 has no history that would do that.
@@ -191,21 +200,28 @@ impl KeyManager<'_> {
     /// Begins the grace period of all keys in the report but the new one, and sends that to the members.
     ///
     /// A member that misses this exchange has several keys, so it starts one itself.
-    pub(super) async fn begin_grace(&self, report: &KeyReport, new: Fingerprint, grace: Duration) {
-        // The members that have failed during the rotation may have only the old keys.
-        self.local.absent_members(&[]).await;
+    pub(super) fn begin_grace<'a>(
+        &'a self,
+        report: &'a KeyReport,
+        new: Fingerprint,
+        grace: Duration,
+    ) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            // The members that have failed during the rotation may have only the old keys.
+            self.local.absent_members(&[]).await;
 
-        let mut has_begun = false;
-        // A list has the most recently used key first, and the records must begin with the oldest.
-        let listed =
-            report.answers.values().flat_map(|answer| answer.result.iter().flatten().rev());
-        for old in listed.map(|held| held.fingerprint).filter(|key| *key != new) {
-            has_begun |= self.local.state().begin_grace(old, grace);
-        }
-        self.local.save().await;
-        if has_begun {
-            self.exchange_histories(report.answers.keys()).await;
-        }
+            let mut has_begun = false;
+            // A list has the most recently used key first, and the records must begin with the oldest.
+            let listed =
+                report.answers.values().flat_map(|answer| answer.result.iter().flatten().rev());
+            for old in listed.map(|held| held.fingerprint).filter(|key| *key != new) {
+                has_begun |= self.local.state().begin_grace(old, grace);
+            }
+            self.local.save().await;
+            if has_begun {
+                self.exchange_histories(&report.members()).await;
+            }
+        })
     }
 }
 

@@ -4,10 +4,10 @@
 //! member with a lower name is due too. So one member does it, and the next one continues if that member is lost. Two
 //! members that act at once, as in a partition, cut off no member either.
 
-use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use memberlist_protocol::sorted::SortedSet;
 use memberlist_protocol::{NodeId, NodeState, Shown};
 use memberlist_security::{Fingerprint, NONCE_WARNING, SecretKey};
 use memberlist_transport::Backoff;
@@ -37,8 +37,8 @@ const MEMBERS_PER_STEP_TIME: usize = 3 * CONCURRENCY;
 
 /// What this node has recorded about the hosts that may block a step.
 struct AbsentHosts {
-    failed: BTreeSet<NodeId>,
-    retired_seeds: BTreeSet<NodeId>,
+    failed: SortedSet<NodeId>,
+    retired_seeds: SortedSet<NodeId>,
 }
 
 impl AbsentHosts {
@@ -144,7 +144,7 @@ impl KeyManager<'_> {
     }
 
     async fn absent_hosts(&self) -> AbsentHosts {
-        let failed = Box::pin(self.local.absent_members(&[])).await.failed.into_iter().collect();
+        let failed = self.local.absent_members(&[]).await.failed.into_iter().collect();
         AbsentHosts { failed, retired_seeds: self.local.state().retired_seeds().clone() }
     }
 
@@ -165,7 +165,7 @@ impl KeyManager<'_> {
         let mut count = 1;
         loop {
             let members = lower.split_off(lower.len().saturating_sub(count));
-            let summaries = self.exchange_histories(members.iter()).await;
+            let summaries = self.exchange_histories(&members).await;
             // The exchange may have shown that the step is over.
             if !self.is_due() || summaries.iter().any(|(name, it)| name != own && takes_step(it)) {
                 return true;
@@ -178,7 +178,7 @@ impl KeyManager<'_> {
 
         // This node's wall clock may be wrong, so all members must confirm that the time has passed.
         if self.local.state().has_downtime() {
-            self.exchange_histories(self.live().keys()).await;
+            self.exchange_histories(&Vec::from_iter(self.live().into_keys())).await;
         }
         !self.is_due()
     }
@@ -228,7 +228,7 @@ impl KeyManager<'_> {
         self.check_reached(&listed, &needs)?;
 
         // A key that an absent host needs delays neither the other removals nor a new key.
-        let mut removable = BTreeSet::new();
+        let mut removable = SortedSet::new();
         let mut blocked = Ok(());
         for key in listed.keys().into_keys() {
             // A removed key can still be listed: a member of an earlier release keeps a key whose
@@ -280,13 +280,13 @@ impl KeyManager<'_> {
         &self,
         key: SecretKey,
         listed: KeyReport,
-        removable: &BTreeSet<Fingerprint>,
+        removable: &SortedSet<Fingerprint>,
     ) -> Result<(), KeysError> {
         let name = key.fingerprint();
         // The records are read before the steps, since a removal also erases its key from them.
         let mut absent = self.local.absent_members(&[]).await.needs;
         let has_join_key = listed.has_common_join_key;
-        let ended = self.take_steps(key, Some(listed), |key| removable.contains(key)).await;
+        let ended = self.take_steps(key, Some(listed), &|key| removable.contains(key)).await;
 
         // `WouldLockOut` stops only a removal, and so comes after the activation.
         let activated = match &ended {
@@ -363,7 +363,7 @@ impl KeyManager<'_> {
             }
             // Concurrent rotations have left all members with keys that expire.
             self.local.state().keep(name);
-            self.exchange_histories(listed.answers.keys()).await;
+            self.exchange_histories(&listed.members()).await;
             return Ok(None);
         }
 
@@ -407,7 +407,7 @@ impl KeyManager<'_> {
         }
 
         // A busy member overestimates the count. The mean of all members is exact.
-        let summaries = self.exchange_histories(listed.answers.keys()).await;
+        let summaries = self.exchange_histories(&listed.members()).await;
         let counts: Vec<_> =
             summaries.values().filter_map(|it| it.usage).filter(|it| it.key == own.key).collect();
         let total: u128 = counts.iter().map(|usage| u128::from(usage.messages)).sum();

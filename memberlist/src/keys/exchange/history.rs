@@ -1,5 +1,6 @@
 //! Exchanges the summaries of two members' histories.
 
+use futures_util::future::BoxFuture;
 use memberlist_protocol::Peer;
 use memberlist_protocol::wire::Dialect;
 use memberlist_protocol::wire::topics::KEY_HISTORY;
@@ -18,28 +19,30 @@ use crate::stream::open::DONE;
 /// Sends a summary, and merges the peer's. Returns `None` if the peer is of an earlier release.
 ///
 /// `under` replaces the primary key, as for [`requests::ask`](super::requests::ask).
-pub(crate) async fn ask(
-    transport: &dyn DynTransport,
-    context: &StreamContext,
-    keys: &LocalKeys,
-    peer: &Peer,
+pub(crate) fn ask<'a>(
+    transport: &'a dyn DynTransport,
+    context: &'a StreamContext,
+    keys: &'a LocalKeys,
+    peer: &'a Peer,
     under: Option<Fingerprint>,
     own: Summary,
-) -> Result<Option<Summary>, KeyFailure> {
-    let key = under.unwrap_or_else(|| keys.keyring.primary());
-    let mut channel =
-        context.open_with(transport, peer, Dialect::Native, context.timeout, Some(key)).await?;
-    let theirs = match exchange(&mut channel, peer, KEY_HISTORY, own.to_string().into()).await {
-        Ok((DONE, body)) => Summary::parse(&String::from_utf8_lossy(&body)),
-        Ok(_) => return Err(KeyFailure::BadAnswer),
-        Err(failure) if is_unknown_topic(&failure, KEY_HISTORY) => return Ok(None),
-        Err(failure) => return Err(failure),
-    };
+) -> BoxFuture<'a, Result<Option<Summary>, KeyFailure>> {
+    Box::pin(async move {
+        let key = under.unwrap_or_else(|| keys.keyring.primary());
+        let mut channel =
+            context.open_with(transport, peer, Dialect::Native, context.timeout, Some(key)).await?;
+        let theirs = match exchange(&mut channel, peer, KEY_HISTORY, own.to_string().into()).await {
+            Ok((DONE, body)) => Summary::parse(&String::from_utf8_lossy(&body)),
+            Ok(_) => return Err(KeyFailure::BadAnswer),
+            Err(failure) if is_unknown_topic(&failure, KEY_HISTORY) => return Ok(None),
+            Err(failure) => return Err(failure),
+        };
 
-    drop(channel);
-    keys.plan.note_exchange();
-    keys.merge(&theirs, key).await;
-    Ok(Some(theirs))
+        drop(channel);
+        keys.plan.note_exchange();
+        keys.merge(&theirs, key).await;
+        Ok(Some(theirs))
+    })
 }
 
 /// Merges a peer's summary, and answers with this node's.

@@ -1,5 +1,6 @@
 //! Sends key requests to a member, and carries out the key requests of other members.
 
+use futures_util::future::BoxFuture;
 use memberlist_protocol::keys::{Answering, Asking, KeyResult, TOPIC};
 use memberlist_protocol::wire::Dialect;
 use memberlist_protocol::wire::stream::StreamItem;
@@ -20,18 +21,20 @@ use crate::stream::error::ChannelError;
 /// Sends a key request to a member over an encrypted stream.
 ///
 /// `key` is used instead of the primary key, as long as it is in the keyring.
-pub(crate) async fn ask(
-    transport: &dyn DynTransport,
-    context: &StreamContext,
-    peer: &Peer,
+pub(crate) fn ask<'a>(
+    transport: &'a dyn DynTransport,
+    context: &'a StreamContext,
+    peer: &'a Peer,
     key: Option<Fingerprint>,
-    request: &KeyRequest,
-) -> Result<Vec<HeldKey>, KeyFailure> {
-    // Key requests are always encrypted, even if `encrypt_outgoing` is off.
-    let key = key.or_else(|| context.layers.sealing.primary());
-    let mut channel =
-        context.open_with(transport, peer, Dialect::Native, context.timeout, key).await?;
-    ask_over(&mut channel, peer, request).await
+    request: &'a KeyRequest,
+) -> BoxFuture<'a, Result<Vec<HeldKey>, KeyFailure>> {
+    Box::pin(async move {
+        // Key requests are always encrypted, even if `encrypt_outgoing` is off.
+        let key = key.or_else(|| context.layers.sealing.primary());
+        let mut channel =
+            context.open_with(transport, peer, Dialect::Native, context.timeout, key).await?;
+        ask_over(&mut channel, peer, request).await
+    })
 }
 
 /// Sends a request over an open stream: see [`Asking`].

@@ -1,5 +1,6 @@
 //! How the keyring file relates to the keyring.
 
+use memberlist_protocol::sorted::sort_by;
 use memberlist_security::{Fingerprint, SecretKey};
 
 /// Counts the changes of the keyring, and those that are in its file.
@@ -81,7 +82,7 @@ impl FileSync {
 pub(crate) fn fingerprints(keys: &[SecretKey]) -> Vec<Fingerprint> {
     let mut all: Vec<_> = keys.iter().map(SecretKey::fingerprint).collect();
     if let [_, others @ ..] = &mut all[..] {
-        others.sort_unstable();
+        sort_by(others, Ord::cmp);
     }
     all
 }

@@ -6,9 +6,8 @@
 //! command. A line has the word `given-up`, the member's name as
 //! hexadecimal bytes, and the fingerprints of the keys.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use memberlist_protocol::NodeId;
+use memberlist_protocol::sorted::{SortedMap, SortedSet};
 use memberlist_security::{Fingerprint, MAX_KEYS};
 
 use super::names::{name_from_hex, name_to_hex};
@@ -19,7 +18,7 @@ const MAX_NAMES: usize = 256;
 
 /// For each given-up member, the keys that existed at the time of the command, and that this node has.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
-pub(crate) struct GivenUp(BTreeMap<NodeId, BTreeSet<Fingerprint>>);
+pub(crate) struct GivenUp(SortedMap<NodeId, SortedSet<Fingerprint>>);
 
 impl GivenUp {
     /// Records that a member may have these keys. Returns whether one of them is new.
@@ -29,7 +28,7 @@ impl GivenUp {
         }
         let mut all = self.0.remove(member).unwrap_or_default();
         let has_changed = keys.iter().any(|key| !all.contains(key));
-        all.extend(keys);
+        all.extend(keys.iter().copied());
 
         // The keys of a dropped name stay recorded, so that no rotation ends with one of them.
         if self.0.len() >= MAX_NAMES {

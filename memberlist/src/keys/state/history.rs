@@ -8,9 +8,9 @@
 //! *downtime* before a start comes from the wall clock, which may be wrong. So it stays apart from
 //! these durations, and counts only as far as each peer has had a downtime too.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
+use memberlist_protocol::sorted::{SortedMap, sort_by_key};
 use memberlist_security::{Fingerprint, KeyInfo, MAX_KEYS};
 use tokio::time::Instant;
 
@@ -21,7 +21,7 @@ use super::summary::{Fate, MAX_RECORDS, Record, Summary, Usage};
 const CLEARLY_OLDER: Duration = Duration::from_secs(60);
 
 pub(crate) struct History {
-    records: BTreeMap<Fingerprint, TimedRecord>,
+    records: SortedMap<Fingerprint, TimedRecord>,
     primary: Wear,
     /// The wear of other keys, the latest last. Such a key may become the primary key again.
     others: Vec<Wear>,
@@ -178,7 +178,7 @@ impl History {
     /// Returns up to `limit` records, the newest first.
     pub(super) fn newest(&self, limit: usize) -> Vec<(Fingerprint, Record)> {
         let mut all: Vec<_> = self.records.iter().map(|(key, timed)| (*key, timed.now())).collect();
-        all.sort_by_key(|(_, record)| std::cmp::Reverse(record.serial));
+        sort_by_key(&mut all, |(_, record)| std::cmp::Reverse(record.serial));
         all.truncate(limit);
         all
     }

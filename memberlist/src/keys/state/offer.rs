@@ -1,6 +1,7 @@
 //! The content of an [offer](crate::keys::exchange::offer), and the rules for its keys. `docs/WIRE.md` has the format.
 
 use memberlist_protocol::NodeId;
+use memberlist_protocol::sorted::sort_by_key;
 use memberlist_security::{Fingerprint, KeyInfo, MAX_KEYS, SecretKey};
 
 use super::summary::Summary;
@@ -84,8 +85,9 @@ impl KeyState {
             .retain(|held| if held.primary { gets_primary } else { joins && is_in_rotation(held) });
 
         // A newer key has more predecessors. Revisions would lose this order in a restart.
-        offered
-            .sort_by_key(|held| self.successors.older_than(&held.fingerprint).map(|it| it.len()));
+        sort_by_key(&mut offered, |held| {
+            self.successors.older_than(&held.fingerprint).map(|it| it.len())
+        });
         offered.iter().filter_map(|held| self.secret(held.fingerprint)).collect()
     }
 

@@ -6,15 +6,14 @@
 //! A file beside the keyring file keeps these facts across restarts. Each line has the fingerprint of a sent key, and
 //! those of the older keys. Without the file, this node sends no key.
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use memberlist_protocol::sorted::{SortedMap, SortedSet};
 use memberlist_security::{Fingerprint, KeyInfo};
 
 /// The state of unfinished rotations.
 #[derive(Clone, Default)]
 pub(crate) struct Successors {
     /// For each key that has arrived over the network, the keys that it succeeds.
-    older: BTreeMap<Fingerprint, BTreeSet<Fingerprint>>,
+    older: SortedMap<Fingerprint, SortedSet<Fingerprint>>,
 }
 
 impl Successors {
@@ -22,7 +21,8 @@ impl Successors {
     pub(crate) fn add(&mut self, key: Fingerprint, held: &[KeyInfo]) {
         let Some(new) = held.iter().find(|held| held.fingerprint == key) else { return };
         let older = held.iter().filter(|held| held.retired || held.revision < new.revision);
-        self.older.entry(key).or_default().extend(older.map(|held| held.fingerprint));
+        let known = self.older.get_or_insert(key, SortedSet::new());
+        known.extend(older.map(|held| held.fingerprint));
     }
 
     /// Records that each key from the network may be sent under this join key.
@@ -41,7 +41,7 @@ impl Successors {
     }
 
     /// Returns the keys that this key succeeds, or `None` if it must not be sent.
-    pub(crate) fn older_than(&self, key: &Fingerprint) -> Option<&BTreeSet<Fingerprint>> {
+    pub(crate) fn older_than(&self, key: &Fingerprint) -> Option<&SortedSet<Fingerprint>> {
         self.older.get(key)
     }
 

@@ -1,11 +1,11 @@
 //! The text in which a node stores its [history](super::history), and sends it to members. `docs/WIRE.md` has the format.
 
-use std::collections::BTreeSet;
 use std::fmt;
 use std::net::SocketAddr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use memberlist_protocol::NodeId;
+use memberlist_protocol::sorted::SortedSet;
 use memberlist_security::{Fingerprint, MAX_KEYS};
 
 use super::given_up::GivenUp;
@@ -61,7 +61,7 @@ pub(crate) struct AbsentMember {
     pub(crate) name: NodeId,
     /// `None` if the member has left, or an earlier release has listed it.
     pub(crate) addr: Option<SocketAddr>,
-    pub(crate) keys: BTreeSet<Fingerprint>,
+    pub(crate) keys: SortedSet<Fingerprint>,
 }
 
 impl AbsentMember {

@@ -3,14 +3,13 @@
 //! A later line about a member replaces an earlier one, in all releases. So a change appends only its own lines. The file
 //! is rewritten when more lines were appended than it has members.
 
-use std::collections::BTreeMap;
-
 use memberlist_protocol::NodeId;
+use memberlist_protocol::sorted::SortedMap;
 
 use crate::keys::state::names::name_to_hex;
 
 /// The line of each member, with its line break.
-pub(crate) type Lines = BTreeMap<NodeId, String>;
+pub(crate) type Lines = SortedMap<NodeId, String>;
 
 #[derive(Default)]
 pub(crate) struct MembersFile {
@@ -26,15 +25,16 @@ impl MembersFile {
 
     /// Takes over the current lines, and returns those that the file lacks.
     pub(crate) fn update(&mut self, lines: Lines) -> String {
+        let former = std::mem::replace(&mut self.lines, lines);
         let mut changes = String::new();
-        for (name, line) in &lines {
-            if self.lines.remove(name).as_ref() != Some(line) {
+        for (name, line) in &self.lines {
+            if former.get(name) != Some(line) {
                 changes += line;
             }
         }
 
         // A reader drops a member that has left and needs no key.
-        for dropped in std::mem::replace(&mut self.lines, lines).keys() {
+        for dropped in former.keys().filter(|name| !self.lines.contains_key(*name)) {
             changes += &format!("{} 0 -\n", name_to_hex(dropped));
         }
         changes

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::UNIX_EPOCH;
 
+use futures_util::future::BoxFuture;
 use memberlist_security::{KeyringFile, KeyringFileError};
 use memberlist_transport::{RateLimit, lock};
 
@@ -57,70 +58,77 @@ impl Store {
     }
 
     /// Waits until the file of the members has these lines.
-    pub(super) async fn save_members(&self, lines: Lines) {
-        // The lock is held until the file is written, even if the caller stops waiting.
-        let mut file = Arc::clone(&self.members).lock_owned().await;
-        let changes = file.update(lines);
-        if changes.is_empty() {
-            return;
-        }
+    pub(super) fn save_members(&self, lines: Lines) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            // The lock is held until the file is written, even if the caller stops waiting.
+            let mut file = Arc::clone(&self.members).lock_owned().await;
+            let changes = file.update(lines);
+            if changes.is_empty() {
+                return;
+            }
 
-        let path = self.path.clone();
-        let log_limit = Arc::clone(&self.log_limit);
-        let write = move || {
-            // After an error, the file is rewritten, and that logs a lasting cause.
-            let append = |text: &str| side_file::MEMBERS.append(&path, text).is_ok();
-            let rewrite = |text: &str| side_file::MEMBERS.write(&path, text, &log_limit);
-            file.save(&changes, append, rewrite);
-        };
-        // The call fails only if the runtime shuts down.
-        let _ = file_call(write).await;
+            let path = self.path.clone();
+            let log_limit = Arc::clone(&self.log_limit);
+            let write = move || {
+                // After an error, the file is rewritten, and that logs a lasting cause.
+                let append = |text: &str| side_file::MEMBERS.append(&path, text).is_ok();
+                let rewrite = |text: &str| side_file::MEMBERS.write(&path, text, &log_limit);
+                file.save(&changes, append, rewrite);
+            };
+            // The call fails only if the runtime shuts down.
+            let _ = file_call(write).await;
+        })
     }
 
     /// Waits until the files have all changes. Fails only for the keyring file.
-    pub(super) async fn save(&self, state: &Arc<Mutex<KeyState>>) -> Result<(), KeyFailure> {
-        // Another writer marks the history as saved before it writes the file. So the files are
-        // complete only if the lock is free too.
-        if lock(state).is_saved() && self.writing.try_lock().is_ok() {
-            return Ok(());
-        }
-
-        // The last writer writes the latest keys. The lock is held until the file is written, even
-        // if the caller stops waiting.
-        let turn = Arc::clone(&self.writing).lock_owned().await;
-        let history = lock(state).take_unsaved_history();
-        let state = Arc::clone(state);
-        let path = self.path.clone();
-        let log_limit = Arc::clone(&self.log_limit);
-        let saving = move || {
-            let _turn = turn;
-            // The history comes first, so that a crash in between does not lose the record of a
-            // removal.
-            if let Some((mut history, successors)) = history {
-                // The stored durations omit the downtime. So `saved_at` moves back by that time,
-                // and the next run counts it as downtime again.
-                let downtime = std::mem::take(&mut history.downtime);
-                let now = UNIX_EPOCH.elapsed().unwrap_or_default();
-                history.saved_at = Some(now.saturating_sub(downtime).as_secs());
-                side_file::HISTORY.write(&path, &history.to_string(), &log_limit);
-                side_file::ROTATION.write(&path, &successors, &log_limit);
+    pub(super) fn save<'a>(
+        &'a self,
+        state: &'a Arc<Mutex<KeyState>>,
+    ) -> BoxFuture<'a, Result<(), KeyFailure>> {
+        Box::pin(async move {
+            // Another writer marks the history as saved before it writes the file. So the files are
+            // complete only if the lock is free too.
+            if lock(state).is_saved() && self.writing.try_lock().is_ok() {
+                return Ok(());
             }
-            write_keyring(&path, &state)
-        };
 
-        let error = match file_call(saving).await {
-            Ok(Ok(())) => return Ok(()),
-            Ok(Err(error)) => error.to_string(),
-            Err(panicked) => panicked.to_string(),
-        };
-        if let Some(more) = self.log_limit.allow() {
-            warn!(
-                error,
-                more,
-                "the keyring was changed, but its file could not be written; a restart undoes the change"
-            );
-        }
-        Err(KeyFailure::NotSaved(error))
+            // The last writer writes the latest keys. The lock is held until the file is written, even
+            // if the caller stops waiting.
+            let turn = Arc::clone(&self.writing).lock_owned().await;
+            let history = lock(state).take_unsaved_history();
+            let state = Arc::clone(state);
+            let path = self.path.clone();
+            let log_limit = Arc::clone(&self.log_limit);
+            let saving = move || {
+                let _turn = turn;
+                // The history comes first, so that a crash in between does not lose the record of a
+                // removal.
+                if let Some((mut history, successors)) = history {
+                    // The stored durations omit the downtime. So `saved_at` moves back by that time,
+                    // and the next run counts it as downtime again.
+                    let downtime = std::mem::take(&mut history.downtime);
+                    let now = UNIX_EPOCH.elapsed().unwrap_or_default();
+                    history.saved_at = Some(now.saturating_sub(downtime).as_secs());
+                    side_file::HISTORY.write(&path, &history.to_string(), &log_limit);
+                    side_file::ROTATION.write(&path, &successors, &log_limit);
+                }
+                write_keyring(&path, &state)
+            };
+
+            let error = match file_call(saving).await {
+                Ok(Ok(())) => return Ok(()),
+                Ok(Err(error)) => error.to_string(),
+                Err(panicked) => panicked.to_string(),
+            };
+            if let Some(more) = self.log_limit.allow() {
+                warn!(
+                    error,
+                    more,
+                    "the keyring was changed, but its file could not be written; a restart undoes the change"
+                );
+            }
+            Err(KeyFailure::NotSaved(error))
+        })
     }
 }
 

@@ -24,7 +24,6 @@ mod returned;
 mod watch;
 mod witness;
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use self::inquiry::Inquiry;
@@ -39,6 +38,7 @@ use crate::error::ExchangeError;
 use crate::extensions::Capability;
 use crate::message::CrashStep;
 use crate::node::{Node, NodeId, Peer};
+use crate::sorted::SortedMap;
 use crate::wire::Dialect;
 
 /// The time limit for a connection attempt. On a network of milliseconds, a refusal arrives much sooner.
@@ -54,7 +54,7 @@ pub(crate) struct CrashDetection {
     /// Whether the caller supports idle streams.
     is_supported: bool,
     /// The members that this node watches, by name.
-    watches: BTreeMap<NodeId, Watch>,
+    watches: SortedMap<NodeId, Watch>,
     /// The timer for changes of the ring and for new attempts.
     watch_timer: Option<TimerKey>,
     /// The digest of the members at the last check for changes.
@@ -63,9 +63,9 @@ pub(crate) struct CrashDetection {
     /// The number of live members when the ring was last due.
     live_members: usize,
     /// The running inquiries, by the name of the member.
-    inquiries: BTreeMap<NodeId, Inquiry>,
+    inquiries: SortedMap<NodeId, Inquiry>,
     /// Connection attempts of this node, for its own inquiries and as a witness.
-    dials: BTreeMap<OperationId, Dial>,
+    dials: SortedMap<OperationId, Dial>,
 }
 
 impl CrashDetection {

@@ -113,7 +113,7 @@ impl CrashDetection {
         }
         for name in next {
             let new = Watch { stream: None, since: now, failures: 0 };
-            self.watches.entry(name).or_insert(new);
+            self.watches.get_or_insert(name, new);
         }
     }
 
@@ -211,7 +211,7 @@ mod tests {
             watch.stream = Some(id);
             watch.since = now;
             assert_eq!(crash.end_watch(id, true, ended), Some(name.clone()));
-            (crash.watches[&name].since - ended).as_secs()
+            (crash.watches.get(&name).unwrap().since - ended).as_secs()
         };
         assert_eq!([0, 1, 4, 5].map(backoff_after), [2, 4, 8, 1]);
     }

@@ -26,7 +26,7 @@ pub(crate) mod received;
 pub(crate) mod serve;
 mod sessions;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use self::events::Events;
 use self::exchange::{Exchange, StreamRequest};
@@ -35,13 +35,14 @@ use self::sessions::Sessions;
 use super::OperationId;
 use crate::config::Config;
 use crate::replay::SessionId;
+use crate::sorted::SortedMap;
 use crate::wire::{PacketReader, WireFormat};
 
 /// The outputs that wait for the caller, and the rules for packets.
 pub(crate) struct Io {
     outbox: VecDeque<Outgoing>,
     requests: VecDeque<StreamRequest>,
-    exchanges: BTreeMap<OperationId, Exchange>,
+    exchanges: SortedMap<OperationId, Exchange>,
     events: Events,
     reader: PacketReader,
     /// The memory for the encoding of one message.
@@ -64,7 +65,7 @@ impl Io {
         Self {
             outbox: VecDeque::new(),
             requests: VecDeque::new(),
-            exchanges: BTreeMap::new(),
+            exchanges: SortedMap::new(),
             events: Events::default(),
             reader: PacketReader::default(),
             scratch: Vec::new(),
@@ -92,7 +93,7 @@ impl Io {
         self.requests.shrink_to_fit();
         if self.exchanges.is_empty() {
             // An emptied map keeps some memory, so a new one replaces it.
-            self.exchanges = BTreeMap::new();
+            self.exchanges = SortedMap::new();
         }
         self.reader = PacketReader::default();
     }

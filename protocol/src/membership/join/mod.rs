@@ -23,7 +23,7 @@ pub(crate) mod seeds;
 pub(crate) mod sources;
 mod start;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use self::backoff::{DeferredJoin, JoinBurst};
 use self::recent::RecentJoiners;
@@ -32,13 +32,14 @@ use self::sources::Sources;
 use super::OperationId;
 use super::timer::TimerKey;
 use crate::node::Node;
+use crate::sorted::SortedMap;
 
 /// The state of joins in both directions.
 #[derive(Debug, Default)]
 pub(crate) struct Joins {
     /// Joining nodes that the application has admitted, until their announcements are merged.
     admitted: VecDeque<Node>,
-    deferred: BTreeMap<OperationId, DeferredJoin>,
+    deferred: SortedMap<OperationId, DeferredJoin>,
     burst: Option<JoinBurst>,
     recent: RecentJoiners,
     sources: Sources,

@@ -36,7 +36,6 @@ mod serve;
 mod store;
 mod wants;
 
-use std::collections::BTreeSet;
 use std::time::Instant;
 
 use self::confirm::Confirming;
@@ -53,6 +52,7 @@ use crate::extensions::Capability;
 use crate::member_state::{MemberState, StateBatch, StateError};
 use crate::node::NodeId;
 use crate::run_id::RunId;
+use crate::sorted::SortedSet;
 use crate::stats::DropReason;
 use crate::wire::Dialect;
 use crate::wire::member_state::{self, Delta, Head};
@@ -176,7 +176,7 @@ impl Membership {
         now: Instant,
         mut note: impl FnMut(Head<'a>, Effect),
     ) {
-        let mut members = BTreeSet::new();
+        let mut members = SortedSet::new();
         for delta in member_state::read_deltas(bytes, MAX_ENTRIES) {
             let delta = match delta {
                 Ok(delta) => delta,

@@ -15,6 +15,7 @@ use crate::membership::timer::TimerKey;
 use crate::membership::{Event, Membership, OperationId, StreamRequestKind, StreamResponse};
 use crate::node::{NodeId, Peer};
 use crate::run_id::RunId;
+use crate::sorted::sort_by_key;
 use crate::wire::member_state::{self, Compare, Head, LargeChanges, Pull, ShortDigest};
 
 /// The number of comparisons in a row without effect before the backoff starts. A few are normal while changes spread.
@@ -224,7 +225,7 @@ impl Membership {
                 && self.running_member(member, *run).is_some()
         });
         // An answer follows this order, so busy maps cannot keep another one out.
-        listed.sort_by_key(|(_, want)| want.lacked_since);
+        sort_by_key(&mut listed, |(_, want)| want.lacked_since);
         let mut has_other_sources = false;
         for (_, want) in &mut listed {
             if want.remove_source(&source) {

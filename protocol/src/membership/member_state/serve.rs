@@ -13,6 +13,7 @@ use crate::error::ExchangeError;
 use crate::field_error::BodyError;
 use crate::membership::Membership;
 use crate::node::Peer;
+use crate::sorted::sort_by_key;
 use crate::stats::DropReason;
 use crate::wire::member_state::{self, Delta, Head, LargeChanges, Pull};
 
@@ -113,7 +114,7 @@ impl Membership {
         // to 0.1.2 read no notices, so they get all changes.
         let has_notices = pull.large != LargeChanges::Always;
         if has_notices {
-            changed.sort_by_key(|it| it.is_large);
+            sort_by_key(&mut changed, |it| it.is_large);
         }
         let omits_large = pull.large == LargeChanges::Never
             || has_notices && changed.first().is_some_and(|it| !it.is_large);

@@ -21,7 +21,7 @@
 //!
 //! Delta syncs, and one in ten periodic push/pulls, can still open a connection to any member.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use rand::RngExt;
@@ -34,6 +34,7 @@ use crate::membership::table::digest::{self, ViewDigest};
 use crate::membership::table::members::Record;
 use crate::membership::table::zones::ZoneId;
 use crate::node::NodeId;
+use crate::sorted::SortedMap;
 use crate::wire::WireFormat;
 
 /// The hash key of the second ring.
@@ -90,7 +91,7 @@ pub(super) struct Mesh {
     /// The place of the next receiver of gossip among the partners.
     gossip_turn: usize,
     /// When the round robin last probed each partner.
-    probed_at: BTreeMap<NodeId, Instant>,
+    probed_at: SortedMap<NodeId, Instant>,
     probes: u32,
     random_at: Option<Instant>,
 }
@@ -105,7 +106,7 @@ impl Mesh {
             seen: None,
             contacts: VecDeque::new(),
             gossip_turn: 0,
-            probed_at: BTreeMap::new(),
+            probed_at: SortedMap::new(),
             probes: 0,
             random_at: None,
         }
@@ -339,10 +340,10 @@ impl Selector<'_> {
     fn neighbours_in_other_zones(&self) -> Vec<NodeId> {
         let Some(own) = self.zone else { return Vec::new() };
         let distance = distance_from(self.id, digest::RING_KEY);
-        let mut by_zone: BTreeMap<ZoneId, (u64, &NodeId)> = BTreeMap::new();
+        let mut by_zone: SortedMap<ZoneId, (u64, &NodeId)> = SortedMap::new();
         for record in self.live_beside(self.id, None).filter(|record| !record.is_near(own)) {
             let found = (distance(&record.id), &record.id);
-            let known = by_zone.entry(record.zone()).or_insert(found);
+            let known = by_zone.get_or_insert(record.zone(), found);
             *known = found.min(*known);
         }
         nearest(by_zone.into_values(), MAX_OTHER_ZONES)

@@ -12,13 +12,13 @@
 //! different digests, the nodes compare the marks of the members. The next sync uses a new salt, and finds the
 //! differences that a collision hid.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::membership::Membership;
 use crate::membership::table::digest::hash;
 use crate::message::Alive;
 use crate::node::NodeState;
+use crate::sorted::{SortedMap, SortedSet, sort_by};
 use crate::wire::stream::{RemoteRecord, SnapshotRecord};
 use crate::wire::sync::{self, Digests, Listing, MAX_MARK, MAX_ORDER, Mark, Partitioning};
 
@@ -44,7 +44,7 @@ pub(crate) struct Difference {
 
 /// The members of some buckets, in the order of a listing. Each member has its mark and its position in the member
 /// table.
-type Buckets = BTreeMap<u16, Vec<(Mark, usize)>>;
+type Buckets = SortedMap<u16, Vec<(Mark, usize)>>;
 
 /// Returns the base-2 logarithm of the number of buckets. Each bucket then has about [`BUCKET_MEMBERS`] members.
 pub(crate) fn order_for(members: usize) -> u8 {
@@ -59,7 +59,7 @@ impl Membership {
     /// Two members of one bucket may have the same mark. They are then matched by their order, which can be wrong. So
     /// this sync may send too many or too few records, and the next one corrects that.
     pub(super) fn difference(&self, listing: &Listing, shown: &[u16]) -> Difference {
-        let listed: BTreeMap<u16, &[Mark]> =
+        let listed: SortedMap<u16, &[Mark]> =
             listing.buckets.iter().map(|(bucket, marks)| (*bucket, marks.as_slice())).collect();
         let of_listed = |bucket: u16| listed.contains_key(&bucket);
         let own = self.bucket_members(listing.partitioning, of_listed, usize::MAX);
@@ -124,11 +124,11 @@ impl Membership {
         let differs =
             |bucket: u16| ours[usize::from(bucket)] != theirs.digests[usize::from(bucket)];
         let most = most_bytes / MARK_BYTES;
-        let mut members = self.bucket_members(theirs.partitioning, differs, most)?;
+        let members = self.bucket_members(theirs.partitioning, differs, most)?;
         let buckets = (0..ours.len()).filter_map(|bucket| u16::try_from(bucket).ok());
         let list = |bucket: u16| {
-            let members = members.remove(&bucket).unwrap_or_default();
-            (bucket, members.into_iter().map(|(mark, _)| mark).collect())
+            let members = members.get(&bucket).into_iter().flatten();
+            (bucket, members.map(|(mark, _)| *mark).collect())
         };
         Some(buckets.filter(|bucket| differs(*bucket)).map(list).collect())
     }
@@ -138,7 +138,7 @@ impl Membership {
         partitioning: Partitioning,
         wanted: &[(u16, Vec<bool>)],
     ) -> Vec<SnapshotRecord> {
-        let wanted: BTreeMap<u16, &[bool]> =
+        let wanted: SortedMap<u16, &[bool]> =
             wanted.iter().map(|(bucket, places)| (*bucket, places.as_slice())).collect();
         if wanted.is_empty() {
             return Vec::new();
@@ -164,8 +164,8 @@ impl Membership {
             let known_gone = ours.state().is_gone() && ours.incarnation() >= theirs.incarnation;
             (known_gone || ours.incarnation() > theirs.incarnation).then_some(position)
         };
-        let positions: BTreeSet<usize> = live().filter_map(newer).collect();
-        let reaped: BTreeMap<_, _> =
+        let positions: SortedSet<usize> = live().filter_map(newer).collect();
+        let reaped: SortedMap<_, _> =
             live().filter_map(|theirs| Some((&theirs.node.id, self.reaped(theirs)?))).collect();
         let newer = positions.into_iter().map(|position| self.snapshot(position));
         newer.chain(reaped.into_values()).collect()
@@ -260,14 +260,14 @@ impl Membership {
                     return None;
                 }
                 let mark = Mark { mark, incarnation: record.incarnation() as u8 };
-                buckets.entry(bucket).or_default().push((mark, position));
+                buckets.get_or_insert(bucket, Vec::new()).push((mark, position));
             }
         }
 
         // Positions differ between nodes, so the name orders members with equal marks.
         for members in buckets.values_mut() {
             let name = |position: usize| self.members.at(position).id.as_str();
-            members.sort_by(|a, b| (a.0, name(a.1)).cmp(&(b.0, name(b.1))));
+            sort_by(members, |a, b| (a.0, name(a.1)).cmp(&(b.0, name(b.1))));
         }
         Some(buckets)
     }

@@ -535,8 +535,13 @@ impl Members {
         &self,
         k: usize,
         rng: &mut StdRng,
-        mut wanted: impl FnMut(&Record) -> bool,
+        wanted: impl Fn(&Record) -> bool,
     ) -> Vec<usize> {
+        // As a trait object, so that each caller does not compile the search again.
+        self.draw(k, rng, &wanted)
+    }
+
+    fn draw(&self, k: usize, rng: &mut StdRng, wanted: &dyn Fn(&Record) -> bool) -> Vec<usize> {
         let n = self.ring.len();
         let k = k.min(n);
         let mut chosen = Vec::with_capacity(k);
