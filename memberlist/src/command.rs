@@ -147,6 +147,13 @@ impl Commands {
         self.queue(move |machine, _| machine.count_drop(reason)).await;
     }
 
+    /// Counts a drop if an exchange has failed because of its label or key.
+    pub(crate) async fn count_layer_error(&self, error: &ExchangeError) {
+        if let ExchangeError::Layer { reason, .. } = error {
+            self.count_drop(*reason).await;
+        }
+    }
+
     /// Counts a drop unless the queue of commands is full.
     #[cfg(feature = "encryption")]
     pub(crate) fn try_count_drop(&self, reason: DropReason) {

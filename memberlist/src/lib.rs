@@ -83,7 +83,7 @@ mod exchange;
 #[cfg(any(all(doc, not(doctest)), test))]
 pub mod guide;
 mod handle;
-#[cfg(feature = "encryption")]
+#[cfg_attr(not(feature = "encryption"), path = "keys/disabled.rs")]
 mod keys;
 mod layers;
 mod log;

@@ -81,11 +81,7 @@ pub(crate) fn take_packet(
         },
         Err(error) => {
             machine.count_drop(error.reason());
-            #[cfg(feature = "encryption")]
-            if let (Some(keys), DropReason::WrongKey) = (&shared.keys, error.reason()) {
-                // The sender or this node may have missed a rotation, which `keys::repair` checks.
-                keys.mismatches.push(crate::keys::mismatches::Mismatch::Packet(peer.addr));
-            }
+            shared.keys.note_rejected_packet(peer.addr, &error);
             shared.warn_of_rejection(peer.addr, "rejected a packet", &error);
             false
         }

@@ -39,6 +39,7 @@ use self::reliable::inbox::Inbox;
 use self::shared::Shared;
 use self::slots::MessageSlots;
 use crate::dyn_transport::DynTransport;
+use crate::keys::KeyService;
 use crate::stream::channel::Channel;
 use crate::stream::error::ChannelError;
 use crate::stream::refused::UNKNOWN_TOPIC;
@@ -91,7 +92,6 @@ impl Server {
     /// The caller counts the reason. If the content was malformed, it also sends the error to the peer.
     async fn answer(
         &self,
-        #[cfg_attr(not(feature = "encryption"), expect(unused_variables))]
         transport: &dyn DynTransport,
         channel: &mut Channel,
         peer: &Peer,
@@ -115,31 +115,9 @@ impl Server {
                 }
                 topics::APP_STATE => return app_state::serve(channel, shared, peer, &body).await,
                 topics::LARGE_PACKET => large_packet::serve(channel, shared, peer, body).await?,
-                #[cfg(feature = "encryption")]
-                topics::KEYS => {
-                    crate::keys::exchange::requests::serve(
-                        channel,
-                        shared.keys.as_ref(),
-                        peer,
-                        &body,
-                    )
-                    .await?
+                _ if KeyService::serves(topic) => {
+                    shared.keys.serve(transport, channel, peer, topic, &body).await?
                 }
-                #[cfg(feature = "encryption")]
-                topics::KEY_STATUS => {
-                    crate::keys::exchange::status::serve(channel, shared.keys.as_ref(), peer, &body)
-                        .await?
-                }
-                #[cfg(feature = "encryption")]
-                topics::KEY_HISTORY => {
-                    crate::keys::exchange::history::serve(channel, shared.keys.as_ref(), &body)
-                        .await?
-                }
-                #[cfg(feature = "encryption")]
-                topics::KEY_OFFER => match shared.offers(transport) {
-                    Some(offers) => offers.serve(channel, &body, false).await?,
-                    None => crate::keys::exchange::reject_plaintext(channel).await?,
-                },
                 _ => channel.send_error(&format!("{UNKNOWN_TOPIC}{topic}")).await?,
             },
             Err(_) => channel.send_error("a stream cannot begin with this message").await?,

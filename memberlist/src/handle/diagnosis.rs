@@ -23,7 +23,7 @@ impl<T: Transport> Memberlist<T> {
     /// # Errors
     /// Fails after shutdown.
     pub async fn health(&self) -> Result<Health, Closed> {
-        let others = self.max_hosts_with_other_keys();
+        let others = self.inner.shared.keys.max_hosts_with_other_keys();
         let (mut health, is_outside) =
             self.commands().call(move |machine, now| health_and_side(machine, others, now)).await?;
         let cause = self.own_certificate().or_else(|| {
@@ -37,8 +37,7 @@ impl<T: Transport> Memberlist<T> {
         self.explain_failed_streams(&mut health.findings);
 
         health.findings.extend(self.inner.shared.hub.join_failure());
-        #[cfg(feature = "encryption")]
-        if let Some(reason) = self.keys().and_then(|keys| keys.status().overdue) {
+        if let Some(reason) = self.inner.shared.keys.status().and_then(|status| status.overdue) {
             health.findings.push(Finding::RotationOverdue(reason.into()));
         }
         Ok(health)
@@ -138,21 +137,6 @@ impl<T: Transport> Memberlist<T> {
         self.inner.shared.context.drops.snapshot()
     }
 
-    /// Returns the largest possible size of the other side of a lockout.
-    ///
-    /// With a join key, no absence causes a lockout. So failed members do not count, but only the hosts that have shown
-    /// other keys, such as an excluded one.
-    fn max_hosts_with_other_keys(&self) -> usize {
-        #[cfg(feature = "encryption")]
-        if let Some(keys) = &self.inner.shared.keys {
-            let hosts = keys.mismatches.lasting().len();
-            if hosts > 0 && !keys.state().join_keys().is_empty() {
-                return hosts;
-            }
-        }
-        usize::MAX
-    }
-
     /// Adds an application state that is too large. It replaces the findings about blocked streams.
     fn explain_failed_streams(&self, findings: &mut Vec<Finding>) {
         if let Some(cause) = self.inner.shared.app_states.size_finding() {
@@ -167,10 +151,7 @@ impl<T: Transport> Memberlist<T> {
 
     /// Returns the latest key mismatch or certificate rejection with this peer, or with any.
     fn lockout(&self, peer: Option<SocketAddr>) -> Option<Finding> {
-        #[cfg(feature = "encryption")]
-        if let Some(text) =
-            self.inner.shared.keys.as_ref().and_then(|keys| keys.describe_mismatch(peer))
-        {
+        if let Some(text) = self.inner.shared.keys.describe_mismatch(peer) {
             return Some(Finding::WrongKey(text.into()));
         }
         let mut rejections = self.transport().certificate_status()?.rejections.into_iter();

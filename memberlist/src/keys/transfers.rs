@@ -9,19 +9,31 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{OwnedRwLockReadGuard, RwLock, RwLockWriteGuard};
+use tokio::sync::{
+    OwnedRwLockReadGuard, OwnedSemaphorePermit, RwLock, RwLockWriteGuard, Semaphore,
+};
 use tokio::time::timeout;
+
+/// The maximum number of peers to which the primary key is sent at the same time. A further peer
+/// gets the key after a later push/pull.
+const MAX_TRANSFERS: usize = 8;
 
 /// The key transfers in progress. Each one holds the read lock.
 pub(crate) struct Transfers {
     lock: Arc<RwLock<()>>,
+    places: Arc<Semaphore>,
     max_wait: Duration,
 }
 
 impl Transfers {
     pub(super) fn new(stream_timeout: Duration) -> Self {
         // The member that has requested the removal waits for `stream_timeout`.
-        Self { lock: Arc::default(), max_wait: stream_timeout / 2 }
+        let max_wait = stream_timeout / 2;
+        Self { lock: Arc::default(), places: Arc::new(Semaphore::new(MAX_TRANSFERS)), max_wait }
+    }
+
+    pub(super) fn try_take_place(&self) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.places).try_acquire_owned().ok()
     }
 
     /// Waits for a pending removal, and delays later ones until the guard is dropped.

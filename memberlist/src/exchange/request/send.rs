@@ -47,7 +47,7 @@ impl Caller<'_> {
 
         let result = self.ask_in_time(&Call::new(to, payload), Deadline::after(timeout)).await;
         if let Err(RequestError::NotDelivered(error)) = &result {
-            self.shared.count_layer_error(error).await;
+            self.shared.commands.count_layer_error(error).await;
         }
         result
     }

@@ -13,6 +13,7 @@ use memberlist_security::Label;
 use crate::config::{Config, InboundLabel};
 use crate::dyn_transport::DynTransport;
 use crate::error::StartError;
+use crate::keys::check_keyring_file;
 use crate::layers::{Layers, Reserved, Sealing};
 use crate::log::macros::warn;
 
@@ -30,7 +31,6 @@ pub(crate) fn check(config: &Config, transport: &dyn DynTransport) -> Result<Che
     config.validate().map_err(memberlist_protocol::StartError::from)?;
     check_name(&id, transport)?;
     check_keys(&layers.sealing, transport)?;
-    #[cfg(feature = "encryption")]
     check_keyring_file(config)?;
 
     let assured_packet_bytes = assured(transport)?;
@@ -44,25 +44,6 @@ pub(crate) fn check(config: &Config, transport: &dyn DynTransport) -> Result<Che
         warn!(node = %id, "{warning}");
     }
     Ok(Checked { id, assured_packet_bytes, layers })
-}
-
-/// Checks that the node can store new keys. Only a schedule depends on that.
-#[cfg(feature = "encryption")]
-fn check_keyring_file(config: &Config) -> Result<(), StartError> {
-    use crate::keys::store::side_file;
-
-    let Some(encryption) = &config.encryption else { return Ok(()) };
-    let Some(path) = encryption.keyring_file.clone() else { return Ok(()) };
-    if encryption.rotate_every.is_some() {
-        return side_file::HISTORY
-            .check_writable(&path)
-            .map_err(|error| StartError::ReadOnlyKeyring { path, error });
-    }
-
-    if side_file::is_mounted(&path) {
-        warn!(path = %path.display(), "a rotation cannot write the keyring file: {}", side_file::MOUNTED);
-    }
-    Ok(())
 }
 
 /// The smallest packet size that the protocol supports, in bytes.

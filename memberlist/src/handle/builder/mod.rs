@@ -4,15 +4,13 @@
 //! rejects settings that conflict with each other or do not fit the transport.
 
 pub(crate) mod check;
-#[cfg(feature = "encryption")]
-mod cluster_keys;
 
 use std::fmt;
 use std::future::poll_fn;
 #[cfg(feature = "net")]
 use std::net::ToSocketAddrs;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::ready;
 
 use bytes::Bytes;
@@ -27,7 +25,7 @@ use memberlist_transport::{RateLimit, Transport};
 use memberlist_transport_net::NetTransport;
 use rand::rngs::{StdRng, SysRng};
 use rand::{RngExt, SeedableRng};
-use tokio::sync::{Notify, Semaphore, mpsc};
+use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
 use tracing::{Instrument, error_span};
 
 use self::check::{Checked, check};
@@ -46,6 +44,7 @@ use crate::exchange::reliable::inbox::{Inbox, Messages};
 use crate::exchange::request::{Handler, IncomingRequests};
 use crate::exchange::shared::Shared;
 use crate::handle::{Inner, Memberlist};
+use crate::keys::{Seeds, join_key_ids, with_keyring_of_own_cluster};
 use crate::layers::Layers;
 use crate::log::macros::error;
 use crate::seeds::address::split_lists;
@@ -166,7 +165,6 @@ impl Builder {
         run: RunDriver,
     ) -> Result<Arc<Inner>, StartError> {
         let Self { config, delegate, observed, messages, handler } = self;
-        #[cfg(feature = "encryption")]
         let config = with_keyring_of_own_cluster(config);
         let checked = check(&config, &*transport)?;
         let mut rng = rng_for(&*transport)?;
@@ -177,37 +175,27 @@ impl Builder {
         let span = error_span!("memberlist", own = %id);
         transport.set_metrics_labels(&config.transport_labels());
         let (alive, receiver) = mpsc::channel(COMMAND_CAPACITY);
-        let commands = Commands(alive.downgrade());
 
         let context = StreamContext::new(&config, id, &*transport, layers);
         let safe_bytes = transport.safe_packet_bytes();
         let shared = Shared::new(
             &config,
             context,
-            commands.clone(),
+            Commands(alive.downgrade()),
             observed.then_some(Arc::clone(&delegate)),
             safe_bytes,
             rng.random(),
         );
         let shared = Arc::new(Shared { handler, ..shared });
-        #[cfg(feature = "encryption")]
-        cluster_keys::share(&*transport, &shared);
+        shared.keys.share_with(&*transport);
 
         let inbox =
             span.in_scope(|| start_notifying(messages, delegate, observed, &shared, &config));
 
-        // One task accepts streams, follows the own address, and takes the scheduled key steps.
+        let (started, seeds) = oneshot::channel();
         let server = Server::new(Arc::clone(&shared), inbox.clone(), config.max_inbound_streams);
-        let accept = accept_streams(Arc::clone(&transport), server, config.max_inbound_streams);
-        let follow = follow_address(Arc::clone(&transport), commands);
-        #[cfg(feature = "encryption")]
-        let (started, schedule) = super::keys::schedule::prepare(&transport, &shared, &config);
-        let accepting = async move {
-            #[cfg(feature = "encryption")]
-            let follow = async { tokio::join!(follow, schedule) };
-            tokio::join!(accept, follow);
-        };
-        let accepting = tokio::spawn(accepting.boxed().instrument(span.clone()));
+        let accepting = accept_and_follow(Arc::clone(&transport), server, &shared, seeds, &config);
+        let accepting = tokio::spawn(accepting.instrument(span.clone()));
 
         let mut driver = Driver::new(
             machine,
@@ -238,11 +226,32 @@ impl Builder {
         });
 
         // An error means that the node has ended already, and the schedule with it.
-        #[cfg(feature = "encryption")]
-        let _ = started.send(Arc::downgrade(&inner));
+        let _ = started.send(Arc::<Inner>::downgrade(&inner));
         inner.use_seeds(split_lists(&inner.config.seeds));
         Ok(inner)
     }
+}
+
+/// Returns the task that accepts streams, follows the own address, and takes the scheduled key
+/// steps. These steps begin when `seeds` delivers the started node.
+fn accept_and_follow(
+    transport: Arc<dyn DynTransport>,
+    server: Server,
+    shared: &Shared,
+    seeds: oneshot::Receiver<Weak<dyn Seeds>>,
+    config: &Config,
+) -> BoxFuture<'static, ()> {
+    let accept = accept_streams(Arc::clone(&transport), server, config.max_inbound_streams);
+    let follow = follow_address(Arc::clone(&transport), shared.commands.clone());
+    let keys = shared.keys.clone();
+    let schedule = async move {
+        if let Ok(seeds) = seeds.await {
+            keys.run_schedule(&*transport, seeds).await;
+        }
+    };
+    Box::pin(async move {
+        tokio::join!(accept, async { tokio::join!(follow, schedule) });
+    })
 }
 
 /// Creates the state machine, with the packet sizes of the transport.
@@ -410,43 +419,6 @@ impl Decisions {
 
 fn panicked() -> Refusal {
     Refusal("the application panicked in its decision".to_owned())
-}
-
-/// Gives the node a new keyring if its keyring belongs to another cluster, and a join key can fetch the current keys.
-///
-/// The schedules of two clusters would replace each other's primary key.
-#[cfg(feature = "encryption")]
-fn with_keyring_of_own_cluster(mut config: Config) -> Config {
-    // A node that cannot start must not claim the keyring.
-    if config.validate().is_err() {
-        return config;
-    }
-    let Some(encryption) = &mut config.encryption else { return config };
-    let is_foreign = !encryption.keyring.claim(config.label.as_ref());
-    let rotates_in_memory = encryption.rotate_every.is_some() && encryption.keyring_file.is_none();
-    let Some(join_key) = encryption.join_keys.first() else { return config };
-
-    if is_foreign && rotates_in_memory {
-        // A copy of the keyring would carry the other cluster's keys into this one.
-        encryption.keyring = memberlist_security::Keyring::new(join_key.clone());
-        crate::log::macros::info!(
-            node = ?config.name,
-            "a node with another label has used this keyring, so this node starts its own; \
-             change its keys through `Memberlist::keys`"
-        );
-    }
-    config
-}
-
-#[cfg(feature = "encryption")]
-fn join_key_ids(config: &Config) -> Vec<KeyId> {
-    let keys = config.encryption.iter().flat_map(|encryption| &encryption.join_keys);
-    keys.map(|key| key.fingerprint().to_bytes()).collect()
-}
-
-#[cfg(not(feature = "encryption"))]
-fn join_key_ids(_: &Config) -> Vec<KeyId> {
-    Vec::new()
 }
 
 impl Application for Decisions {

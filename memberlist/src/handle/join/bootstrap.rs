@@ -31,6 +31,7 @@ use crate::events::join_failure::JoinFailure;
 use crate::handle::Inner;
 use crate::handle::join::tasks::SeedTasks;
 use crate::handle::join::{Seed, failure, read_seed};
+use crate::keys::Seeds;
 use crate::log::macros::{debug, info, warn};
 use crate::seeds::resolve::Resolver;
 
@@ -77,11 +78,7 @@ async fn check_periodically(node: Weak<Inner>, seeds: Vec<String>, mut schedule:
         let (resolved, _) = resolve_all(&resolver, &shared.hub, &seeds, port).await;
         let peers: Vec<_> =
             resolved.into_iter().flat_map(|seed| in_one_version(seed, own_addr)).collect();
-        #[cfg(feature = "encryption")]
-        if let Some(keys) = &shared.keys {
-            keys.check_seeds(&peers);
-            keys.note_left_seeds(&peers).await;
-        }
+        shared.keys.check_seeds(&peers).await;
         commands.check_seeds(peers).await;
     }
 }
@@ -286,16 +283,19 @@ impl Attempts {
     }
 }
 
-impl Inner {
-    /// Returns the addresses of the current seeds, and the seeds that could not be resolved.
-    #[cfg(feature = "encryption")]
-    pub(crate) async fn resolve_seeds(&self) -> (Vec<Peer>, Vec<String>) {
-        let seeds = lock(&self.seed_tasks).current.clone();
-        let (resolved, unresolved) =
-            resolve_all(&self.resolver, &self.shared.hub, &seeds, self.config.default_port).await;
-        (resolved.concat(), unresolved)
+impl Seeds for Inner {
+    fn resolve(&self) -> BoxFuture<'_, (Vec<Peer>, Vec<String>)> {
+        Box::pin(async move {
+            let seeds = lock(&self.seed_tasks).current.clone();
+            let port = self.config.default_port;
+            let (resolved, unresolved) =
+                resolve_all(&self.resolver, &self.shared.hub, &seeds, port).await;
+            (resolved.concat(), unresolved)
+        })
     }
+}
 
+impl Inner {
     /// Starts the tasks for these seeds, and stops those for the former ones.
     pub(crate) fn use_seeds(self: &Arc<Self>, seeds: Vec<String>) {
         let mut running = lock(&self.seed_tasks);

@@ -1,14 +1,5 @@
 //! The methods of [`Keys`], which list, install, activate and remove keys on every live member.
 
-mod ask;
-mod boxed;
-mod joiners;
-mod manager;
-mod needs;
-mod rotate;
-pub(super) mod schedule;
-mod survey;
-
 use std::fmt;
 use std::marker::PhantomData;
 use std::sync::Arc;
@@ -18,8 +9,8 @@ use std::time::Duration;
 use memberlist_security::{Fingerprint, KeyInfo, KeyringError, SecretKey};
 use memberlist_transport::Transport;
 
-use self::manager::KeyManager;
 use super::{Inner, Memberlist};
+use crate::keys::cluster::{KeyManager, boxed};
 use crate::keys::state::Origin;
 use crate::keys::{HeldKey, KeyFailure, KeyReport, KeyRequest, KeysError};
 use crate::log::macros::warn;
@@ -63,9 +54,8 @@ impl<T: Transport> Memberlist<T> {
     /// # Ok(()) }
     /// ```
     pub fn keys(&self) -> Option<Keys<'_, T>> {
-        let Inner { transport, shared, config, .. } = &*self.inner;
-        let node = Arc::downgrade(&self.inner);
-        let manager = KeyManager::new(node, &**transport, shared, config.protocol.probe_interval)?;
+        let Inner { transport, shared, .. } = &*self.inner;
+        let manager = shared.keys.manager(&**transport, Arc::<Inner>::downgrade(&self.inner))?;
         Some(Keys { manager, transport: PhantomData })
     }
 }

@@ -19,7 +19,7 @@ impl KeyManager<'_> {
     /// Adds the failed members and the unsaved keyrings to a report. Returns the status of each member that has answered.
     pub(super) fn survey<'a>(&'a self, report: &'a mut KeyReport) -> BoxFuture<'a, Statuses> {
         Box::pin(async move {
-            let context = &self.shared.context;
+            let context = self.context;
             let asked = report.members_where(has_answered);
             let mut statuses = self.statuses_of(&asked).await;
             statuses.insert(context.own.clone(), Ok(Some(status::own(self.local).await)));
@@ -107,7 +107,7 @@ impl KeyManager<'_> {
         report
     }
 
-    /// Implements [`Keys::list`](super::Keys::list).
+    /// Implements [`Keys::list`](crate::Keys::list).
     pub(super) async fn list(&self) -> KeyReport {
         self.without_waiting().list_in_detail().await
     }
@@ -135,10 +135,10 @@ impl KeyManager<'_> {
     }
 
     pub(super) async fn status_of(&self, peer: &Peer) -> Result<Option<Status>, KeyFailure> {
-        if peer.name.as_ref() == Some(&self.shared.context.own) {
+        if peer.name.as_ref() == Some(&self.context.own) {
             return Ok(Some(status::own(self.local).await));
         }
-        status::ask(self.transport, &self.shared.context, peer, self.local.keyring.primary()).await
+        status::ask(self.transport, &self.context, peer, self.local.keyring.primary()).await
     }
 }
 

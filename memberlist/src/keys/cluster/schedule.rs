@@ -4,22 +4,17 @@
 //! member with a lower name is due too. So one member does it, and the next one continues if that member is lost. Two
 //! members that act at once, as in a partition, cut off no member either.
 
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use memberlist_protocol::sorted::SortedSet;
 use memberlist_protocol::{NodeId, NodeState, Shown};
 use memberlist_security::{Fingerprint, NONCE_WARNING, SecretKey};
 use memberlist_transport::Backoff;
-use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::manager::KeyManager;
 use super::needs::Needs;
-use crate::config::Config;
-use crate::dyn_transport::DynTransport;
-use crate::exchange::shared::Shared;
-use crate::handle::Inner;
 use crate::keys::state::summary::{AbsentMember, Summary};
 use crate::keys::state::{MESSAGES_PER_KEY, Schedule};
 use crate::keys::{CONCURRENCY, KeyReport, KeysError, report};
@@ -47,27 +42,14 @@ impl AbsentHosts {
     }
 }
 
-/// Returns a future that takes the due steps until it is dropped, and the sender that passes it the started node.
-pub(crate) fn prepare(
-    transport: &Arc<dyn DynTransport>,
-    shared: &Arc<Shared>,
-    config: &Config,
-) -> (oneshot::Sender<Weak<Inner>>, impl Future<Output = ()> + use<>) {
-    let transport = Arc::clone(transport);
-    let shared = Arc::clone(shared);
-    let probe_interval = config.protocol.probe_interval;
-    let (started, node) = oneshot::channel();
-    let task = async move {
-        let Ok(node) = node.await else { return };
-        let Some(keys) = KeyManager::new(node, &*transport, &shared, probe_interval) else {
-            return;
-        };
-        Box::pin(async { tokio::join!(keys.watch_usage(), keys.take_due_steps()) }).await;
-    };
-    (started, task)
-}
-
 impl KeyManager<'_> {
+    /// Takes the due steps until the future is dropped.
+    pub(crate) fn run_schedule(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            tokio::join!(self.watch_usage(), self.take_due_steps());
+        })
+    }
+
     /// Stores the message count for the next run, and warns about it and about an overdue step.
     async fn watch_usage(&self) {
         let mut save_at = Instant::now() + SLOW_INTERVAL;
@@ -157,7 +139,7 @@ impl KeyManager<'_> {
     /// Usually the nearest member with a lower name is due too, so it is asked alone. Each further round asks twice as
     /// many members. So all nodes together send at most two requests for each member.
     async fn leaves_step_to_others(&self) -> bool {
-        let own = &self.shared.context.own;
+        let own = &self.context.own;
         // A member without a schedule may wait for a removal for long, and makes no new key.
         let needs_schedule = self.local.state().scheduled_in() == Some(Duration::ZERO);
         let takes_step = |it: &Summary| it.is_due && !(it.is_unscheduled && needs_schedule);

@@ -79,7 +79,7 @@ impl Needs {
 }
 
 impl KeyManager<'_> {
-    /// Implements [`Keys::give_up`](super::Keys::give_up).
+    /// Implements [`Keys::give_up`](crate::Keys::give_up).
     pub(super) async fn give_up(&self, names: &[&str]) -> Result<KeyReport, KeysError> {
         self.check_present()?;
         let mut report = self.list_saved().await;
@@ -226,7 +226,7 @@ impl KeyManager<'_> {
             let extend = |own: &mut Summary| own.asks_for_absent = true;
             let mut summaries = self.exchange_extended_histories(&answered, &extend).await;
             let own = self.local.absent_members(&[]).await;
-            summaries.get_or_insert(self.shared.context.own.clone(), Summary::default()).absent =
+            summaries.get_or_insert(self.context.own.clone(), Summary::default()).absent =
                 own.needs;
 
             let mut records: Vec<_> = summaries.values().flat_map(|it| &it.absent).collect();
@@ -252,8 +252,8 @@ impl KeyManager<'_> {
 
     /// Returns the addresses of seeds that no live member has, and the seeds that do not resolve.
     async fn seeds_without_member(&self) -> (Vec<Peer>, Vec<String>) {
-        let (mut seeds, unresolved) = match self.node.upgrade() {
-            Some(node) => node.resolve_seeds().await,
+        let (mut seeds, unresolved) = match self.seeds.upgrade() {
+            Some(seeds) => seeds.resolve().await,
             None => Default::default(),
         };
         self.local.note_left_seeds(&seeds).await;

@@ -7,29 +7,32 @@ use memberlist_protocol::DropReason;
 use memberlist_security::SecretKey;
 use memberlist_transport::ClusterKeys;
 
+use super::KeyService;
+use super::mismatches::Mismatch;
+use super::service::NodeKeys;
 use crate::dyn_transport::DynTransport;
-use crate::exchange::shared::Shared;
-use crate::keys::mismatches::Mismatch;
 
-/// Passes the keys to a transport that needs them.
-pub(super) fn share(transport: &dyn DynTransport, shared: &Arc<Shared>) {
-    if transport.needs_cluster_keys() {
-        transport.set_cluster_keys(Arc::new(NodeKeys(Arc::downgrade(shared))));
+impl KeyService {
+    /// Passes the keys to a transport that needs them.
+    pub(crate) fn share_with(&self, transport: &dyn DynTransport) {
+        if transport.needs_cluster_keys() {
+            let node = self.0.as_ref().map(Arc::downgrade).unwrap_or_default();
+            transport.set_cluster_keys(Arc::new(WeakKeys(node)));
+        }
     }
 }
 
 /// The reference is weak, because the application may keep the transport after the node has ended.
-struct NodeKeys(Weak<Shared>);
+struct WeakKeys(Weak<NodeKeys>);
 
-impl ClusterKeys for NodeKeys {
+impl ClusterKeys for WeakKeys {
     fn secrets(&self) -> Vec<[u8; 32]> {
-        let keys = self.0.upgrade().and_then(|shared| Some(shared.keys.as_ref()?.keyring.keys()));
+        let keys = self.0.upgrade().map(|node| node.local.keyring.keys());
         keys.iter().flatten().map(SecretKey::transport_secret).collect()
     }
 
     fn lasting_secret(&self) -> Option<[u8; 32]> {
-        let shared = self.0.upgrade()?;
-        let keys = shared.keys.as_ref()?;
+        let keys = &self.0.upgrade()?.local;
         // A node without a keyring file starts with its join key again.
         let join_key = keys.state().join_keys().first().copied();
         let lasting = join_key.unwrap_or_else(|| keys.keyring.primary());
@@ -38,13 +41,13 @@ impl ClusterKeys for NodeKeys {
     }
 
     fn report_mismatch(&self, peer: SocketAddr, dialled: bool) {
-        let Some(shared) = self.0.upgrade() else { return };
-        let Some(keys) = &shared.keys else { return };
+        let Some(node) = self.0.upgrade() else { return };
+        let keys = &node.local;
         if dialled {
             keys.mismatches.push(Mismatch::Rejected(peer.into()));
         } else {
             keys.mismatches.push(Mismatch::Packet(peer));
-            shared.commands.try_count_drop(DropReason::WrongKey);
+            keys.roster.commands.try_count_drop(DropReason::WrongKey);
         }
     }
 }

@@ -69,7 +69,7 @@ impl KeyManager<'_> {
     /// messages of all others until then.
     pub(super) fn ask(&self, requests: Requests) -> BoxFuture<'_, KeyReport> {
         Box::pin(async move {
-            let context = &self.shared.context;
+            let context = self.context;
             let requests = &requests;
             let ask_one = |name: NodeId, peer: Peer| async move {
                 requests::ask(self.transport, context, &peer, None, &requests[&name]).await
@@ -123,7 +123,7 @@ impl KeyManager<'_> {
         extend: &'a (dyn Fn(&mut Summary) + Sync),
     ) -> BoxFuture<'a, SortedMap<NodeId, Summary>> {
         Box::pin(async move {
-            let context = &self.shared.context;
+            let context = self.context;
             let exchange = |_, peer: Peer| {
                 let mut own = self.local.state().summary();
                 extend(&mut own);
@@ -141,8 +141,9 @@ impl KeyManager<'_> {
         members: &[NodeId],
         request: impl Fn(NodeId, Peer) -> F,
     ) -> SortedMap<NodeId, (Peer, Result<R, KeyFailure>)> {
-        let others = members.iter().filter(|name| **name != self.shared.context.own);
-        let with_run = |name: &NodeId| Some((name.clone(), self.shared.hub.member(name)?.run_id()));
+        let others = members.iter().filter(|name| **name != self.context.own);
+        let with_run =
+            |name: &NodeId| Some((name.clone(), self.local.roster.hub.member(name)?.run_id()));
         let members: Vec<_> = others.filter_map(with_run).collect();
         let request = &request;
         let asking = stream::iter(members).map(|(name, run)| async move {
@@ -175,7 +176,7 @@ impl KeyManager<'_> {
             // Only a failed exchange is retried, since the member may be about to leave or fail.
             let Err(KeyFailure::Exchange(error)) = &result else { return Some((peer, result)) };
 
-            self.shared.count_layer_error(error).await;
+            self.local.roster.commands.count_layer_error(error).await;
             // A member that has just joined with the old key gets the new one this way.
             if is_wrong_key(error) {
                 self.local.mismatches.push(Mismatch::Rejected(peer.clone()));
@@ -200,7 +201,7 @@ impl KeyManager<'_> {
 
     /// Returns the incarnation at which a member is suspect.
     fn suspicion_of(&self, name: &NodeId) -> Option<u32> {
-        let member = self.shared.hub.member(name)?;
+        let member = self.local.roster.hub.member(name)?;
         (member.state == NodeState::Suspect).then_some(member.incarnation)
     }
 
@@ -208,7 +209,7 @@ impl KeyManager<'_> {
         let suspicion = self.suspicion_of(name);
         while suspicion.is_some() && self.suspicion_of(name) == suspicion {
             // After a leave or a shutdown, no update changes the list of members.
-            if self.shared.commands.call(|machine, _| machine.has_left()).await != Ok(false) {
+            if self.local.roster.commands.call(|machine, _| machine.has_left()).await != Ok(false) {
                 return;
             }
             sleep(self.pause / RETRIES_PER_INTERVAL).await;
@@ -224,14 +225,14 @@ impl KeyManager<'_> {
     /// Returns a live member, unless it has restarted. A request names revisions that only the former process had.
     fn live_peer(&self, name: &NodeId, run: Option<RunId>) -> Option<Peer> {
         let member =
-            self.shared.hub.member(name.as_str()).filter(|member| member.state.is_live())?;
+            self.local.roster.hub.member(name.as_str()).filter(|member| member.state.is_live())?;
         let has_restarted =
             run.zip(member.node.run_id()).is_some_and(|(before, now)| before != now);
         (!has_restarted).then(|| Peer::of(&member.node))
     }
 
     pub(super) fn live(&self) -> SortedMap<NodeId, Member> {
-        let live = self.shared.hub.live_members().into_iter();
+        let live = self.local.roster.hub.live_members().into_iter();
         live.map(|member| (member.id().clone(), member)).collect()
     }
 

@@ -1,4 +1,4 @@
-//! The part of [`Keys`](super::Keys) without a type parameter, and its single steps.
+//! The part of [`Keys`](crate::Keys) without a type parameter, and its single steps.
 
 use std::sync::Weak;
 use std::time::Duration;
@@ -8,11 +8,10 @@ use memberlist_protocol::{NodeState, keys};
 use memberlist_security::{Fingerprint, SecretKey};
 
 use crate::dyn_transport::DynTransport;
-use crate::exchange::shared::Shared;
-use crate::handle::Inner;
 use crate::keys::local::LocalKeys;
-use crate::keys::{KeyAnswer, KeyReport, KeyRequest, KeysError};
+use crate::keys::{KeyAnswer, KeyReport, KeyRequest, KeysError, Seeds};
 use crate::layers::SealingKeys;
+use crate::stream::context::StreamContext;
 
 /// The maximum number of times that the keys are listed until two lists in a row agree.
 const MAX_LISTS: usize = 4;
@@ -20,34 +19,35 @@ const MAX_LISTS: usize = 4;
 const DEFAULT_PAUSE: Duration = Duration::from_secs(1);
 
 /// Carries out the steps that involve all members, for the application and for the schedule.
-pub(super) struct KeyManager<'m> {
+pub(crate) struct KeyManager<'m> {
     /// A rotation on a schedule must not keep its node alive.
-    pub(super) node: Weak<Inner>,
-    pub(super) transport: &'m dyn DynTransport,
-    pub(super) shared: &'m Shared,
-    pub(super) local: &'m LocalKeys,
-    pub(super) sealing: &'m SealingKeys,
+    pub(super) seeds: Weak<dyn Seeds>,
+    pub(crate) transport: &'m dyn DynTransport,
+    pub(super) context: &'m StreamContext,
+    pub(crate) local: &'m LocalKeys,
+    pub(crate) sealing: &'m SealingKeys,
     /// The time in which messages arrive: the probe interval.
     pub(super) pause: Duration,
-    pub(super) forced: bool,
-    pub(super) grace: Duration,
+    pub(crate) forced: bool,
+    pub(crate) grace: Duration,
     /// Whether a failed request to a suspect is repeated after the suspicion.
     pub(super) waits_for_suspects: bool,
 }
 
 impl<'m> KeyManager<'m> {
-    pub(super) fn new(
-        node: Weak<Inner>,
+    pub(crate) fn new(
+        seeds: Weak<dyn Seeds>,
         transport: &'m dyn DynTransport,
-        shared: &'m Shared,
+        context: &'m StreamContext,
+        local: &'m LocalKeys,
         probe_interval: Duration,
     ) -> Option<Self> {
-        let (local, sealing) = shared.keys.as_ref().zip(shared.context.layers.sealing.keys())?;
+        let sealing = context.layers.sealing.keys()?;
         let pause = if probe_interval.is_zero() { DEFAULT_PAUSE } else { probe_interval };
         Some(Self {
-            node,
+            seeds,
             transport,
-            shared,
+            context,
             local,
             sealing,
             pause,
@@ -59,10 +59,10 @@ impl<'m> KeyManager<'m> {
 
     /// Returns a handle for calls that report a silent member, and do not depend on it.
     pub(super) fn without_waiting(&self) -> Self {
-        Self { node: self.node.clone(), waits_for_suspects: false, ..*self }
+        Self { seeds: self.seeds.clone(), waits_for_suspects: false, ..*self }
     }
 
-    pub(super) fn join_keys(&self) -> Vec<Fingerprint> {
+    pub(crate) fn join_keys(&self) -> Vec<Fingerprint> {
         self.local.state().join_keys().to_vec()
     }
 
@@ -71,7 +71,7 @@ impl<'m> KeyManager<'m> {
         self.ask_all(&KeyRequest::List).await
     }
 
-    /// Implements [`Keys::install`](super::Keys::install).
+    /// Implements [`Keys::install`](crate::Keys::install).
     pub(super) async fn install(&self, key: SecretKey) -> KeyReport {
         if self.reject_join_key(key.fingerprint()).is_err() {
             return self.list().await;
@@ -79,7 +79,7 @@ impl<'m> KeyManager<'m> {
         self.surveyed(self.ask_all(&KeyRequest::Install(key)).await).await
     }
 
-    /// Implements [`Keys::activate`](super::Keys::activate).
+    /// Implements [`Keys::activate`](crate::Keys::activate).
     pub(super) async fn activate(&self, key: Fingerprint) -> Result<KeyReport, KeysError> {
         self.check_present()?;
         if self.forced {
@@ -107,7 +107,7 @@ impl<'m> KeyManager<'m> {
         report
     }
 
-    /// Implements [`Keys::remove`](super::Keys::remove).
+    /// Implements [`Keys::remove`](crate::Keys::remove).
     pub(super) async fn remove(&self, key: Fingerprint) -> Result<KeyReport, KeysError> {
         self.check_present()?;
         self.reject_join_key(key)?;
@@ -166,7 +166,7 @@ impl<'m> KeyManager<'m> {
         Err(KeysError::Unsettled)
     }
 
-    pub(super) fn reject_join_key(&self, key: Fingerprint) -> Result<(), KeysError> {
+    pub(crate) fn reject_join_key(&self, key: Fingerprint) -> Result<(), KeysError> {
         if self.local.state().is_join_key(&key) {
             return Err(KeysError::JoinKey(key));
         }
@@ -175,7 +175,7 @@ impl<'m> KeyManager<'m> {
 
     /// Fails if this node has left the cluster. Such a node receives no updates, so its list of members is outdated.
     pub(super) fn check_present(&self) -> Result<(), KeysError> {
-        let own = self.shared.hub.member(self.shared.context.own.as_str());
+        let own = self.local.roster.hub.member(self.context.own.as_str());
         if own.is_some_and(|own| own.state == NodeState::Left) {
             return Err(KeysError::Left);
         }

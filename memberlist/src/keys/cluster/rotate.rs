@@ -22,7 +22,7 @@ use crate::log::macros::warn;
 const ROTATION_STEPS: usize = 32 + 3 * memberlist_security::MAX_KEYS;
 
 impl KeyManager<'_> {
-    /// Implements [`Keys::rotate`](super::Keys::rotate).
+    /// Implements [`Keys::rotate`](crate::Keys::rotate).
     pub(super) async fn rotate(&self) -> Result<(Fingerprint, KeyReport), KeysError> {
         // Only a node with several keys can resume a rotation, and it may have missed that a member was given up.
         if self.local.state().traffic_keys().len() > 1 {
@@ -38,7 +38,7 @@ impl KeyManager<'_> {
         Ok((name, report))
     }
 
-    /// Implements [`Keys::rotate_to`](super::Keys::rotate_to).
+    /// Implements [`Keys::rotate_to`](crate::Keys::rotate_to).
     pub(super) async fn rotate_to(&self, key: SecretKey) -> Result<KeyReport, KeysError> {
         let name = key.fingerprint();
         self.reject_join_key(name)?;

@@ -1,0 +1,13 @@
+//! The steps that involve all members: commands, rotations, the schedule, and the check for absent
+//! hosts.
+
+mod ask;
+pub(crate) mod boxed;
+mod joiners;
+mod manager;
+mod needs;
+mod rotate;
+mod schedule;
+mod survey;
+
+pub(crate) use self::manager::KeyManager;

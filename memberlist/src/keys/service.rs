@@ -1,0 +1,197 @@
+//! The node's only access to its keys. `disabled.rs` has the same methods for builds without
+//! encryption, and `streams.rs` has those for streams.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use memberlist_protocol::{DropReason, ExchangeError, Membership, NodeState, Peer};
+use rand::SeedableRng;
+use rand::rngs::StdRng;
+
+use super::cluster::KeyManager;
+use super::exchange::offer::Offers;
+use super::local::LocalKeys;
+use super::mismatches::Mismatch;
+use super::roster::Roster;
+use super::{Seeds, handover, repair, spread, watch};
+use crate::command::{Commands, PeerWithOtherKey};
+use crate::config::Config;
+use crate::dyn_transport::DynTransport;
+use crate::events::hub::Hub;
+use crate::layers::LayerError;
+use crate::metrics::sample::KeyringStatus;
+use crate::stream::context::StreamContext;
+use crate::stream::refused::is_wrong_key;
+
+/// The key management of one node. Without keys in the settings, its methods have no effect.
+#[derive(Clone)]
+pub(crate) struct KeyService(pub(super) Option<Arc<NodeKeys>>);
+
+pub(super) struct NodeKeys {
+    pub(super) local: LocalKeys,
+    pub(super) context: StreamContext,
+    probe_interval: Duration,
+}
+
+impl KeyService {
+    /// `secret` comes from the node's generator, so that a simulated run repeats.
+    pub(crate) fn new(
+        config: &Config,
+        context: &StreamContext,
+        hub: &Arc<Hub>,
+        commands: &Commands,
+        secret: [u8; 16],
+    ) -> Self {
+        let Some(encryption) = &config.encryption else { return Self(None) };
+        let roster = Roster {
+            own: context.own.clone(),
+            format: context.format,
+            hub: Arc::clone(hub),
+            commands: commands.clone(),
+        };
+        let rng = StdRng::from_seed(std::array::from_fn(|at| secret[at % secret.len()]));
+        Self(Some(Arc::new(NodeKeys {
+            local: LocalKeys::new(encryption, roster, context.timeout, rng),
+            context: context.clone(),
+            probe_interval: config.protocol.probe_interval,
+        })))
+    }
+
+    pub(crate) fn has_keys(&self) -> bool {
+        self.0.is_some()
+    }
+
+    pub(super) fn local(&self) -> Option<&LocalKeys> {
+        self.0.as_ref().map(|node| &node.local)
+    }
+
+    pub(super) fn offers<'a>(&'a self, transport: &'a dyn DynTransport) -> Option<Offers<'a>> {
+        let node = self.0.as_ref()?;
+        Some(Offers { transport, context: &node.context, keys: &node.local })
+    }
+
+    pub(crate) fn manager<'a>(
+        &'a self,
+        transport: &'a dyn DynTransport,
+        seeds: Weak<dyn Seeds>,
+    ) -> Option<KeyManager<'a>> {
+        let node = self.0.as_ref()?;
+        KeyManager::new(seeds, transport, &node.context, &node.local, node.probe_interval)
+    }
+
+    /// Takes the scheduled steps until the future is dropped.
+    pub(crate) async fn run_schedule(&self, transport: &dyn DynTransport, seeds: Weak<dyn Seeds>) {
+        if let Some(manager) = self.manager(transport, seeds) {
+            manager.run_schedule().await;
+        }
+    }
+
+    /// Follows the key files, repairs mismatches and spreads the history, until the future is
+    /// dropped.
+    pub(crate) async fn maintain(&self, transport: &dyn DynTransport) {
+        let Some(Offers { context, keys, .. }) = self.offers(transport) else { return };
+        let watcher = watch::Watcher { transport, context, keys };
+        tokio::join!(
+            watcher.run(),
+            watch::follow_join_keys(keys),
+            keys.announce_join_keys(),
+            repair::run(Offers { transport, context, keys }),
+            keys.mismatches.warn_of_lasting(&context.layers),
+            spread::run(transport, context, keys)
+        );
+    }
+
+    /// Returns a task that sends the primary key to a peer. A failed member is then joined at once,
+    /// without waiting for a reconnect.
+    ///
+    /// Returns `None` if too many keys are being sent. The peer's next mismatch causes another
+    /// attempt.
+    pub(crate) fn send_primary_key(
+        &self,
+        transport: Arc<dyn DynTransport>,
+        machine: &Membership,
+        receiver: PeerWithOtherKey,
+    ) -> Option<BoxFuture<'static, ()>> {
+        let node = Arc::clone(self.0.as_ref()?);
+        let permit = node.local.transfers.try_take_place()?;
+
+        let peer = receiver.peer.clone();
+        let state = peer.name.as_ref().and_then(|name| match machine.member(name) {
+            Some(member) => Some(member.state),
+            None => machine.tombstone(name).map(|tombstone| tombstone.state),
+        });
+        Some(Box::pin(async move {
+            let _permit = permit;
+            let NodeKeys { local, context, .. } = &*node;
+            let is_sent = handover::send_primary_key(&*transport, context, local, receiver).await;
+            if is_sent && state == Some(NodeState::Dead) {
+                local.roster.commands.check_seeds(vec![peer]).await;
+            }
+        }))
+    }
+
+    /// Starts a comparison of keys if no key of the peer has opened a stream of this node.
+    pub(crate) fn note_failed_exchange(&self, error: &ExchangeError) {
+        let (Some(keys), ExchangeError::Refused { peer, .. }) = (self.local(), error) else {
+            return;
+        };
+        if is_wrong_key(error) {
+            keys.mismatches.push(Mismatch::Rejected(peer.clone()));
+        }
+    }
+
+    /// Starts a comparison of keys if the sender or this node may have missed a rotation.
+    pub(crate) fn note_rejected_packet(&self, from: SocketAddr, error: &LayerError) {
+        if let (Some(keys), DropReason::WrongKey) = (self.local(), error.reason()) {
+            keys.mismatches.push(Mismatch::Packet(from));
+        }
+    }
+
+    /// Warns of a wrong key, unless a repair may follow. Returns `false` for other errors.
+    pub(crate) fn warn_of_wrong_key(
+        &self,
+        from: SocketAddr,
+        what: &'static str,
+        error: &LayerError,
+    ) -> bool {
+        let (Some(node), LayerError::WrongKey) = (&self.0, error) else { return false };
+        node.local.mismatches.warn(&node.context.layers, from, what);
+        true
+    }
+
+    /// Records that a member or this node was absent, and may have missed the removal of a key.
+    pub(crate) fn note_return(&self) {
+        if let Some(keys) = self.local() {
+            keys.plan.note_return();
+        }
+    }
+
+    /// Compares keys with a seed that is no member, and retires the seeds that have left.
+    pub(crate) async fn check_seeds(&self, seeds: &[Peer]) {
+        if let Some(keys) = self.local() {
+            keys.check_seeds(seeds);
+            keys.note_left_seeds(seeds).await;
+        }
+    }
+
+    pub(crate) fn status(&self) -> Option<KeyringStatus> {
+        self.local().map(LocalKeys::status)
+    }
+
+    /// Describes a lasting mismatch with this host, or with any host.
+    pub(crate) fn describe_mismatch(&self, with: Option<SocketAddr>) -> Option<String> {
+        self.local()?.describe_mismatch(with)
+    }
+
+    /// Returns the largest possible size of the other side of a lockout.
+    ///
+    /// With a join key, no absence causes a lockout. So failed members do not count, but only the
+    /// hosts that have shown other keys, such as an excluded one.
+    pub(crate) fn max_hosts_with_other_keys(&self) -> usize {
+        let Some(keys) = self.local() else { return usize::MAX };
+        let hosts = keys.mismatches.lasting().len();
+        if hosts > 0 && !keys.state().join_keys().is_empty() { hosts } else { usize::MAX }
+    }
+}

@@ -1,0 +1,158 @@
+//! The part that keys play in the node's streams: the topics about keys, the offers within a
+//! push/pull, and the repairs after a rejection.
+
+use memberlist_protocol::wire::stream::{MessageFrames, RemoteState, StreamItem};
+use memberlist_protocol::wire::topics;
+use memberlist_protocol::{ExchangeError, Peer};
+use memberlist_security::Fingerprint;
+
+use super::KeyService;
+use super::exchange::{history, offer, reject_plaintext, requests, status};
+use super::handover::peer_with_other_key;
+use super::repair::prepare_retry;
+use crate::command::{Command, PeerWithOtherKey};
+use crate::dyn_transport::DynTransport;
+use crate::stream::channel::Channel;
+use crate::stream::error::ChannelError;
+use crate::stream::refused::is_wrong_key;
+
+/// The sender of a push/pull that takes no offers, as in releases up to 0.1.4. It gets the primary
+/// key on other streams, after this node's state.
+pub(crate) struct LateKey {
+    used: Option<Fingerprint>,
+    receiver: Option<PeerWithOtherKey>,
+}
+
+impl KeyService {
+    pub(crate) fn serves(topic: u16) -> bool {
+        matches!(topic, topics::KEYS | topics::KEY_STATUS | topics::KEY_HISTORY | topics::KEY_OFFER)
+    }
+
+    /// Answers a request on a topic that [`serves`](Self::serves) accepts.
+    pub(crate) async fn serve(
+        &self,
+        transport: &dyn DynTransport,
+        channel: &mut Channel,
+        peer: &Peer,
+        topic: u16,
+        body: &[u8],
+    ) -> Result<(), ChannelError> {
+        match topic {
+            topics::KEYS => requests::serve(channel, self.local(), peer, body).await,
+            topics::KEY_STATUS => status::serve(channel, self.local(), peer, body).await,
+            topics::KEY_HISTORY => history::serve(channel, self.local(), body).await,
+            _ => match self.offers(transport) {
+                Some(offers) => offers.serve(channel, body, false).await,
+                None => reject_plaintext(channel).await,
+            },
+        }
+    }
+
+    /// Sends the keys that a seed may lack, before a join.
+    pub(crate) async fn prepare_join(&self, transport: &dyn DynTransport, seed: &Peer) {
+        if let Some(offers) = self.offers(transport) {
+            Box::pin(offers.send_pending_keys(seed)).await;
+        }
+    }
+
+    /// Returns whether a failed join should be repeated. If this node or the seed has missed a
+    /// rotation, they may have another key in common.
+    pub(crate) async fn repair_join(
+        &self,
+        transport: &dyn DynTransport,
+        seed: &Peer,
+        error: &ExchangeError,
+    ) -> bool {
+        let Some(offers) = self.offers(transport) else { return false };
+        is_wrong_key(error) && prepare_retry(&offers, seed).await
+    }
+
+    /// Returns whether a rejected stream for calls should be opened once more.
+    ///
+    /// Two hosts can meet under a join key just before one of them gets the traffic key. So a node
+    /// with a join key compares the keys after a rejection.
+    pub(crate) async fn repair_call(
+        &self,
+        transport: &dyn DynTransport,
+        peer: &Peer,
+        error: &ExchangeError,
+    ) -> bool {
+        let Some(offers) = self.offers(transport) else { return false };
+        let keys = offers.keys;
+        let has_join_key = !keys.state().join_keys().is_empty();
+        // A lasting mismatch, as with an excluded host, fails at once.
+        let may_be_repaired = has_join_key && !keys.mismatches.lasting().contains(&peer.addr);
+        if !may_be_repaired || !is_wrong_key(error) {
+            return false;
+        }
+
+        tokio::select! {
+            biased;
+            // A shutdown ends the comparison, which would otherwise warn of the closed transport.
+            () = keys.roster.commands.until_shutdown() => {}
+            // The result does not matter, since another member may have sent the key meanwhile.
+            _ = prepare_retry(&offers, peer) => {}
+        }
+        true
+    }
+
+    /// Sends this node's state, and reads the answer. The peer may offer keys before it.
+    pub(crate) async fn call_with_state(
+        &self,
+        transport: &dyn DynTransport,
+        channel: &mut Channel,
+        own: MessageFrames,
+        join: bool,
+    ) -> Result<StreamItem, ChannelError> {
+        let Some(offers) = self.offers(transport) else { return channel.call(own).await };
+        match offers.call(channel, own, join).await? {
+            StreamItem::Error(text) => Err(ChannelError::Refused(text)),
+            answer => Ok(answer),
+        }
+    }
+
+    /// Records a push/pull that another node has answered.
+    pub(crate) fn note_push_pull(&self, peer: &Peer) {
+        if let Some(keys) = self.local() {
+            keys.plan.note_push_pull(peer);
+        }
+    }
+
+    /// Offers the current keys to the sender of a push/pull, before this node sends its state.
+    ///
+    /// If the sender takes no offers, pass the result to [`send_late`](Self::send_late).
+    pub(crate) async fn offer_before_state(
+        &self,
+        channel: &mut Channel,
+        peer: &Peer,
+        state: &RemoteState,
+    ) -> Result<Option<LateKey>, ChannelError> {
+        let Some(keys) = self.local() else { return Ok(None) };
+
+        // The checks of admission have applied only to a sender that lists itself.
+        let lists_itself = state.nodes.iter().any(|it| Some(&it.node.id) == state.from.as_ref());
+        let late = if channel.takes_keys() && lists_itself {
+            offer::give(channel, keys, peer, state.join).await?;
+            None
+        } else {
+            let used = channel.opened_with();
+            Some(LateKey { used, receiver: peer_with_other_key(keys, used, state).await })
+        };
+
+        // The waits in the queue and for a pending removal may have outlasted the key.
+        channel.check_key()?;
+        Ok(late)
+    }
+
+    pub(crate) async fn send_late(&self, late: LateKey, state: &RemoteState) {
+        let Some(keys) = self.local() else { return };
+        let receiver = match late.receiver {
+            Some(receiver) => Some(receiver),
+            // This node may have activated another key meanwhile.
+            None => peer_with_other_key(keys, late.used, state).await,
+        };
+        if let Some(receiver) = receiver {
+            keys.roster.commands.tell(Command::SendPrimaryKey(receiver)).await;
+        }
+    }
+}
