@@ -88,10 +88,10 @@ impl KeyManager<'_> {
     ///
     /// A check between two rounds would be too late, since a request is retried under the join key.
     pub(super) async fn until_exclusion<T>(&self, steps: impl Future<Output = T>) -> Option<T> {
-        let mut exclusions = self.local.state().watch_exclusions();
+        let exclusions = self.local.state().exclusions();
         tokio::select! {
             biased;
-            _ = exclusions.changed() => None,
+            () = exclusions.notified() => None,
             ended = steps => Some(ended),
         }
     }

@@ -1,9 +1,10 @@
 //! When a rotation is due, and with which key it continues.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use memberlist_security::{Fingerprint, KeyInfo, NONCE_WARNING, RandomnessError, SecretKey};
-use tokio::sync::watch;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::KeyState;
@@ -165,7 +166,7 @@ impl KeyState {
         if let Some(rotating) = self.rotating.take() {
             self.note_cancelled(rotating.key.fingerprint());
         }
-        self.exclusions.send_replace(());
+        self.exclusions.notify_waiters();
     }
 
     /// Records the new key of a cancelled rotation as removed. This node installs it last, so the keyring may lack it.
@@ -179,9 +180,9 @@ impl KeyState {
         self.cancelled.contains(key)
     }
 
-    /// Returns a receiver that each later exclusion changes.
-    pub(crate) fn watch_exclusions(&self) -> watch::Receiver<()> {
-        self.exclusions.subscribe()
+    /// Returns the signal that wakes its waiters at each exclusion.
+    pub(crate) fn exclusions(&self) -> Arc<Notify> {
+        Arc::clone(&self.exclusions)
     }
 
     pub(crate) fn finish_rotation(&mut self, key: Fingerprint) {
