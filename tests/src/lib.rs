@@ -13,7 +13,7 @@
 //! metrics in StatsD and OpenTelemetry.
 //!
 //! A scenario works with any [`Setup`]. It gets its nodes from a [`Cluster`], and waits for conditions with [`until`] and
-//! [`agree`], never for time alone. `tests/it/cluster.rs` lists the scenarios and the setups.
+//! [`agree`], never for time alone. `tests/it/scenarios.rs` lists the setups.
 //!
 //! The other tests of `it` are grouped by topic: `applications`, `failures`, `joins`, `keys`, `node` and `transports`.
 //! They also get their nodes from a [`Cluster`].

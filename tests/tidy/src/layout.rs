@@ -87,3 +87,14 @@ fn modules_of_the_node_import_only_lower_ones() {
 fn modules_of_key_management_import_only_lower_ones() {
     assert_imports_only_lower_rows("memberlist/src/keys", "crate::keys::");
 }
+
+#[test]
+fn each_skip_of_another_target_names_a_test() {
+    let sources: String =
+        all_files("rs").iter().map(|path| fs::read_to_string(path).unwrap()).collect();
+    let skipped = fs::read_to_string(root().join("tests/cross/skipped.txt")).unwrap();
+    for line in skipped.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
+        let name = line.rsplit([' ', ':']).next().unwrap();
+        assert!(sources.contains(&format!("fn {name}(")), "no test matches: {line}");
+    }
+}

@@ -15,7 +15,7 @@ use memberlist_tests::{Cluster, Setup, TestNode};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::scenarios::requests::noise;
+use crate::applications::requests::noise;
 
 const SECOND: Duration = Duration::from_secs(1);
 const ROUND_TRIP: Duration = Duration::from_millis(150);

@@ -18,7 +18,7 @@ use tokio::task::unconstrained;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::distance::{Distant, Kind, Over};
-use crate::scenarios::requests::noise;
+use crate::applications::requests::noise;
 
 const SECOND: Duration = Duration::from_secs(1);
 const DELAY: Duration = Duration::from_millis(75);

@@ -1,18 +1,24 @@
 //! The API that applications build on, and the programs of the manual.
 
 mod basics;
+mod callbacks;
 pub(crate) mod distance;
 mod early_copies;
 mod forgotten_streams;
 mod member_state;
+mod member_state_basics;
 mod member_state_load;
+pub(crate) mod messages;
 mod placement;
 mod pressure;
 mod recipes;
+mod reliable_messages;
 mod request_load;
+pub(crate) mod requests;
 mod runtimes;
 mod short_programs;
 mod singleton;
 mod stopping;
+mod subscriptions;
 mod typed;
 mod values;

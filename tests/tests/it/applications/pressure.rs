@@ -13,7 +13,7 @@ use memberlist_tests::{Cluster, TestNode};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::distance::{Distant, Kind, Over};
-use crate::scenarios::requests::noise;
+use crate::applications::requests::noise;
 
 const MILLISECOND: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);

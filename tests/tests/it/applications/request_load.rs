@@ -16,7 +16,7 @@ use memberlist_tests::{Cluster, MAX_WAIT, TestNode, agree};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::scenarios::requests::{copy_each_put, noise};
+use crate::applications::requests::{copy_each_put, noise};
 
 fn secs(seconds: u64) -> Duration {
     Duration::from_secs(seconds)

@@ -11,7 +11,7 @@ use memberlist_tests::keys::{key, keyring, keys};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::distance::{Distant, Over};
-use crate::scenarios::requests::noise;
+use crate::applications::requests::noise;
 
 const SECOND: Duration = Duration::from_secs(1);
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use memberlist_tests::Setup;
 
-use crate::scenarios::churn::churn;
+use crate::failures::churn::churn;
 
 const MINUTE: Duration = Duration::from_secs(60);
 

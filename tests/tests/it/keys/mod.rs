@@ -2,16 +2,20 @@
 
 mod absent_hosts;
 mod attacks;
+mod encryption;
 mod exclusion;
 mod growth;
 mod history;
 mod join_key;
 mod joiners;
 mod keyring_file;
+mod lockouts;
 mod messages;
 mod old_nodes;
 mod released_files;
+mod removed_keys;
 mod replacement;
+mod replay;
 mod revocation;
 mod rotations;
 mod schedule;

@@ -12,7 +12,7 @@ use memberlist_tests::transport::Inner;
 use memberlist_tests::{Cluster, Setup, TestNode, until};
 use tokio::time::sleep;
 
-use crate::scenarios::certificates::tls;
+use crate::transports::certificates::tls;
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 const HANDLER_TIME: Duration = Duration::from_secs(1);

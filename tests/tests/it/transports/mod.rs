@@ -3,6 +3,8 @@
 mod addresses;
 mod any;
 mod ca_change;
+mod certificate_files;
+mod certificates;
 mod faulty;
 mod packet_limits;
 mod proxies;

@@ -16,7 +16,7 @@ use super::quic_links::{
     SECOND, bind, bind_with, bind_with_hooks, cluster, connect, lossy_wan, set_round_trip,
     start_joined,
 };
-use crate::scenarios::requests::noise;
+use crate::applications::requests::noise;
 
 const MILLISECOND: Duration = Duration::from_millis(1);
 const ROUND_TRIP: Duration = Duration::from_millis(150);

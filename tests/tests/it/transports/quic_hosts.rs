@@ -15,7 +15,7 @@ use memberlist_tests::transport::Inner;
 use tokio::time::{sleep, timeout};
 
 use super::quic_links::{SECOND, SentBytes, bind, bind_with_hooks, cluster, connect, start};
-use crate::scenarios::requests::noise;
+use crate::applications::requests::noise;
 
 #[tokio::test(start_paused = true)]
 async fn broadcasts_arrive_after_the_mtu_has_fallen() {

@@ -133,7 +133,7 @@ async fn a_wrapper_that_counts_bytes_keeps_the_keys_crash_detection_and_metrics_
         Cluster::new(Setup::Quic).start_over(Inner::Quic(quic_with_crashes()), builder).await;
 
     wrapped.join(seed.addr()).await.unwrap();
-    wrapped.send_reliable("seed", crate::scenarios::requests::noise(1, 100_000)).await.unwrap();
+    wrapped.send_reliable("seed", crate::applications::requests::noise(1, 100_000)).await.unwrap();
     assert!(wrapped.transport().wrapper().0.load(Relaxed) > 100_000);
     metrics.until("memberlist.quic.connections_dialled", &[], |dials| dials >= 1.0).await;
     let is_watching = || cfg!(windows) || seed.transport().wrapper().idle_streams_made() > 0;

@@ -14,6 +14,13 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, copy_bidirectional};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
+scenarios! {
+    keys: [
+        a_removed_key_begins_no_exchange_on_an_earlier_stream,
+        a_call_that_a_rotation_overtakes_is_repeated_with_the_new_key,
+    ],
+}
+
 /// The number of the dialler's bytes that pass before the removal.
 #[derive(Clone, Copy, Debug)]
 enum Passed {
@@ -90,7 +97,7 @@ async fn start(cluster: &Cluster, name: &str) -> TestNode {
     cluster.start(Builder::new(config)).await
 }
 
-pub(crate) async fn a_removed_key_begins_no_exchange_on_an_earlier_stream(setup: Setup) {
+async fn a_removed_key_begins_no_exchange_on_an_earlier_stream(setup: Setup) {
     for passed in [Passed::OneByte, Passed::FirstFrame] {
         let cluster = Cluster::new(setup);
         let member = start(&cluster, "member").await;
@@ -110,7 +117,7 @@ pub(crate) async fn a_removed_key_begins_no_exchange_on_an_earlier_stream(setup:
     }
 }
 
-pub(crate) async fn a_call_that_a_rotation_overtakes_is_repeated_with_the_new_key(setup: Setup) {
+async fn a_call_that_a_rotation_overtakes_is_repeated_with_the_new_key(setup: Setup) {
     for passed in [Passed::OneByte, Passed::FirstFrame] {
         let cluster = Cluster::new(setup);
         let member = start(&cluster, "member").await;

@@ -17,6 +17,24 @@ use memberlist_tests::cluster::{addrs, join_all, until_state};
 use memberlist_tests::wait::{agree, until, until_async, within};
 use memberlist_tests::{Cluster, EventLog, Setup, TestNode, Traffic, quick};
 
+scenarios! {
+    general: [
+        callbacks_can_use_their_node,
+    ],
+    blocked_threads: [
+        notifications_can_wait_for_their_node,
+        a_blocked_notification_does_not_stall_the_node,
+        a_slow_delegate_receives_a_snapshot,
+        a_joiner_can_wait_for_the_state_of_its_seed,
+    ],
+    blocked_only_thread: [
+        notifications_can_wait_for_their_node,
+        a_blocked_notification_does_not_stall_the_node,
+        a_slow_delegate_receives_a_snapshot,
+        a_joiner_can_wait_for_the_state_of_its_seed,
+    ],
+}
+
 /// A delegate that uses its own node in every callback.
 struct Reentrant(Arc<Inner>);
 
@@ -158,12 +176,12 @@ impl Delegate for Reentrant {
 }
 
 /// Every callback is called, reads from the node, and starts tasks.
-pub(crate) async fn callbacks_can_use_their_node(setup: Setup) {
+async fn callbacks_can_use_their_node(setup: Setup) {
     exercise(setup, false).await;
 }
 
 /// Notifications wait for answers of the node. This needs the real clock: virtual time stops while a thread is blocked.
-pub(crate) async fn notifications_can_wait_for_their_node(setup: Setup) {
+async fn notifications_can_wait_for_their_node(setup: Setup) {
     exercise(setup, true).await;
 }
 
@@ -266,7 +284,7 @@ impl Delegate for Blocking {
 }
 
 /// Probes, joins and reads continue while a notification blocks its thread.
-pub(crate) async fn a_blocked_notification_does_not_stall_the_node(setup: Setup) {
+async fn a_blocked_notification_does_not_stall_the_node(setup: Setup) {
     let cluster = Cluster::new(setup);
     let app = Blocking::default();
     let guard = app.release_on_drop();
@@ -298,7 +316,7 @@ pub(crate) async fn a_blocked_notification_does_not_stall_the_node(setup: Setup)
 }
 
 /// The wait ends when `merge_remote_state` has returned.
-pub(crate) async fn a_joiner_can_wait_for_the_state_of_its_seed(setup: Setup) {
+async fn a_joiner_can_wait_for_the_state_of_its_seed(setup: Setup) {
     struct Seed;
     impl Delegate for Seed {
         fn local_state(&self, _: bool) -> Bytes {
@@ -333,7 +351,7 @@ pub(crate) async fn a_joiner_can_wait_for_the_state_of_its_seed(setup: Setup) {
 }
 
 /// The snapshot replaces the events that the delegate has missed.
-pub(crate) async fn a_slow_delegate_receives_a_snapshot(setup: Setup) {
+async fn a_slow_delegate_receives_a_snapshot(setup: Setup) {
     /// Blocks at the first join, and stores the size and the missed events of each snapshot.
     #[derive(Clone, Default)]
     struct Slow(Blocking, Arc<Mutex<Vec<(usize, u64)>>>, Arc<AtomicBool>);

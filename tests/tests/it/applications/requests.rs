@@ -13,6 +13,22 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::task::JoinSet;
 
+scenarios! {
+    native_format: [
+        requests_return_their_answers,
+        two_nodes_answer_each_other_with_full_queues,
+        a_thousand_nested_requests_each_way_succeed,
+        unanswered_requests_hold_up_no_request_and_no_message,
+        senders_wait_for_a_receiver_at_its_limit_of_streams,
+        expired_requests_free_their_memory,
+        a_handler_sees_that_its_sender_has_given_up,
+        a_leave_delivers_the_last_answer,
+        requests_end_when_their_member_is_declared_dead,
+        each_failure_of_a_request_has_its_own_error,
+        requests_fail_during_a_partition_and_succeed_after_it,
+    ],
+}
+
 /// A timeout that never expires before a test has failed.
 const LONG_TIMEOUT: Duration = MAX_WAIT.saturating_mul(10);
 
@@ -74,7 +90,7 @@ async fn echo(mut requests: IncomingRequests) {
 }
 
 /// The first request follows the join at once.
-pub(crate) async fn requests_return_their_answers(setup: Setup) {
+async fn requests_return_their_answers(setup: Setup) {
     let cluster = Cluster::new(setup);
     let (a, own_requests) = node_with_requests(&cluster, quick("a")).await;
     let (b, requests) = node_with_requests(&cluster, quick("b")).await;
@@ -94,7 +110,7 @@ pub(crate) async fn requests_return_their_answers(setup: Setup) {
 }
 
 /// With `send_reliable` for the answers, these loops would wait for each other.
-pub(crate) async fn two_nodes_answer_each_other_with_full_queues(setup: Setup) {
+async fn two_nodes_answer_each_other_with_full_queues(setup: Setup) {
     let cluster = Cluster::new(setup);
     let mut nodes = Vec::new();
     for name in ["a", "b"] {
@@ -115,7 +131,7 @@ pub(crate) async fn two_nodes_answer_each_other_with_full_queues(setup: Setup) {
     .await;
 }
 
-pub(crate) async fn each_failure_of_a_request_has_its_own_error(setup: Setup) {
+async fn each_failure_of_a_request_has_its_own_error(setup: Setup) {
     let cluster = Cluster::new(setup);
     let a = cluster.node("a").await;
     let (b, mut requests) = node_with_requests(&cluster, quick("b")).await;
@@ -138,7 +154,7 @@ pub(crate) async fn each_failure_of_a_request_has_its_own_error(setup: Setup) {
 }
 
 /// The members do not probe, so the partition ends no membership.
-pub(crate) async fn requests_fail_during_a_partition_and_succeed_after_it(setup: Setup) {
+async fn requests_fail_during_a_partition_and_succeed_after_it(setup: Setup) {
     let cluster = Cluster::new(setup);
     let [mut own, mut other] = ["a", "b"].map(quick);
     own.protocol.probe_interval = Duration::ZERO;
@@ -168,7 +184,7 @@ pub(crate) async fn copy_each_put(node: TestNode, replica: String, mut requests:
     }
 }
 
-pub(crate) async fn a_thousand_nested_requests_each_way_succeed(setup: Setup) {
+async fn a_thousand_nested_requests_each_way_succeed(setup: Setup) {
     let cluster = Cluster::new(setup);
     let mut nodes = Vec::new();
     for (name, other) in [("a", "b"), ("b", "a")] {
@@ -184,7 +200,7 @@ pub(crate) async fn a_thousand_nested_requests_each_way_succeed(setup: Setup) {
     }
 }
 
-pub(crate) async fn unanswered_requests_hold_up_no_request_and_no_message(setup: Setup) {
+async fn unanswered_requests_hold_up_no_request_and_no_message(setup: Setup) {
     let cluster = Cluster::new(setup);
     let (a, _b, mut requests) = sender_and_receiver(&cluster, lan).await;
     // Every tenth payload travels in pieces.
@@ -206,7 +222,7 @@ pub(crate) async fn unanswered_requests_hold_up_no_request_and_no_message(setup:
 }
 
 /// The receiver has streams for half of the senders, and answers only after it has rejected a stream.
-pub(crate) async fn senders_wait_for_a_receiver_at_its_limit_of_streams(setup: Setup) {
+async fn senders_wait_for_a_receiver_at_its_limit_of_streams(setup: Setup) {
     let cluster = Cluster::new(setup);
     let mut config = lan("b");
     config.max_inbound_streams = 4;
@@ -242,7 +258,7 @@ async fn send_and_let_expire(sender: &TestNode, payload: Bytes) {
 }
 
 /// The application never reads its queue. A large payload is only sent when the receiver has memory for it.
-pub(crate) async fn expired_requests_free_their_memory(setup: Setup) {
+async fn expired_requests_free_their_memory(setup: Setup) {
     const LIMIT_BYTES: usize = 40 << 20;
     let cluster = Cluster::new(setup);
     let config = |name: &str| {
@@ -262,7 +278,7 @@ pub(crate) async fn expired_requests_free_their_memory(setup: Setup) {
     until("the receiver has the sender's state", || version_at(&b) == version_at(&a)).await;
 }
 
-pub(crate) async fn a_handler_sees_that_its_sender_has_given_up(setup: Setup) {
+async fn a_handler_sees_that_its_sender_has_given_up(setup: Setup) {
     let cluster = Cluster::new(setup);
     let (a, _b, mut requests) = sender_and_receiver(&cluster, lan).await;
     let call = spawn_requests(&a, ["work".into()]);
@@ -281,7 +297,7 @@ pub(crate) async fn a_handler_sees_that_its_sender_has_given_up(setup: Setup) {
     until("the expired request is not awaited", || !expired.is_awaited()).await;
 }
 
-pub(crate) async fn a_leave_delivers_the_last_answer(setup: Setup) {
+async fn a_leave_delivers_the_last_answer(setup: Setup) {
     for len in [4, 2 << 20] {
         let cluster = Cluster::new(setup);
         let (a, b, mut requests) = sender_and_receiver(&cluster, lan).await;
@@ -296,7 +312,7 @@ pub(crate) async fn a_leave_delivers_the_last_answer(setup: Setup) {
 }
 
 /// The partition leaves open streams intact, so only the member's death can end the accepted requests.
-pub(crate) async fn requests_end_when_their_member_is_declared_dead(setup: Setup) {
+async fn requests_end_when_their_member_is_declared_dead(setup: Setup) {
     let cluster = Cluster::new(setup);
     let (a, b, mut requests) = sender_and_receiver(&cluster, quick).await;
     let calls = spawn_requests(&a, vec!["work".into(); 100]);

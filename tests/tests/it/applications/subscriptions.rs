@@ -7,8 +7,15 @@ use memberlist_tests::events::replay;
 use memberlist_tests::wait::{MAX_WAIT, agree, until, within};
 use memberlist_tests::{Cluster, EventLog, Setup, quick};
 
+scenarios! {
+    general: [
+        subscribers_receive_all_events_in_order,
+        a_slow_subscriber_receives_a_snapshot,
+    ],
+}
+
 /// The order is the same for each subscriber. The last events match the member table of the node.
-pub(crate) async fn subscribers_receive_all_events_in_order(setup: Setup) {
+async fn subscribers_receive_all_events_in_order(setup: Setup) {
     let cluster = Cluster::new(setup);
     // With crash detection, a member can die without a suspicion.
     let start = |name| {
@@ -55,7 +62,7 @@ pub(crate) async fn subscribers_receive_all_events_in_order(setup: Setup) {
 }
 
 /// The snapshot states how many events were missed. Later events follow it.
-pub(crate) async fn a_slow_subscriber_receives_a_snapshot(setup: Setup) {
+async fn a_slow_subscriber_receives_a_snapshot(setup: Setup) {
     let cluster = Cluster::new(setup);
     let mut config = quick("watcher");
     config.event_capacity = 4;

@@ -8,6 +8,13 @@ use memberlist_tests::wait::{MAX_WAIT, until_async, within};
 use memberlist_tests::{Cluster, EventLog, Setup, TestNode, Traffic};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
+scenarios! {
+    keys: [
+        recorded_traffic_has_no_effect,
+        a_packet_reaches_a_non_member_once,
+    ],
+}
+
 async fn receiver(cluster: &Cluster, at: std::net::SocketAddr) -> (TestNode, Messages) {
     let (builder, messages) = Builder::new(encrypted("a", &[1])).messages();
     (cluster.start_at(at, builder).await, messages)
@@ -62,7 +69,7 @@ async fn assert_no_effect(
     assert_eq!(next(messages).await, "fresh");
 }
 
-pub(crate) async fn recorded_traffic_has_no_effect(setup: Setup) {
+async fn recorded_traffic_has_no_effect(setup: Setup) {
     let cluster = Cluster::new(setup);
     cluster.rules().start_recording();
     let (a, mut messages) = receiver(&cluster, cluster.any_port()).await;
@@ -88,7 +95,7 @@ pub(crate) async fn recorded_traffic_has_no_effect(setup: Setup) {
 }
 
 /// The sender has no record with the receiver's session.
-pub(crate) async fn a_packet_reaches_a_non_member_once(setup: Setup) {
+async fn a_packet_reaches_a_non_member_once(setup: Setup) {
     let cluster = Cluster::new(setup);
     let (a, mut messages) = receiver(&cluster, cluster.any_port()).await;
     let b = cluster.start(Builder::new(encrypted("b", &[1]))).await;

@@ -6,8 +6,15 @@ use memberlist::{Config, NodeState};
 use memberlist_tests::cluster::{addrs, until_state};
 use memberlist_tests::{Cluster, MAX_WAIT, Setup, agree};
 
+scenarios! {
+    connections: [
+        #[ignore = "slow"]
+        a_large_cluster_follows_updates_failures_and_returns,
+    ],
+}
+
 /// The cluster stays above 16 members in each step.
-pub(crate) async fn a_large_cluster_follows_updates_failures_and_returns(setup: Setup) {
+async fn a_large_cluster_follows_updates_failures_and_returns(setup: Setup) {
     let cluster = Cluster::new(setup);
     let change =
         |config: &mut Config| config.protocol.reconnect_interval = Duration::from_millis(300);

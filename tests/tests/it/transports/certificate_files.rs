@@ -14,6 +14,19 @@ use rcgen::{
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
 
+scenarios! {
+    certificates: [
+        unusable_renewals_are_refused,
+        an_early_certificate_takes_effect_at_its_time,
+        a_revoked_member_is_disconnected,
+        a_revocation_ends_open_streams,
+        metrics_show_expiries_and_a_failed_reload,
+    ],
+    certificate_health: [
+        an_expiry_shows_in_the_status_and_the_health,
+    ],
+}
+
 const DAY: Duration = Duration::from_secs(86_400);
 
 fn issuer(ca: &ClusterCa) -> Issuer<'static, KeyPair> {
@@ -94,7 +107,7 @@ impl Files {
     }
 }
 
-pub(crate) async fn unusable_renewals_are_refused(setup: Setup) {
+async fn unusable_renewals_are_refused(setup: Setup) {
     let cluster = Cluster::new(setup);
     let [ca, other] = [(); 2].map(|()| TlsConfig::cluster_ca().unwrap());
     let files = ["a", "b"].map(|name| Files::new(name, &ca));
@@ -121,7 +134,7 @@ pub(crate) async fn unusable_renewals_are_refused(setup: Setup) {
     assert_eq!(a.transport().certificate_status().unwrap().reload_error, None);
 }
 
-pub(crate) async fn an_early_certificate_takes_effect_at_its_time(setup: Setup) {
+async fn an_early_certificate_takes_effect_at_its_time(setup: Setup) {
     let cluster = Cluster::new(setup);
     let ca = TlsConfig::cluster_ca().unwrap();
     let files = Files::new("a", &ca);
@@ -143,7 +156,7 @@ pub(crate) async fn an_early_certificate_takes_effect_at_its_time(setup: Setup) 
     assert_eq!(status().problem, None);
 }
 
-pub(crate) async fn a_revoked_member_is_disconnected(setup: Setup) {
+async fn a_revoked_member_is_disconnected(setup: Setup) {
     let cluster = Cluster::new(setup);
     let ca = TlsConfig::cluster_ca().unwrap();
     let files = ["a", "b", "c"].map(|name| Files::new(name, &ca));
@@ -171,7 +184,7 @@ pub(crate) async fn a_revoked_member_is_disconnected(setup: Setup) {
     files[2].start(&cluster).await.0.join(a.addr()).await.unwrap();
 }
 
-pub(crate) async fn a_revocation_ends_open_streams(setup: Setup) {
+async fn a_revocation_ends_open_streams(setup: Setup) {
     let cluster = Cluster::new(setup);
     let ca = TlsConfig::cluster_ca().unwrap();
     let files = ["a", "b"].map(|name| Files::new(name, &ca));
@@ -189,7 +202,7 @@ pub(crate) async fn a_revocation_ends_open_streams(setup: Setup) {
     assert_ne!(error.kind(), std::io::ErrorKind::TimedOut);
 }
 
-pub(crate) async fn an_expiry_shows_in_the_status_and_the_health(setup: Setup) {
+async fn an_expiry_shows_in_the_status_and_the_health(setup: Setup) {
     let cluster = Cluster::new(setup);
     let ca = TlsConfig::cluster_ca().unwrap();
     let files = Files::new("a", &ca);
@@ -206,7 +219,7 @@ pub(crate) async fn an_expiry_shows_in_the_status_and_the_health(setup: Setup) {
     .await;
 }
 
-pub(crate) async fn metrics_show_expiries_and_a_failed_reload(setup: Setup) {
+async fn metrics_show_expiries_and_a_failed_reload(setup: Setup) {
     let ca = TlsConfig::cluster_ca().unwrap();
     let files = Files::new("a", &ca);
     let end = SystemTime::now() + DAY;

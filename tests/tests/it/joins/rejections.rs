@@ -5,6 +5,15 @@ use memberlist::{Builder, Finding};
 use memberlist_tests::keys::encrypted;
 use memberlist_tests::{Cluster, Setup, TestNode, quick};
 
+scenarios! {
+    keys: [
+        a_rejection_differs_from_an_unreachable_seed,
+    ],
+    certificates: [
+        a_failed_handshake_is_a_rejection,
+    ],
+}
+
 async fn reports_rejection(node: &TestNode) -> bool {
     let health = node.health().await.unwrap();
     let is_reported = health.findings.iter().any(|it| matches!(it, Finding::JoinRejected(_)));
@@ -19,7 +28,7 @@ async fn assert_rejected(joiner: &TestNode, seed: &TestNode) {
     assert!(!reports_rejection(seed).await);
 }
 
-pub(crate) async fn a_rejection_differs_from_an_unreachable_seed(setup: Setup) {
+async fn a_rejection_differs_from_an_unreachable_seed(setup: Setup) {
     let cluster = Cluster::new(setup);
     let seed = cluster.start(Builder::new(encrypted("seed", &[1]))).await;
     let other_key = cluster.start(Builder::new(encrypted("other key", &[2]))).await;
@@ -34,7 +43,7 @@ pub(crate) async fn a_rejection_differs_from_an_unreachable_seed(setup: Setup) {
     assert!(!reports_rejection(&other_label).await);
 }
 
-pub(crate) async fn a_failed_handshake_is_a_rejection(setup: Setup) {
+async fn a_failed_handshake_is_a_rejection(setup: Setup) {
     let cluster = Cluster::new(setup);
     let [own, foreign] = [(); 2].map(|()| TlsConfig::cluster_ca().unwrap());
     let seed = cluster.start_with_tls(Builder::new(quick("seed")), own.tls("seed").unwrap());

@@ -11,6 +11,18 @@ use memberlist_tests::keys::{fingerprint, held, key, keyring, keys};
 use memberlist_tests::wait::until_async;
 use memberlist_tests::{Cluster, Setup, TestNode, agree, until};
 
+scenarios! {
+    keys: [
+        a_region_returns_after_a_rotation_during_its_cut,
+        a_host_with_only_the_join_key_joins_after_rotations,
+        a_member_whose_older_key_no_peer_has_takes_the_newer_one,
+        a_forced_rotation_locks_out_and_health_names_the_key,
+        a_restart_during_a_rotation_forgets_no_failed_member,
+        edits_of_a_secret_rotate_the_key,
+        a_keyring_file_that_is_broken_or_early_cuts_off_nobody,
+    ],
+}
+
 /// Starts five nodes, and cuts off the last two until both sides have declared each other dead.
 async fn split(cluster: &Cluster) -> Vec<TestNode> {
     let nodes = cluster.joined_with(5, |config| {
@@ -29,7 +41,7 @@ fn names(members: &[NodeId]) -> Vec<&str> {
     members.iter().map(NodeId::as_str).collect()
 }
 
-pub(crate) async fn a_region_returns_after_a_rotation_during_its_cut(setup: Setup) {
+async fn a_region_returns_after_a_rotation_during_its_cut(setup: Setup) {
     let cluster = Cluster::new(setup);
     let nodes = split(&cluster).await;
     // No member needs a key that was never activated.
@@ -57,7 +69,7 @@ pub(crate) async fn a_region_returns_after_a_rotation_during_its_cut(setup: Setu
     assert!(keys(&nodes[4]).status().is_unsaved);
 }
 
-pub(crate) async fn a_member_whose_older_key_no_peer_has_takes_the_newer_one(setup: Setup) {
+async fn a_member_whose_older_key_no_peer_has_takes_the_newer_one(setup: Setup) {
     let cluster = Cluster::new(setup);
     let nodes = split(&cluster).await;
     // The small side receives the key of the large side after its own, so it may not send its own.
@@ -73,7 +85,7 @@ pub(crate) async fn a_member_whose_older_key_no_peer_has_takes_the_newer_one(set
     assert_eq!(held(&nodes[0]), [fingerprint(2)]);
 }
 
-pub(crate) async fn a_forced_rotation_locks_out_and_health_names_the_key(setup: Setup) {
+async fn a_forced_rotation_locks_out_and_health_names_the_key(setup: Setup) {
     let cluster = Cluster::new(setup);
     let nodes = split(&cluster).await;
     let report = keys(&nodes[0]).forced().rotate_to(key(2)).await.unwrap();
@@ -126,7 +138,7 @@ async fn talk_until(nodes: &[TestNode], what: &str, holds: impl Fn() -> bool) {
     .await;
 }
 
-pub(crate) async fn edits_of_a_secret_rotate_the_key(setup: Setup) {
+async fn edits_of_a_secret_rotate_the_key(setup: Setup) {
     let cluster = Cluster::new(setup);
     let directory = tempfile::tempdir().unwrap();
     let nodes = with_secrets(&cluster, directory.path()).await;
@@ -143,7 +155,7 @@ pub(crate) async fn edits_of_a_secret_rotate_the_key(setup: Setup) {
     assert!(directory.path().join("n0").is_symlink());
 }
 
-pub(crate) async fn a_keyring_file_that_is_broken_or_early_cuts_off_nobody(setup: Setup) {
+async fn a_keyring_file_that_is_broken_or_early_cuts_off_nobody(setup: Setup) {
     let cluster = Cluster::new(setup);
     let directory = tempfile::tempdir().unwrap();
     let nodes = with_secrets(&cluster, directory.path()).await;
@@ -163,7 +175,7 @@ pub(crate) async fn a_keyring_file_that_is_broken_or_early_cuts_off_nobody(setup
     talk_until(&nodes, "no packet was lost", || true).await;
 }
 
-pub(crate) async fn a_restart_during_a_rotation_forgets_no_failed_member(setup: Setup) {
+async fn a_restart_during_a_rotation_forgets_no_failed_member(setup: Setup) {
     let cluster = Cluster::new(setup);
     let directory = tempfile::tempdir().unwrap();
     let start = async |name: &str| {
@@ -196,7 +208,7 @@ pub(crate) async fn a_restart_during_a_rotation_forgets_no_failed_member(setup: 
     assert!(!directory.path().join("a.rotation").exists());
 }
 
-pub(crate) async fn a_host_with_only_the_join_key_joins_after_rotations(setup: Setup) {
+async fn a_host_with_only_the_join_key_joins_after_rotations(setup: Setup) {
     let cluster = Cluster::new(setup);
     let with_join_key =
         |config: &mut Config| config.encryption = Some(Encryption::from_join_key(key(1)));

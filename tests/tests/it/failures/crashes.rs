@@ -6,6 +6,14 @@ use memberlist::{Config, NodeState};
 use memberlist_tests::cluster::{addrs, until_state};
 use memberlist_tests::{Cluster, Setup, TestNode, agree, until};
 
+scenarios! {
+    crashes: [
+        a_crash_is_detected_before_a_suspicion_expires,
+        a_partition_does_not_look_like_a_crash,
+        the_wan_preset_detects_crashes,
+    ],
+}
+
 /// Starts four nodes, and waits until each has an idle stream to each other one.
 async fn watching(setup: Setup, change: impl Fn(&mut Config)) -> (Cluster, Vec<TestNode>) {
     let cluster = Cluster::new(match setup {
@@ -19,7 +27,7 @@ async fn watching(setup: Setup, change: impl Fn(&mut Config)) -> (Cluster, Vec<T
     (cluster, nodes)
 }
 
-pub(crate) async fn a_crash_is_detected_before_a_suspicion_expires(setup: Setup) {
+async fn a_crash_is_detected_before_a_suspicion_expires(setup: Setup) {
     let (_cluster, nodes) = watching(setup, |config| config.protocol.suspicion_mult = 1000).await;
     nodes[3].shutdown().await;
     let others: Vec<_> = nodes[..3].iter().collect();
@@ -28,7 +36,7 @@ pub(crate) async fn a_crash_is_detected_before_a_suspicion_expires(setup: Setup)
     agree(&others).await;
 }
 
-pub(crate) async fn the_wan_preset_detects_crashes(setup: Setup) {
+async fn the_wan_preset_detects_crashes(setup: Setup) {
     let (_cluster, nodes) =
         watching(setup, |config| config.protocol = Config::wan("").protocol).await;
     nodes[3].shutdown().await;
@@ -37,7 +45,7 @@ pub(crate) async fn the_wan_preset_detects_crashes(setup: Setup) {
     assert!(others.iter().any(|node| has_crash_evidence(node, "n3")));
 }
 
-pub(crate) async fn a_partition_does_not_look_like_a_crash(setup: Setup) {
+async fn a_partition_does_not_look_like_a_crash(setup: Setup) {
     let change =
         |config: &mut Config| config.protocol.reconnect_interval = Duration::from_millis(300);
     let (cluster, nodes) = watching(setup, change).await;

@@ -6,14 +6,26 @@ use memberlist::{
     Builder, Closed, JoinError, LeaveError, NodeState, PingError, SendError, Transport, UpdateError,
 };
 
-use super::messages::node_with_messages;
+use crate::applications::messages::node_with_messages;
 use memberlist_tests::cluster::until_state;
 use memberlist_tests::fake_peer::FakePeer;
 use memberlist_tests::wait::{MAX_WAIT, until, until_async, until_pinged, within};
 use memberlist_tests::{Cluster, EventLog, Setup, quick};
 
+scenarios! {
+    connections: [
+        shutdown_frees_the_port,
+        dropping_the_last_handle_ends_the_node,
+    ],
+    general: [
+        calls_return_closed_after_shutdown,
+        shutdown_ends_waiting_calls,
+        an_exchange_does_not_keep_a_node_running,
+    ],
+}
+
 /// The member table can still be read.
-pub(crate) async fn calls_return_closed_after_shutdown(setup: Setup) {
+async fn calls_return_closed_after_shutdown(setup: Setup) {
     let cluster = Cluster::new(setup);
     let nodes = cluster.joined(2).await;
     let (node, other) = (&nodes[0], nodes[1].addr());
@@ -42,7 +54,7 @@ pub(crate) async fn calls_return_closed_after_shutdown(setup: Setup) {
 }
 
 /// A join, a reliable message and a leave wait when the node is shut down.
-pub(crate) async fn shutdown_ends_waiting_calls(setup: Setup) {
+async fn shutdown_ends_waiting_calls(setup: Setup) {
     let cluster = Cluster::new(setup);
     let never = Duration::from_secs(3600);
     let mut config = quick("a");
@@ -76,7 +88,7 @@ pub(crate) async fn shutdown_ends_waiting_calls(setup: Setup) {
 }
 
 /// Other nodes have open streams to the node at its shutdown.
-pub(crate) async fn shutdown_frees_the_port(setup: Setup) {
+async fn shutdown_frees_the_port(setup: Setup) {
     let cluster = Cluster::new(setup);
     let nodes = cluster.joined(2).await;
     let dialler = cluster.dialler();
@@ -97,7 +109,7 @@ pub(crate) async fn shutdown_frees_the_port(setup: Setup) {
 }
 
 /// The node sends no leave message. Subscriptions and message queues do not keep it running.
-pub(crate) async fn dropping_the_last_handle_ends_the_node(setup: Setup) {
+async fn dropping_the_last_handle_ends_the_node(setup: Setup) {
     let cluster = Cluster::new(setup);
     let a = cluster.node("a").await;
     let (b, mut messages) = node_with_messages(&cluster, "b", 4).await;
@@ -115,7 +127,7 @@ pub(crate) async fn dropping_the_last_handle_ends_the_node(setup: Setup) {
 }
 
 /// The peer of the exchange never answers.
-pub(crate) async fn an_exchange_does_not_keep_a_node_running(setup: Setup) {
+async fn an_exchange_does_not_keep_a_node_running(setup: Setup) {
     let cluster = Cluster::new(setup);
     let mut config = quick("a");
     config.protocol.stream_timeout = Duration::from_secs(3600);

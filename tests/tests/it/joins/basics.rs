@@ -10,6 +10,19 @@ use memberlist_tests::fake_peer::FakePeer;
 use memberlist_tests::wait::{agree, until, within};
 use memberlist_tests::{Cluster, Setup, TestNode, quick};
 
+scenarios! {
+    connections: [
+        a_node_can_list_itself_as_a_seed,
+        a_join_burst_converges,
+        two_clusters_merge,
+    ],
+    general: [
+        each_seed_has_its_own_result,
+        a_dropped_join_closes_its_streams,
+        failed_joins_return_typed_errors,
+    ],
+}
+
 /// A deadline that no test reaches.
 const NEVER: Duration = Duration::from_secs(3600);
 
@@ -32,7 +45,7 @@ async fn node_without_timeout(cluster: &Cluster, name: &str) -> TestNode {
 }
 
 /// Joins valid, dead, hostile and misspelt seeds at the same time. The seed that never answers does not delay the others.
-pub(crate) async fn each_seed_has_its_own_result(setup: Setup) {
+async fn each_seed_has_its_own_result(setup: Setup) {
     let cluster = Cluster::new(setup);
     let (a, b) = (cluster.node("a").await, cluster.node("b").await);
     let joiner = node_without_timeout(&cluster, "joiner").await;
@@ -91,7 +104,7 @@ fn has_no_listener(error: &ExchangeError) -> bool {
 }
 
 /// The node itself keeps running.
-pub(crate) async fn a_dropped_join_closes_its_streams(setup: Setup) {
+async fn a_dropped_join_closes_its_streams(setup: Setup) {
     let cluster = Cluster::new(setup);
     let joiner = node_without_timeout(&cluster, "joiner").await;
     let fake = cluster.dialler();
@@ -113,7 +126,7 @@ pub(crate) async fn a_dropped_join_closes_its_streams(setup: Setup) {
 }
 
 /// Failed joins do not change the member table.
-pub(crate) async fn failed_joins_return_typed_errors(setup: Setup) {
+async fn failed_joins_return_typed_errors(setup: Setup) {
     let cluster = Cluster::new(setup);
     let node = cluster.node("a").await;
     let none: [&str; 0] = [];
@@ -153,7 +166,7 @@ pub(crate) async fn failed_joins_return_typed_errors(setup: Setup) {
 }
 
 /// Nodes with shared settings have their own address among the seeds.
-pub(crate) async fn a_node_can_list_itself_as_a_seed(setup: Setup) {
+async fn a_node_can_list_itself_as_a_seed(setup: Setup) {
     let cluster = Cluster::new(setup);
     let (a, b) = (cluster.node("a").await, cluster.node("b").await);
     let seeds = [a.addr().to_string(), b.addr().to_string()];
@@ -169,7 +182,7 @@ pub(crate) async fn a_node_can_list_itself_as_a_seed(setup: Setup) {
 }
 
 /// Twenty nodes join one seed at the same moment.
-pub(crate) async fn a_join_burst_converges(setup: Setup) {
+async fn a_join_burst_converges(setup: Setup) {
     let cluster = Cluster::new(setup);
     let mut nodes = Vec::new();
     for i in 0..20 {
@@ -190,7 +203,7 @@ pub(crate) async fn a_join_burst_converges(setup: Setup) {
 }
 
 /// One member of the first cluster joins one member of the second.
-pub(crate) async fn two_clusters_merge(setup: Setup) {
+async fn two_clusters_merge(setup: Setup) {
     let cluster = Cluster::new(setup);
     let one = cluster.joined(3).await;
     let others = [cluster.node("x").await, cluster.node("y").await];

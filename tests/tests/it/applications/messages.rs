@@ -12,6 +12,18 @@ use memberlist_tests::wait::{agree, until, until_async, within};
 use memberlist_tests::{Cluster, Setup, TestNode, quick};
 use tokio::time::Instant;
 
+scenarios! {
+    general: [
+        broadcasts_reach_all_other_members,
+        packets_carry_messages_to_one_member,
+        packets_for_a_slow_application_are_dropped,
+    ],
+    native_format: [
+        broadcasts_are_delivered_once,
+        a_fast_sender_is_slowed_down,
+    ],
+}
+
 /// Starts a node whose messages go to a queue of this capacity.
 pub(super) async fn node_with_messages(
     cluster: &Cluster,
@@ -70,7 +82,7 @@ async fn broadcast_from_all_nodes(setup: Setup) -> (Vec<TestNode>, Vec<Inbox>) {
 }
 
 /// A broadcast may arrive more than once. It never returns to its sender.
-pub(crate) async fn broadcasts_reach_all_other_members(setup: Setup) {
+async fn broadcasts_reach_all_other_members(setup: Setup) {
     let (nodes, inboxes) = broadcast_from_all_nodes(setup).await;
     for (node, inbox) in nodes.iter().zip(&inboxes) {
         for (_, text) in inbox.0.lock().unwrap().keys() {
@@ -80,7 +92,7 @@ pub(crate) async fn broadcasts_reach_all_other_members(setup: Setup) {
 }
 
 /// Each broadcast reaches every other member exactly once.
-pub(crate) async fn broadcasts_are_delivered_once(setup: Setup) {
+async fn broadcasts_are_delivered_once(setup: Setup) {
     let (nodes, inboxes) = broadcast_from_all_nodes(setup).await;
     // Each node receives several copies of each broadcast. A repeated delivery would have happened by now.
     let copies = (2 * (NODES - 1) * EACH) as u64;
@@ -100,7 +112,7 @@ pub(crate) async fn broadcasts_are_delivered_once(setup: Setup) {
 }
 
 /// All accepted broadcasts arrive.
-pub(crate) async fn a_fast_sender_is_slowed_down(setup: Setup) {
+async fn a_fast_sender_is_slowed_down(setup: Setup) {
     const BROADCASTS: u32 = 1000;
     let cluster = Cluster::new(setup);
     let sender = cluster.node("sender").await;
@@ -123,7 +135,7 @@ pub(crate) async fn a_fast_sender_is_slowed_down(setup: Setup) {
 }
 
 /// A message that is too long or has no valid receiver returns an error.
-pub(crate) async fn packets_carry_messages_to_one_member(setup: Setup) {
+async fn packets_carry_messages_to_one_member(setup: Setup) {
     let cluster = Cluster::new(setup);
     let a = cluster.node("a").await;
     let (b, mut messages) = node_with_messages(&cluster, "b", 16).await;
@@ -164,7 +176,7 @@ pub(crate) async fn packets_carry_messages_to_one_member(setup: Setup) {
 }
 
 /// Messages above the capacity of the queue are dropped and counted. The application receives the others later.
-pub(crate) async fn packets_for_a_slow_application_are_dropped(setup: Setup) {
+async fn packets_for_a_slow_application_are_dropped(setup: Setup) {
     const SENT: u64 = 60;
     let cluster = Cluster::new(setup);
     let a = cluster.node("a").await;

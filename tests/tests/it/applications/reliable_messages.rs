@@ -19,8 +19,30 @@ use memberlist_tests::transport::Hooks;
 use memberlist_tests::wait::{until, within};
 use memberlist_tests::{Cluster, Setup, agree, quick};
 
+scenarios! {
+    connections: [
+        reliable_messages_arrive_unchanged,
+    ],
+    general: [
+        invalid_messages_open_no_stream,
+        messages_without_a_reader_are_rejected,
+        a_reliable_message_reaches_a_restarted_member,
+    ],
+    native_format: [
+        a_slow_application_delays_reliable_senders,
+        waiting_messages_leave_streams_for_the_protocol,
+        many_senders_share_few_connections,
+    ],
+    large_messages: [
+        large_messages_wait_for_memory,
+    ],
+    keys: [
+        a_removed_key_ends_the_reuse_of_a_stream,
+    ],
+}
+
 /// The messages have from 0 bytes to 1 MiB.
-pub(crate) async fn reliable_messages_arrive_unchanged(setup: Setup) {
+async fn reliable_messages_arrive_unchanged(setup: Setup) {
     let cluster = Cluster::new(setup);
     let a = cluster.node("a").await;
     let (b, mut messages) = node_with_messages(&cluster, "b", 16).await;
@@ -47,7 +69,7 @@ pub(crate) async fn reliable_messages_arrive_unchanged(setup: Setup) {
 }
 
 /// A message that is too long or has no receiver fails before a stream is opened.
-pub(crate) async fn invalid_messages_open_no_stream(setup: Setup) {
+async fn invalid_messages_open_no_stream(setup: Setup) {
     let cluster = Cluster::new(setup);
     let a = cluster.node("a").await;
     let (b, mut messages) = node_with_messages(&cluster, "b", 16).await;
@@ -62,7 +84,7 @@ pub(crate) async fn invalid_messages_open_no_stream(setup: Setup) {
 }
 
 /// The application reads no messages for longer than the stream timeout. Then each message arrives exactly once.
-pub(crate) async fn a_slow_application_delays_reliable_senders(setup: Setup) {
+async fn a_slow_application_delays_reliable_senders(setup: Setup) {
     const SENT: usize = 8;
     const CAPACITY: usize = 2;
     let cluster = Cluster::new(setup);
@@ -100,7 +122,7 @@ pub(crate) async fn a_slow_application_delays_reliable_senders(setup: Setup) {
 }
 
 /// The application of the receiver has dropped its message queue.
-pub(crate) async fn messages_without_a_reader_are_rejected(setup: Setup) {
+async fn messages_without_a_reader_are_rejected(setup: Setup) {
     let cluster = Cluster::new(setup);
     let a = cluster.node("a").await;
     let (b, messages) = node_with_messages(&cluster, "b", 16).await;
@@ -113,7 +135,7 @@ pub(crate) async fn messages_without_a_reader_are_rejected(setup: Setup) {
 }
 
 /// Together, the messages exceed the receiver's memory limit.
-pub(crate) async fn large_messages_wait_for_memory(setup: Setup) {
+async fn large_messages_wait_for_memory(setup: Setup) {
     const SENDERS: usize = 16;
     const BYTES: usize = 15 << 20;
     let cluster = Cluster::new(setup);
@@ -142,7 +164,7 @@ pub(crate) async fn large_messages_wait_for_memory(setup: Setup) {
 }
 
 /// The waiting messages outnumber the streams of a QUIC connection, and fill the receiver's limit.
-pub(crate) async fn waiting_messages_leave_streams_for_the_protocol(setup: Setup) {
+async fn waiting_messages_leave_streams_for_the_protocol(setup: Setup) {
     const SENT: usize = 70;
     let cluster = Cluster::new(setup);
     let a = cluster.node("a").await;
@@ -177,7 +199,7 @@ impl Hooks for Dials {
     }
 }
 
-pub(crate) async fn many_senders_share_few_connections(setup: Setup) {
+async fn many_senders_share_few_connections(setup: Setup) {
     const SENDERS: usize = 100;
     const EACH: usize = 5;
     let cluster = Cluster::new(setup);
@@ -203,7 +225,7 @@ pub(crate) async fn many_senders_share_few_connections(setup: Setup) {
     assert!(dials < 10, "{dials} dials");
 }
 
-pub(crate) async fn a_reliable_message_reaches_a_restarted_member(setup: Setup) {
+async fn a_reliable_message_reaches_a_restarted_member(setup: Setup) {
     let cluster = Cluster::new(setup);
     let a = cluster.node("a").await;
     let mut addr = cluster.any_port();
@@ -219,7 +241,7 @@ pub(crate) async fn a_reliable_message_reaches_a_restarted_member(setup: Setup) 
     }
 }
 
-pub(crate) async fn a_removed_key_ends_the_reuse_of_a_stream(setup: Setup) {
+async fn a_removed_key_ends_the_reuse_of_a_stream(setup: Setup) {
     let cluster = Cluster::new(setup);
     // The sender must still list the receiver after the removal.
     let mut config = encrypted("a", &[1]);

@@ -8,13 +8,29 @@ use memberlist_tests::cluster::{addrs, state, until_state};
 use memberlist_tests::wait::{agree, until, until_async};
 use memberlist_tests::{Cluster, EventLog, Setup, TestNode, Traffic, quick};
 
+scenarios! {
+    connections: [
+        a_short_partition_causes_no_deaths,
+        a_long_partition_heals,
+    ],
+    general: [
+        a_partition_heals_after_the_members_are_reaped,
+        indirect_probes_keep_a_member_alive,
+        stream_probes_keep_a_member_alive,
+        members_stay_alive_without_streams,
+    ],
+    exact_health: [
+        a_node_that_receives_nothing_is_declared_dead,
+    ],
+}
+
 /// Makes nodes reconnect to failed members after a short time.
 fn reconnect_often(config: &mut Config) {
     config.protocol.reconnect_interval = Duration::from_millis(300);
 }
 
 /// The partition ends before the suspicions expire.
-pub(crate) async fn a_short_partition_causes_no_deaths(setup: Setup) {
+async fn a_short_partition_causes_no_deaths(setup: Setup) {
     let cluster = Cluster::new(setup);
     // Suspicions last longer than the partition, even on a busy machine.
     let nodes = cluster.joined_with(4, |config| config.protocol.suspicion_mult = 25).await;
@@ -68,12 +84,12 @@ async fn long_partition(setup: Setup, change: impl Fn(&mut Config), until_reaped
 }
 
 /// Each side has declared the other one dead. The nodes reconnect without a join.
-pub(crate) async fn a_long_partition_heals(setup: Setup) {
+async fn a_long_partition_heals(setup: Setup) {
     long_partition(setup, reconnect_often, false).await;
 }
 
 /// Each side has also reaped the members of the other one.
-pub(crate) async fn a_partition_heals_after_the_members_are_reaped(setup: Setup) {
+async fn a_partition_heals_after_the_members_are_reaped(setup: Setup) {
     let change = |config: &mut Config| {
         reconnect_often(config);
         config.protocol.gossip_to_the_dead_time = Duration::from_millis(200);
@@ -82,7 +98,7 @@ pub(crate) async fn a_partition_heals_after_the_members_are_reaped(setup: Setup)
 }
 
 /// One node cannot reach the member directly.
-pub(crate) async fn indirect_probes_keep_a_member_alive(setup: Setup) {
+async fn indirect_probes_keep_a_member_alive(setup: Setup) {
     let cluster = Cluster::new(setup);
     let nodes = cluster.joined_with(4, |config| config.protocol.indirect_probes = 3).await;
     let all: Vec<_> = nodes.iter().collect();
@@ -99,7 +115,7 @@ pub(crate) async fn indirect_probes_keep_a_member_alive(setup: Setup) {
 }
 
 /// The node receives nothing from the others. It becomes degraded, and it causes no death of another member.
-pub(crate) async fn a_node_that_receives_nothing_is_declared_dead(setup: Setup) {
+async fn a_node_that_receives_nothing_is_declared_dead(setup: Setup) {
     let cluster = Cluster::new(setup);
     let nodes = cluster.joined_with(4, reconnect_often).await;
     let all: Vec<_> = nodes.iter().collect();
@@ -118,7 +134,7 @@ pub(crate) async fn a_node_that_receives_nothing_is_declared_dead(setup: Setup) 
 }
 
 /// All packets between two nodes are lost. The nodes count the probes that a stream has answered.
-pub(crate) async fn stream_probes_keep_a_member_alive(setup: Setup) {
+async fn stream_probes_keep_a_member_alive(setup: Setup) {
     let cluster = Cluster::new(setup);
     // A refutation needs a packet, so no probe may fail. A stream has the rest of the interval after the ping's timeout.
     let change = |config: &mut Config| config.protocol.probe_interval = Duration::from_secs(1);
@@ -142,7 +158,7 @@ pub(crate) async fn stream_probes_keep_a_member_alive(setup: Setup) {
 }
 
 /// Exchanges of states fail, but packets still arrive.
-pub(crate) async fn members_stay_alive_without_streams(setup: Setup) {
+async fn members_stay_alive_without_streams(setup: Setup) {
     let cluster = Cluster::new(setup);
     let start = |name| {
         let mut config = quick(name);

@@ -6,16 +6,29 @@ use std::time::Duration;
 use memberlist::protocol::BroadcastError;
 use memberlist::{Builder, Event, LeaveError, NodeState, SendError};
 
-use super::messages::{next, node_with_messages};
+use crate::applications::messages::{next, node_with_messages};
 use memberlist_tests::cluster::{state, until_state};
 use memberlist_tests::wait::{MAX_WAIT, agree, until, until_pinged, within};
 use memberlist_tests::{Cluster, EventLog, Setup, quick};
+
+scenarios! {
+    general: [
+        the_leave_message_reaches_all_members,
+        a_node_can_leave_twice,
+        the_last_member_leaves_without_waiting_for_gossip,
+        a_leave_can_time_out,
+        a_node_can_join_again_after_its_leave,
+        all_members_can_leave_together,
+        a_leave_waits_for_broadcasts,
+        a_leave_reports_unsent_broadcasts,
+    ],
+}
 
 /// No gossip tick within a test.
 const NEVER: Duration = Duration::from_secs(3600);
 
 /// When `leave` returns, the leave message has been sent. The node can stop at once, and no member reports a failure.
-pub(crate) async fn the_leave_message_reaches_all_members(setup: Setup) {
+async fn the_leave_message_reaches_all_members(setup: Setup) {
     let cluster = Cluster::new(setup);
     let mut nodes = cluster.joined(5).await;
     let leaver = nodes.remove(2);
@@ -40,7 +53,7 @@ pub(crate) async fn the_leave_message_reaches_all_members(setup: Setup) {
 }
 
 /// A node that has left cannot broadcast, but it can still send to one member.
-pub(crate) async fn a_node_can_leave_twice(setup: Setup) {
+async fn a_node_can_leave_twice(setup: Setup) {
     let cluster = Cluster::new(setup);
     let nodes = cluster.joined(3).await;
     let leaver = &nodes[0];
@@ -55,7 +68,7 @@ pub(crate) async fn a_node_can_leave_twice(setup: Setup) {
 }
 
 /// Without live members, there is no node to send the leave message to.
-pub(crate) async fn the_last_member_leaves_without_waiting_for_gossip(setup: Setup) {
+async fn the_last_member_leaves_without_waiting_for_gossip(setup: Setup) {
     let cluster = Cluster::new(setup);
     let mut nodes = cluster
         .joined_with(2, |config| {
@@ -77,7 +90,7 @@ pub(crate) async fn the_last_member_leaves_without_waiting_for_gossip(setup: Set
 }
 
 /// The node has left in spite of the timeout.
-pub(crate) async fn a_leave_can_time_out(setup: Setup) {
+async fn a_leave_can_time_out(setup: Setup) {
     let cluster = Cluster::new(setup);
     let nodes = cluster
         .joined_with(2, |config| {
@@ -96,7 +109,7 @@ pub(crate) async fn a_leave_can_time_out(setup: Setup) {
 }
 
 /// The same handle leaves and joins twice.
-pub(crate) async fn a_node_can_join_again_after_its_leave(setup: Setup) {
+async fn a_node_can_join_again_after_its_leave(setup: Setup) {
     let cluster = Cluster::new(setup);
     let nodes = cluster.joined(3).await;
     let all: Vec<_> = nodes.iter().collect();
@@ -114,7 +127,7 @@ pub(crate) async fn a_node_can_join_again_after_its_leave(setup: Setup) {
 }
 
 /// Nodes that leave at the same time do not wait for each other.
-pub(crate) async fn all_members_can_leave_together(setup: Setup) {
+async fn all_members_can_leave_together(setup: Setup) {
     let cluster = Cluster::new(setup);
     let nodes = cluster.joined(4).await;
     let (a, b, c, d) = tokio::join!(
@@ -128,7 +141,7 @@ pub(crate) async fn all_members_can_leave_together(setup: Setup) {
 }
 
 /// Accepted broadcasts arrive, although the node stops directly after its leave.
-pub(crate) async fn a_leave_waits_for_broadcasts(setup: Setup) {
+async fn a_leave_waits_for_broadcasts(setup: Setup) {
     let cluster = Cluster::new(setup);
     let leaver = cluster.node("leaver").await;
     let mut others = Vec::new();
@@ -153,7 +166,7 @@ pub(crate) async fn a_leave_waits_for_broadcasts(setup: Setup) {
 }
 
 /// The timeout of the leave is too short for the queued broadcasts.
-pub(crate) async fn a_leave_reports_unsent_broadcasts(setup: Setup) {
+async fn a_leave_reports_unsent_broadcasts(setup: Setup) {
     let cluster = Cluster::new(setup);
     let nodes = cluster
         .joined_with(3, |config| config.protocol.user_broadcast_bytes_per_second = 100)

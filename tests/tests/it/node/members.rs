@@ -9,8 +9,22 @@ use memberlist::{Event, PingError, UpdateError};
 use memberlist_tests::wait::{agree, until, until_async, until_pinged, within};
 use memberlist_tests::{Cluster, EventLog, Setup, Traffic};
 
+scenarios! {
+    general: [
+        a_view_settles_after_a_join,
+        new_meta_reaches_all_members,
+        meta_above_the_limit_is_rejected,
+        a_ping_measures_the_round_trip,
+        a_cluster_works_over_ipv6,
+        concurrent_calls_are_all_answered,
+    ],
+    exact_health: [
+        members_without_a_fault_have_no_findings,
+    ],
+}
+
 /// Each node changes its meta once.
-pub(crate) async fn new_meta_reaches_all_members(setup: Setup) {
+async fn new_meta_reaches_all_members(setup: Setup) {
     let cluster = Cluster::new(setup);
     let nodes = cluster.joined(5).await;
     let log = EventLog::of(&nodes[4]).await;
@@ -25,7 +39,7 @@ pub(crate) async fn new_meta_reaches_all_members(setup: Setup) {
 }
 
 /// The node keeps its previous meta.
-pub(crate) async fn meta_above_the_limit_is_rejected(setup: Setup) {
+async fn meta_above_the_limit_is_rejected(setup: Setup) {
     let cluster = Cluster::new(setup);
     let nodes = cluster.joined(2).await;
     nodes[0].update_meta(vec![b'x'; 512]).await.unwrap();
@@ -38,7 +52,7 @@ pub(crate) async fn meta_above_the_limit_is_rejected(setup: Setup) {
 }
 
 /// A ping of a non-member, or without an answer, returns an error.
-pub(crate) async fn a_ping_measures_the_round_trip(setup: Setup) {
+async fn a_ping_measures_the_round_trip(setup: Setup) {
     let cluster = Cluster::new(setup);
     let nodes = cluster.joined(2).await;
     // A stall of this node makes a single round trip longer.
@@ -58,7 +72,7 @@ pub(crate) async fn a_ping_measures_the_round_trip(setup: Setup) {
 }
 
 /// The nodes listen on `::1`.
-pub(crate) async fn a_cluster_works_over_ipv6(setup: Setup) {
+async fn a_cluster_works_over_ipv6(setup: Setup) {
     if !memberlist_tests::skip::has_ipv6() {
         return;
     }
@@ -77,7 +91,7 @@ pub(crate) async fn a_cluster_works_over_ipv6(setup: Setup) {
 }
 
 /// Many tasks call one node at the same time.
-pub(crate) async fn concurrent_calls_are_all_answered(setup: Setup) {
+async fn concurrent_calls_are_all_answered(setup: Setup) {
     let cluster = Cluster::new(setup);
     let node = cluster.node("n0").await;
     let calls: Vec<_> = (0..500)
@@ -91,7 +105,7 @@ pub(crate) async fn concurrent_calls_are_all_answered(setup: Setup) {
     }
 }
 
-pub(crate) async fn a_view_settles_after_a_join(setup: Setup) {
+async fn a_view_settles_after_a_join(setup: Setup) {
     let cluster = Cluster::new(setup);
     let nodes = cluster.joined(3).await;
     let late = cluster.node("late").await;
@@ -100,7 +114,7 @@ pub(crate) async fn a_view_settles_after_a_join(setup: Setup) {
     assert_eq!(late.member_count(), 4);
 }
 
-pub(crate) async fn members_without_a_fault_have_no_findings(setup: Setup) {
+async fn members_without_a_fault_have_no_findings(setup: Setup) {
     let nodes = Cluster::new(setup).joined(3).await;
     for node in &nodes {
         until_async("probes have been answered", async || node.stats().await.unwrap().probes >= 3)

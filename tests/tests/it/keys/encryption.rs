@@ -17,6 +17,30 @@ use memberlist_tests::transport::Hooks;
 use memberlist_tests::wait::{MAX_WAIT, until_async};
 use memberlist_tests::{Cluster, EventLog, Setup, TestNode, agree, quick, until};
 
+scenarios! {
+    keys: [
+        clusters_with_different_labels_do_not_mix,
+        a_running_cluster_gets_a_label,
+        a_label_that_is_too_long_is_an_error,
+        key_changes_that_would_cut_off_members_are_rejected,
+        #[ignore = "slow"]
+        a_key_rotation_loses_no_messages,
+        a_stream_uses_one_key_until_its_end,
+        a_repeated_rotation_continues_with_the_same_key,
+        labels_and_key_rotations_work_together,
+    ],
+    missing_keys: [
+        nodes_with_another_key_or_none_cannot_join_and_report_the_reason,
+        rejected_packets_are_counted_by_reason,
+        a_running_cluster_changes_to_encryption,
+        requests_share_a_stream_while_keys_are_introduced,
+        plaintext_requests_about_keys_are_rejected,
+    ],
+    large_state_with_keys: [
+        a_node_with_a_large_state_and_another_key_receives_the_reason,
+    ],
+}
+
 /// Returns why a join failed at its only address.
 fn reason(error: &JoinError) -> &ExchangeError {
     let JoinError::NoneReached(seeds) = error else { panic!("{error}") };
@@ -33,7 +57,7 @@ async fn drops(node: &TestNode, reason: DropReason) -> u64 {
     node.stats().await.unwrap().drops(reason)
 }
 
-pub(crate) async fn nodes_with_another_key_or_none_cannot_join_and_report_the_reason(setup: Setup) {
+async fn nodes_with_another_key_or_none_cannot_join_and_report_the_reason(setup: Setup) {
     let cluster = Cluster::new(setup);
     let seed = cluster.start(Builder::new(encrypted("seed", &[1]))).await;
     let wrong = cluster.start(Builder::new(encrypted("wrong", &[2]))).await;
@@ -69,7 +93,7 @@ pub(crate) async fn nodes_with_another_key_or_none_cannot_join_and_report_the_re
 }
 
 /// The node is still writing when it is rejected.
-pub(crate) async fn a_node_with_a_large_state_and_another_key_receives_the_reason(setup: Setup) {
+async fn a_node_with_a_large_state_and_another_key_receives_the_reason(setup: Setup) {
     struct Large;
     impl Delegate for Large {
         fn local_state(&self, _: bool) -> Bytes {
@@ -87,7 +111,7 @@ pub(crate) async fn a_node_with_a_large_state_and_another_key_receives_the_reaso
     }
 }
 
-pub(crate) async fn rejected_packets_are_counted_by_reason(setup: Setup) {
+async fn rejected_packets_are_counted_by_reason(setup: Setup) {
     let cluster = Cluster::new(setup);
     let labelled = |name: &str, label: &str, keys: &[u8]| {
         let mut config = encrypted(name, keys);
@@ -132,7 +156,7 @@ pub(crate) async fn rejected_packets_are_counted_by_reason(setup: Setup) {
     .await;
 }
 
-pub(crate) async fn clusters_with_different_labels_do_not_mix(setup: Setup) {
+async fn clusters_with_different_labels_do_not_mix(setup: Setup) {
     let cluster = Cluster::new(setup);
     let labelled = |name: &str, label: &str| {
         let mut config = quick(name);
@@ -149,7 +173,7 @@ pub(crate) async fn clusters_with_different_labels_do_not_mix(setup: Setup) {
 }
 
 /// First all nodes accept the label, then all send it, then all check it. Each step replaces one node after another.
-pub(crate) async fn a_running_cluster_gets_a_label(setup: Setup) {
+async fn a_running_cluster_gets_a_label(setup: Setup) {
     for key in [None, Some(1)] {
         let step = |name: &str, label: &str, outgoing: bool, inbound: InboundLabel| {
             let mut config = quick(name);
@@ -194,7 +218,7 @@ pub(crate) async fn a_running_cluster_gets_a_label(setup: Setup) {
     }
 }
 
-pub(crate) async fn a_label_that_is_too_long_is_an_error(setup: Setup) {
+async fn a_label_that_is_too_long_is_an_error(setup: Setup) {
     let cluster = Cluster::new(setup);
     let mut config = quick("a");
     config.label = "x".repeat(256);
@@ -203,7 +227,7 @@ pub(crate) async fn a_label_that_is_too_long_is_an_error(setup: Setup) {
 }
 
 /// First all nodes get keys, then all encrypt, then all reject plaintext.
-pub(crate) async fn a_running_cluster_changes_to_encryption(setup: Setup) {
+async fn a_running_cluster_changes_to_encryption(setup: Setup) {
     let cluster = Cluster::new(setup);
     let nodes = cluster
         .joined_with(4, |config| {
@@ -264,7 +288,7 @@ impl Hooks for AcceptedStreams {
 }
 
 /// The sender has keys and does not use them yet. The receiver already encrypts its answers.
-pub(crate) async fn requests_share_a_stream_while_keys_are_introduced(setup: Setup) {
+async fn requests_share_a_stream_while_keys_are_introduced(setup: Setup) {
     const REQUESTS: usize = 100;
     let introducing = |name: &str, encrypts: bool| {
         let mut config = encrypted(name, &[1]);
@@ -296,7 +320,7 @@ pub(crate) async fn requests_share_a_stream_while_keys_are_introduced(setup: Set
     assert!(streams < REQUESTS / 10, "{streams} streams");
 }
 
-pub(crate) async fn key_changes_that_would_cut_off_members_are_rejected(setup: Setup) {
+async fn key_changes_that_would_cut_off_members_are_rejected(setup: Setup) {
     let cluster = Cluster::new(setup);
     let nodes = cluster
         .joined_with(3, |config| {
@@ -331,7 +355,7 @@ pub(crate) async fn key_changes_that_would_cut_off_members_are_rejected(setup: S
 }
 
 /// Meanwhile one member is down, and a new node joins.
-pub(crate) async fn a_key_rotation_loses_no_messages(setup: Setup) {
+async fn a_key_rotation_loses_no_messages(setup: Setup) {
     let with_long_timeouts = |mut config: Config| {
         // On a busy machine, a shorter suspicion could declare a live member dead.
         config.protocol.suspicion_mult = 10;
@@ -418,7 +442,7 @@ pub(crate) async fn a_key_rotation_loses_no_messages(setup: Setup) {
 }
 
 /// The receiver confirms a message with the key of that message, which the sender has removed in the meantime.
-pub(crate) async fn a_stream_uses_one_key_until_its_end(setup: Setup) {
+async fn a_stream_uses_one_key_until_its_end(setup: Setup) {
     let cluster = Cluster::new(setup);
     let ring = keyring(&[1]);
     let mut config = quick("sender");
@@ -460,7 +484,7 @@ pub(crate) async fn a_stream_uses_one_key_until_its_end(setup: Setup) {
     second.await.unwrap().unwrap();
 }
 
-pub(crate) async fn a_repeated_rotation_continues_with_the_same_key(setup: Setup) {
+async fn a_repeated_rotation_continues_with_the_same_key(setup: Setup) {
     let parent = tempfile::tempdir().unwrap();
     let dir = parent.path().join("keys");
     std::fs::create_dir_all(&dir).unwrap();
@@ -499,7 +523,7 @@ pub(crate) async fn a_repeated_rotation_continues_with_the_same_key(setup: Setup
 }
 
 /// They are rejected even while the node accepts plaintext.
-pub(crate) async fn plaintext_requests_about_keys_are_rejected(setup: Setup) {
+async fn plaintext_requests_about_keys_are_rejected(setup: Setup) {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     let cluster = Cluster::new(setup);
     let mut encryption = Encryption::new(keyring(&[1]));
@@ -522,7 +546,7 @@ pub(crate) async fn plaintext_requests_about_keys_are_rejected(setup: Setup) {
     assert_eq!(held(&victim), [fingerprint(1)]);
 }
 
-pub(crate) async fn labels_and_key_rotations_work_together(setup: Setup) {
+async fn labels_and_key_rotations_work_together(setup: Setup) {
     let cluster = Cluster::new(setup);
     let with = |name: &str, label: &str| {
         let mut config = encrypted(name, &[1]);

@@ -8,6 +8,14 @@ use memberlist_tests::cluster::addrs;
 use memberlist_tests::wait::{MAX_WAIT, agree, until, within};
 use memberlist_tests::{Cluster, Setup, TestNode, quick};
 
+scenarios! {
+    native_format: [
+        maps_reach_joiners_and_agree_after_a_partition,
+        a_restart_is_a_removal_and_an_insert,
+        a_sharded_service_starts_with_twenty_members,
+    ],
+}
+
 async fn until_current(nodes: &[&TestNode]) {
     let has_all = |reader: &&TestNode| {
         nodes
@@ -17,7 +25,7 @@ async fn until_current(nodes: &[&TestNode]) {
     until("all copies are current", || nodes.iter().all(has_all)).await;
 }
 
-pub(crate) async fn maps_reach_joiners_and_agree_after_a_partition(setup: Setup) {
+async fn maps_reach_joiners_and_agree_after_a_partition(setup: Setup) {
     let cluster = Cluster::new(setup);
     let [a, b, c] = [cluster.node("a").await, cluster.node("b").await, cluster.node("c").await];
     b.join(a.addr()).await.unwrap();
@@ -44,7 +52,7 @@ pub(crate) async fn maps_reach_joiners_and_agree_after_a_partition(setup: Setup)
     until("the state has gone with its member", || c.member_state("a").is_empty()).await;
 }
 
-pub(crate) async fn a_restart_is_a_removal_and_an_insert(setup: Setup) {
+async fn a_restart_is_a_removal_and_an_insert(setup: Setup) {
     let cluster = Cluster::new(setup);
     let [a, b] = [cluster.node("a").await, cluster.node("b").await];
     b.set_state("first run", "").await.unwrap();
@@ -70,7 +78,7 @@ pub(crate) async fn a_restart_is_a_removal_and_an_insert(setup: Setup) {
 }
 
 /// Over TCP and QUIC, this many members use a mesh.
-pub(crate) async fn a_sharded_service_starts_with_twenty_members(setup: Setup) {
+async fn a_sharded_service_starts_with_twenty_members(setup: Setup) {
     let cluster = Cluster::new(setup);
     let mut nodes: Vec<TestNode> = Vec::new();
     for number in 0..20 {

@@ -13,6 +13,22 @@ use memberlist_tests::cluster::{join_all, state};
 use memberlist_tests::wait::{MAX_WAIT, agree, until, until_async, within};
 use memberlist_tests::{Cluster, EventLog, Setup, quick};
 
+scenarios! {
+    general: [
+        application_states_are_exchanged,
+        a_delegate_that_panics_at_admission_admits_no_node,
+        a_delegate_that_panics_at_its_state_fails_the_exchange,
+        a_node_can_be_rejected_by_one_member,
+        a_joiner_can_reject_a_merge,
+        a_seed_can_reject_a_joiner,
+        clusters_with_incompatible_versions_do_not_merge,
+        the_first_node_keeps_a_claimed_name,
+    ],
+    slow_decisions: [
+        a_slow_admission_does_not_make_the_seed_busy,
+    ],
+}
+
 /// An application with a state. It stores the states that it receives.
 #[derive(Clone)]
 struct Stateful {
@@ -42,7 +58,7 @@ impl Delegate for Stateful {
 }
 
 /// Both nodes send their state at the join, and again in later exchanges.
-pub(crate) async fn application_states_are_exchanged(setup: Setup) {
+async fn application_states_are_exchanged(setup: Setup) {
     let cluster = Cluster::new(setup);
     let apps = [Stateful::new("A"), Stateful::new("B")];
     let mut nodes = Vec::new();
@@ -76,7 +92,7 @@ impl Delegate for PanicsAtState {
 }
 
 /// Each exchange fails on both sides without a delay. The node can still serve the next one.
-pub(crate) async fn a_delegate_that_panics_at_its_state_fails_the_exchange(setup: Setup) {
+async fn a_delegate_that_panics_at_its_state_fails_the_exchange(setup: Setup) {
     let cluster = Cluster::new(setup);
     let mut config = quick("panicking");
     // The next exchange can begin before the last one has ended.
@@ -113,7 +129,7 @@ impl Delegate for PanicsAtAdmission {
 }
 
 /// The node itself keeps running.
-pub(crate) async fn a_delegate_that_panics_at_admission_admits_no_node(setup: Setup) {
+async fn a_delegate_that_panics_at_admission_admits_no_node(setup: Setup) {
     let cluster = Cluster::new(setup);
     let panicking =
         cluster.start(Builder::new(quick("panicking")).delegate(PanicsAtAdmission)).await;
@@ -137,7 +153,7 @@ impl Delegate for SlowAdmission {
 }
 
 /// A decision takes longer than a push/pull may wait in the queue. The second join waits behind the first decision.
-pub(crate) async fn a_slow_admission_does_not_make_the_seed_busy(setup: Setup) {
+async fn a_slow_admission_does_not_make_the_seed_busy(setup: Setup) {
     let cluster = Cluster::new(setup);
     let config = quick("slow");
     let delegate = SlowAdmission(config.protocol.stream_timeout / 10);
@@ -177,7 +193,7 @@ impl Delegate for RejectsNode {
 }
 
 /// One member rejects the node, and the others admit it.
-pub(crate) async fn a_node_can_be_rejected_by_one_member(setup: Setup) {
+async fn a_node_can_be_rejected_by_one_member(setup: Setup) {
     let cluster = Cluster::new(setup);
     let strict = cluster.start(Builder::new(quick("strict")).delegate(RejectsNode("bad"))).await;
     let open = cluster.node("open").await;
@@ -200,7 +216,7 @@ pub(crate) async fn a_node_can_be_rejected_by_one_member(setup: Setup) {
 }
 
 /// The join fails, and the joiner admits no member of the cluster.
-pub(crate) async fn a_joiner_can_reject_a_merge(setup: Setup) {
+async fn a_joiner_can_reject_a_merge(setup: Setup) {
     let cluster = Cluster::new(setup);
     let nodes = cluster.joined(2).await;
     let joiner = cluster.start(Builder::new(quick("joiner")).delegate(RejectsMerge("n1"))).await;
@@ -214,7 +230,7 @@ pub(crate) async fn a_joiner_can_reject_a_merge(setup: Setup) {
 }
 
 /// The rejected node receives the reason. No other member admits it.
-pub(crate) async fn a_seed_can_reject_a_joiner(setup: Setup) {
+async fn a_seed_can_reject_a_joiner(setup: Setup) {
     let cluster = Cluster::new(setup);
     let seed = cluster.start(Builder::new(quick("seed")).delegate(RejectsMerge("bad"))).await;
     let other = cluster.node("other").await;
@@ -236,7 +252,7 @@ pub(crate) async fn a_seed_can_reject_a_joiner(setup: Setup) {
 }
 
 /// The error states the versions.
-pub(crate) async fn clusters_with_incompatible_versions_do_not_merge(setup: Setup) {
+async fn clusters_with_incompatible_versions_do_not_merge(setup: Setup) {
     let cluster = Cluster::new(setup);
     let nodes = cluster
         .joined_with(2, |config: &mut Config| config.protocol.application_versions = (1, 2, 2))
@@ -261,7 +277,7 @@ fn rejection(join: Result<Vec<SeedResult>, JoinError>) -> Rejection {
 }
 
 /// The seed rejects the second node and reports the conflict. The leave of the second node does not affect the first.
-pub(crate) async fn the_first_node_keeps_a_claimed_name(setup: Setup) {
+async fn the_first_node_keeps_a_claimed_name(setup: Setup) {
     let cluster = Cluster::new(setup);
     let nodes = cluster.joined(3).await;
     let all: Vec<_> = nodes.iter().collect();

@@ -8,6 +8,22 @@ use memberlist_tests::cluster::{addrs, state, until_state};
 use memberlist_tests::wait::{MAX_WAIT, agree, until};
 use memberlist_tests::{Cluster, EventLog, Setup, TestNode, quick};
 
+scenarios! {
+    connections: [
+        a_dead_node_can_return,
+        a_node_can_restart_before_its_failure_is_detected,
+        members_find_a_restarted_node,
+        another_node_at_the_address_of_a_dead_member_stays_apart,
+    ],
+    general: [
+        a_killed_node_is_declared_dead,
+        a_reaped_node_can_return,
+        a_restart_at_the_same_incarnation_updates_the_meta,
+        a_dead_node_can_return_at_another_address,
+        a_node_that_left_can_return_at_another_address,
+    ],
+}
+
 fn builder(name: &str, change: impl Fn(&mut Config)) -> Builder {
     let mut config = quick(name);
     change(&mut config);
@@ -22,7 +38,7 @@ async fn kill(node: TestNode) -> std::net::SocketAddr {
 }
 
 /// Every member reports the death once, with its reason.
-pub(crate) async fn a_killed_node_is_declared_dead(setup: Setup) {
+async fn a_killed_node_is_declared_dead(setup: Setup) {
     let cluster = Cluster::new(setup);
     let mut nodes = cluster.joined(4).await;
     let logs = [EventLog::of(&nodes[0]).await, EventLog::of(&nodes[1]).await];
@@ -52,7 +68,7 @@ pub(crate) async fn a_killed_node_is_declared_dead(setup: Setup) {
 }
 
 /// The node starts again at the same address, directly after it was declared dead.
-pub(crate) async fn a_dead_node_can_return(setup: Setup) {
+async fn a_dead_node_can_return(setup: Setup) {
     let cluster = Cluster::new(setup);
     let mut nodes = cluster.joined(3).await;
     let addr = kill(nodes.remove(2)).await;
@@ -66,7 +82,7 @@ pub(crate) async fn a_dead_node_can_return(setup: Setup) {
 }
 
 /// The node starts again at the same address after all members have reaped it.
-pub(crate) async fn a_reaped_node_can_return(setup: Setup) {
+async fn a_reaped_node_can_return(setup: Setup) {
     let cluster = Cluster::new(setup);
     let change = |config: &mut Config| {
         config.protocol.gossip_to_the_dead_time = Duration::from_millis(200);
@@ -89,7 +105,7 @@ pub(crate) async fn a_reaped_node_can_return(setup: Setup) {
 
 /// The node starts again at the same address before a member suspects it. Its new meta replaces the old one, although
 /// that had a higher incarnation.
-pub(crate) async fn a_node_can_restart_before_its_failure_is_detected(setup: Setup) {
+async fn a_node_can_restart_before_its_failure_is_detected(setup: Setup) {
     let cluster = Cluster::new(setup);
     let mut nodes = cluster.joined(3).await;
     for meta in ["first", "second", "third"] {
@@ -107,7 +123,7 @@ pub(crate) async fn a_node_can_restart_before_its_failure_is_detected(setup: Set
 }
 
 /// The node returns with other meta, at the incarnation that the members have stored.
-pub(crate) async fn a_restart_at_the_same_incarnation_updates_the_meta(setup: Setup) {
+async fn a_restart_at_the_same_incarnation_updates_the_meta(setup: Setup) {
     let cluster = Cluster::new(setup);
     let mut nodes = cluster.joined(3).await;
     let addr = kill(nodes.remove(2)).await;
@@ -118,7 +134,7 @@ pub(crate) async fn a_restart_at_the_same_incarnation_updates_the_meta(setup: Se
 }
 
 /// The restarted node joins no seed. The members reconnect to it.
-pub(crate) async fn members_find_a_restarted_node(setup: Setup) {
+async fn members_find_a_restarted_node(setup: Setup) {
     let cluster = Cluster::new(setup);
     let change = |config: &mut Config| {
         config.protocol.reconnect_interval = Duration::from_millis(300);
@@ -131,7 +147,7 @@ pub(crate) async fn members_find_a_restarted_node(setup: Setup) {
 }
 
 /// The node starts at another address after it was declared dead.
-pub(crate) async fn a_dead_node_can_return_at_another_address(setup: Setup) {
+async fn a_dead_node_can_return_at_another_address(setup: Setup) {
     let cluster = Cluster::new(setup);
     let mut nodes = cluster.joined(3).await;
     // The new process starts first, so that it cannot get the old port.
@@ -143,7 +159,7 @@ pub(crate) async fn a_dead_node_can_return_at_another_address(setup: Setup) {
 }
 
 /// The members accept the new address at once. `dead_node_reclaim_time` has no effect after a leave.
-pub(crate) async fn a_node_that_left_can_return_at_another_address(setup: Setup) {
+async fn a_node_that_left_can_return_at_another_address(setup: Setup) {
     let cluster = Cluster::new(setup);
     let mut nodes = cluster.joined(3).await;
     let leaver = nodes.remove(2);
@@ -159,7 +175,7 @@ pub(crate) async fn a_node_that_left_can_return_at_another_address(setup: Setup)
 }
 
 /// Members try to reconnect to a dead member. Another node that now has its address does not join the cluster.
-pub(crate) async fn another_node_at_the_address_of_a_dead_member_stays_apart(setup: Setup) {
+async fn another_node_at_the_address_of_a_dead_member_stays_apart(setup: Setup) {
     let cluster = Cluster::new(setup);
     let change = |config: &mut Config| {
         config.protocol.reconnect_interval = Duration::from_millis(100);

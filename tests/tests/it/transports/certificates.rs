@@ -9,6 +9,18 @@ use memberlist_tests::wait::until_async;
 use memberlist_tests::{Cluster, EventLog, Setup, TestNode, agree, quick, until};
 use tokio::time::Instant;
 
+scenarios! {
+    certificates: [
+        only_valid_certificates_of_the_ca_give_access,
+        a_certificate_for_another_name_is_an_error_at_the_start,
+        a_node_can_only_join_with_the_name_of_its_certificate,
+        a_failed_reload_keeps_the_current_certificate,
+        connections_survive_a_certificate_that_peers_reject,
+        the_ca_is_replaced_in_three_steps,
+        a_member_of_a_removed_ca_returns_with_a_new_certificate,
+    ],
+}
+
 /// The time after a reload within which a transport deals with its older connections, and a margin.
 const AFTER_RELOAD: Duration = Duration::from_secs(11);
 
@@ -62,7 +74,7 @@ async fn outlast_reload(nodes: &[TestNode; 2]) {
     .await;
 }
 
-pub(crate) async fn only_valid_certificates_of_the_ca_give_access(setup: Setup) {
+async fn only_valid_certificates_of_the_ca_give_access(setup: Setup) {
     let cluster = Cluster::new(setup);
     let [own, foreign] = [ca(), ca()];
     let member = start(&cluster, "a", tls("a", &own, &[&own])).await;
@@ -75,7 +87,7 @@ pub(crate) async fn only_valid_certificates_of_the_ca_give_access(setup: Setup) 
 }
 
 /// Otherwise the node would start, and all peers would reject it.
-pub(crate) async fn a_certificate_for_another_name_is_an_error_at_the_start(setup: Setup) {
+async fn a_certificate_for_another_name_is_an_error_at_the_start(setup: Setup) {
     let cluster = Cluster::new(setup);
     let ca = ca();
     let started = cluster.start_with_tls(Builder::new(quick("b")), tls("a", &ca, &[&ca])).await;
@@ -86,7 +98,7 @@ pub(crate) async fn a_certificate_for_another_name_is_an_error_at_the_start(setu
     start(&cluster, "b", ca.tls("a").unwrap()).await;
 }
 
-pub(crate) async fn a_node_can_only_join_with_the_name_of_its_certificate(setup: Setup) {
+async fn a_node_can_only_join_with_the_name_of_its_certificate(setup: Setup) {
     let cluster = Cluster::new(setup);
     let ca = ca();
     let [a, b] = pair(&cluster, &ca).await;
@@ -101,7 +113,7 @@ pub(crate) async fn a_node_can_only_join_with_the_name_of_its_certificate(setup:
     assert_eq!([a.member_count(), b.member_count()], [2, 2]);
 }
 
-pub(crate) async fn a_failed_reload_keeps_the_current_certificate(setup: Setup) {
+async fn a_failed_reload_keeps_the_current_certificate(setup: Setup) {
     let cluster = Cluster::new(setup);
     let ca = ca();
     let a = start(&cluster, "a", tls("a", &ca, &[&ca])).await;
@@ -112,7 +124,7 @@ pub(crate) async fn a_failed_reload_keeps_the_current_certificate(setup: Setup) 
     join_all(&[a, start(&cluster, "b", tls("b", &ca, &[&ca])).await]).await;
 }
 
-pub(crate) async fn connections_survive_a_certificate_that_peers_reject(setup: Setup) {
+async fn connections_survive_a_certificate_that_peers_reject(setup: Setup) {
     let cluster = Cluster::new(setup);
     let [own, foreign] = [ca(), ca()];
     let nodes = pair(&cluster, &own).await;
@@ -126,7 +138,7 @@ pub(crate) async fn connections_survive_a_certificate_that_peers_reject(setup: S
     assert!(logs.iter().all(|log| log.gone().is_empty()));
 }
 
-pub(crate) async fn the_ca_is_replaced_in_three_steps(setup: Setup) {
+async fn the_ca_is_replaced_in_three_steps(setup: Setup) {
     let cluster = Cluster::new(setup);
     let [old, new] = [ca(), ca()];
     let nodes = pair(&cluster, &old).await;
@@ -147,7 +159,7 @@ pub(crate) async fn the_ca_is_replaced_in_three_steps(setup: Setup) {
     assert!(logs.iter().all(|log| log.gone().is_empty()));
 }
 
-pub(crate) async fn a_member_of_a_removed_ca_returns_with_a_new_certificate(setup: Setup) {
+async fn a_member_of_a_removed_ca_returns_with_a_new_certificate(setup: Setup) {
     let cluster = Cluster::new(setup);
     let [old, new] = [ca(), ca()];
     let [a, b] = pair(&cluster, &old).await;
